@@ -4,6 +4,7 @@ use std::{
     any::Any,
     future::Future,
     panic::AssertUnwindSafe,
+    pin::Pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -14,6 +15,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Dispatch, Instrument, Span, instrument::WithSubscriber, warn};
 
 use super::{LOOK_EVERY, logging};
+
+/// A task of any type. Without the box, the runtime's code would be compiled many times for each type.
+type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// All tasks of a node. Cheap to clone: a clone is the same set.
 #[derive(Clone, Debug)]
@@ -64,6 +68,10 @@ impl Tasks {
 
     /// Starts a task. It should end soon after [`cancelled`](Self::cancelled) returns.
     pub(crate) fn spawn(&self, span: Span, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(span, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, span: Span, task: BoxTask) {
         let task = task.instrument(span);
         match self.essential {
             Some(name) => self.start(self.clone().supervise(name, task, false)),
@@ -78,6 +86,7 @@ impl Tasks {
         span: Span,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        let task: BoxTask = Box::pin(task);
         self.start(self.clone().supervise(name, task.instrument(span), true));
     }
 
