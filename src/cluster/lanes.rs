@@ -2,7 +2,7 @@
 //!
 //! Every stream goes one way and begins with a byte that names its lane.
 
-use std::sync::Arc;
+use std::{cell::RefCell, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
@@ -94,7 +94,7 @@ pub(super) async fn send(
             }
             tokio::select! {
                 () = due => {}
-                () = sleep_until(later.unwrap_or_else(crate::hub::clock::far_off).into()) => {}
+                () = sleep_until(later.unwrap_or_else(crate::hub::clock::far_off).into()), if later.is_some() => {}
             }
             continue;
         }
@@ -218,7 +218,11 @@ impl Frames {
 /// Messages are compressed. They are mostly addresses and large numbers that are nearly the same for every
 /// member, and idle nodes send nothing else.
 pub(super) async fn send_gossip(connection: Connection, message: Bytes) {
-    let packed = zstd::bulk::compress(&message, zstd::DEFAULT_COMPRESSION_LEVEL);
+    thread_local! {
+        /// Creating a compressor costs more than compressing a message of gossip.
+        static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> = RefCell::default();
+    }
+    let packed = COMPRESSOR.with_borrow_mut(|compressor| compressor.compress(&message));
     let packed = Bytes::from(packed.expect("a message that fits into memory can be compressed"));
     let sent: Result<(), LinkError> = async {
         let mut stream = connection.open_uni().await?;
