@@ -68,9 +68,9 @@ mutate 'what is given is acknowledged before it is confirmed' attachment.rs \
 mutate 'what is passed over is never acknowledged' attachment.rs \
   's/self\.skipped \|= reader/let _ = reader/'
 mutate 'a reader passes what lies behind a leave for good' attachment.rs \
-  's/continue; \/\/ It has left/self.sent.advance(entry.id().origin, entry.id().seq.next()); continue; \/\/ It has left/'
+  's/(if has_left \{)/$1 self.sent.advance(entry.id().origin, entry.id().seq.next());/'
 mutate 'a reader gives what lies behind a leave' attachment.rs \
-  's/if self\.until\.as_ref\(\)\.is_some_and\(\|until\| !until\.covers\(entry\.id\(\)\)\)/if false/'
+  's/let has_left = /let has_left = false \&\& /'
 mutate 'a report is applied before what it speaks of' core/reports.rs \
   's/if self\.replica\.knows\(&report\.as_of\) \{/if true {/'
 mutate 'a report speaks of sessions its sender did not know' progress.rs \
