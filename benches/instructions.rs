@@ -81,7 +81,7 @@ mod counted {
     #[bench::two_peers(args = (0, 2), setup = warm)]
     fn publish((mut world, message): (World, Message)) -> World {
         black_box(world.publish(message));
-        black_box(world.core.poll_wakes());
+        black_box(std::mem::take(world.core.outputs().wakes));
         world
     }
 
@@ -90,7 +90,7 @@ mod counted {
     #[bench::thousand_readers(args = (1_000, 0), setup = warm)]
     fn publish_and_read((mut world, message): (World, Message)) -> (World, Vec<Batch>) {
         world.publish(message);
-        let woken = world.core.poll_wakes();
+        let woken = std::mem::take(world.core.outputs().wakes);
         let batches = woken.into_iter().map(|key| world.core.read(key, ALL)).collect();
         (world, batches)
     }

@@ -153,8 +153,8 @@ impl World {
             }
         }
         for core in &mut self.nodes {
-            core.poll_lanes();
-            core.poll_wakes();
+            core.outputs().lanes.clear();
+            core.outputs().wakes.clear();
             if core.poll_timeout().is_some_and(|due| due <= self.now) {
                 core.handle_timeout(self.now);
             }

@@ -69,7 +69,7 @@ fn append(criterion: &mut Criterion) {
                     let message = payload(128);
                     let start = now();
                     black_box(world.publish(message));
-                    black_box(world.core.poll_wakes());
+                    black_box(std::mem::take(world.core.outputs().wakes));
                     spent += start.elapsed();
                     world.drain();
                 }
@@ -137,7 +137,7 @@ fn read(criterion: &mut Criterion) {
                     for _ in 0..messages {
                         world.publish(payload(128));
                     }
-                    let woken = world.core.poll_wakes();
+                    let woken = std::mem::take(world.core.outputs().wakes);
                     assert_eq!(woken.len(), readers);
                     let start = now();
                     for key in woken {

@@ -16,11 +16,11 @@
 //! |---|---|---|---|
 //! | reports an event from outside | `handle_*` | `&mut self`, the event, `now` | `handle_frame` |
 //! | does what the application asks for | a verb | `&mut self` | `publish`, `close` |
-//! | returns what to do next | `poll_*` | `&mut self` | `poll_transmit`, `poll_event`, `poll_timeout` |
+//! | returns what to do next | `poll_*` | `&mut self` | `poll_transmit`, `poll_work`, `poll_timeout` |
 //! | returns the current state | a noun | `&self` | `replica`, `position` |
 //!
-//! After each call of the first two kinds, call the `poll_*` methods until they return nothing, then
-//! wait for the next input or for the instant that `poll_timeout` names.
+//! After each call of the first two kinds, empty the core's [`Outputs`], which also name the lanes to
+//! poll. Then wait for the next input or for the instant that `poll_timeout` names.
 //!
 //! # Reading order
 //!
@@ -85,7 +85,7 @@ pub use audience::{Audience, AudienceKey, Person};
 pub use closure::{Closure, Closures};
 pub use core::{
     Acknowledgement, Attached, Core, Ended, Event, ExclusiveReader, Fate, Lag, LimitKind, Limits,
-    NearLimit, Pending, PostKey, Push, Refused, Scheduled, Usage, Verdict, WatchKey,
+    NearLimit, Outputs, Pending, PostKey, Push, Refused, Scheduled, Usage, Verdict, WatchKey,
 };
 pub use durability::{Durability, Level, SlowConsumers};
 pub use entry::Entry;

@@ -92,9 +92,9 @@ impl World {
         let core = self.cores.get_mut(&node).unwrap();
         let before = core.replica().session_count();
         act(core, self.now);
-        while core.poll_event().is_some() {}
-        core.poll_wakes();
-        core.poll_lanes();
+        core.outputs().events.clear();
+        core.outputs().wakes.clear();
+        core.outputs().lanes.clear();
         let came = core.replica().session_count().saturating_sub(before);
         self.most_at_once = came.max(self.most_at_once);
     }

@@ -50,8 +50,8 @@ impl World {
         for &key in &self.readers {
             while !self.core.read(key, ALL).is_empty() {}
         }
-        self.core.poll_wakes();
-        self.core.poll_lanes();
+        self.core.outputs().wakes.clear();
+        self.core.outputs().lanes.clear();
         for &peer in &self.peers {
             for lane in Lane::ALL {
                 self.core.poll_transmit(peer, lane, usize::MAX, self.now);

@@ -20,6 +20,7 @@ mod turns;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     hash::BuildHasherDefault,
+    mem::take,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
@@ -39,7 +40,8 @@ use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
         Attached, AttachmentKey, AudienceKey, Close, CloseReason, Core, Detachment, Event, Holder,
-        Lane, Limits, NodeEvent, Post, PostKey, Posted, Session, Verdict, WatchKey,
+        Lane, Limits, NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict,
+        WatchKey,
     },
 };
 pub(crate) use figures::Counted;
@@ -93,7 +95,8 @@ struct State {
     core: Core,
     /// One for each task that serves an attachment, until that task drops the attachment.
     slots: HashMap<AttachmentKey, Slot, BuildHasherDefault<KeyHasher>>,
-    subscribers: subscribers::Subscribers,
+    /// The tasks that wait for messages, at most one for each subscription.
+    subscribers: BTreeMap<SubscriptionKey, Waker>,
     /// Callers that wait for the outcome of a message.
     watchers: BTreeMap<WatchKey, oneshot::Sender<Verdict>>,
     /// Callers that wait for the outcome of a post.
@@ -483,15 +486,17 @@ impl Drop for Hub {
 }
 
 impl State {
+    /// Turns the core's outputs into the work that follows once the lock is released.
     fn collect(&mut self, now: Instant) -> Due {
         self.now = now;
         let mut due = Due::default();
-        while let Some(event) = self.core.poll_event() {
+        let mut out = self.core.outputs();
+        while let Some(event) = out.events.pop_front() {
             match event {
                 Event::SessionEnded { session, reason } => {
                     due.calls.push((session, Call::Disconnect(reason)));
                 }
-                Event::Pushed { session, .. } => due.calls.push((session, Call::Push)),
+                Event::Pushed { session } => due.calls.push((session, Call::Push)),
                 Event::NodeDied { session } => {
                     due.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }
@@ -507,30 +512,34 @@ impl State {
         if let Some(early) = &mut self.early {
             early.append(&mut due.calls);
         }
-        let wakes = self.core.poll_wakes();
-        due.wakers.reserve(wakes.len());
-        for key in wakes {
+        due.wakers.reserve(out.wakes.len());
+        for key in take(out.wakes) {
             due.wakers.extend(self.slots.get_mut(&key).and_then(|slot| slot.waker.take()));
         }
-        due.wakers.extend(self.subscribers.take(self.core.poll_subscriptions()));
-        for (key, verdict) in self.core.poll_verdicts() {
+        for key in take(out.subscriptions) {
+            due.wakers.extend(self.subscribers.remove(&key));
+        }
+        for (key, verdict) in take(out.verdicts) {
             due.settled.extend(self.samples.settle(key, verdict, now));
             due.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
         }
-        for (key, posted) in self.core.poll_posted() {
+        for (key, posted) in take(out.posted) {
             due.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
         }
-        let answers = self.core.poll_answers();
-        due.answered.extend(answers.into_iter().filter_map(|it| self.questions.take(it)));
-        let ended = self.core.poll_ended().into_iter();
-        due.answered.extend(ended.flat_map(|session| self.questions.end(session)));
-        let changed = self.core.poll_audiences();
-        due.audiences.extend(changed.iter().filter_map(|key| self.audiences.get(key).cloned()));
-        due.lanes = self.core.poll_lanes_due();
+        for answer in take(out.answers) {
+            due.answered.extend(self.questions.take(answer));
+        }
+        for session in take(out.ended) {
+            due.answered.extend(self.questions.end(session));
+        }
+        while let Some(key) = out.audiences.pop_first() {
+            due.audiences.extend(self.audiences.get(&key).cloned());
+        }
+        due.lanes = take(out.lanes);
+        due.has_news = take(out.has_news);
+        due.has_asked = take(out.has_asked);
+        due.events = out.node_events(now);
         due.is_store_due = self.core.has_work();
-        due.has_news = self.core.poll_news();
-        due.has_asked = self.core.poll_asked();
-        due.events = self.core.poll_node_events(now);
         let next = self.next_timeout();
         due.is_sweep_earlier =
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));

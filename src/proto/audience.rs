@@ -171,7 +171,7 @@ pub(super) struct Audiences {
     watches: BTreeMap<AudienceKey, Watch>,
     /// Who is watched in which audience, and by which watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
-    changed: BTreeSet<AudienceKey>,
+    pub(super) changed: BTreeSet<AudienceKey>,
 }
 
 impl Audiences {
@@ -329,11 +329,6 @@ impl Audiences {
         }
     }
 
-    /// Returns the audiences and watches that have changed since the last call.
-    pub(super) fn take_changed(&mut self) -> BTreeSet<AudienceKey> {
-        std::mem::take(&mut self.changed)
-    }
-
     fn fresh_key(&mut self) -> AudienceKey {
         self.last.0 += 1;
         self.last
@@ -401,7 +396,7 @@ mod tests {
         let mut see = |session, is_attached, now| {
             audiences.update(key, &seen(session, Some("ana"), is_attached, now), true, now);
             audiences.expire(now);
-            (audiences.get(key).unwrap().len(), !audiences.take_changed().is_empty())
+            (audiences.get(key).unwrap().len(), !std::mem::take(&mut audiences.changed).is_empty())
         };
         assert_eq!(see(1, true, now), (1, true));
         assert_eq!(see(2, true, now), (1, false), "a second window changes nothing");
@@ -430,7 +425,7 @@ mod tests {
         assert_eq!(audiences.take_watched(watch), [(bob.clone(), true)]);
         let here = audiences.watched(watch).into_iter().map(|it| it.principal);
         assert_eq!(here.collect::<Vec<_>>(), [Some(bob)]);
-        assert_eq!(audiences.take_changed(), [key, watch, elsewhere].into());
+        assert_eq!(std::mem::take(&mut audiences.changed), [key, watch, elsewhere].into());
         audiences.update(key, &seen(2, Some("cid"), false, now), true, now);
         assert!(audiences.leave(watch, now) && audiences.leave(elsewhere, now));
         audiences.expire(now + UNUSED_FOR);

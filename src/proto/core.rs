@@ -4,7 +4,7 @@
 //!   application, clients                                        peers
 //!   publish, attach, join, ...  ---->  +--------+  <----  handle_frame, handle_link_up, ...
 //!   read, mark, acknowledge     <---->  |  Core  |
-//!   poll_event, poll_wake       <----  +--------+  ---->  poll_transmit, one lane at a time
+//!   outputs                     <----  +--------+  ---->  poll_transmit, one lane at a time
 //!                                        ^
 //!                                        |  handle_timeout, at poll_timeout
 //! ```
@@ -23,6 +23,7 @@ mod journaling;
 mod limits;
 mod links;
 mod near_limits;
+mod outputs;
 mod posts;
 mod presence;
 mod pushes;
@@ -50,6 +51,7 @@ pub use exclusive::ExclusiveReader;
 pub use explain::{Fate, Pending};
 pub use limits::{Limits, Refused};
 pub use near_limits::{LimitKind, NearLimit};
+pub use outputs::{Ended, Event, Outputs};
 pub use posts::PostKey;
 pub use pushes::{Acknowledgement, Push};
 pub use schedules::Scheduled;
@@ -69,8 +71,8 @@ use schedules::Schedules;
 use takeover::Takeovers;
 
 use super::{
-    Accounting, AttachmentKey, Change, CloseReason, Detachment, Membership, NodeEvent, Op,
-    Position, Recipients, Replica, Session, SessionState, Tail, TopicKey,
+    Accounting, AttachmentKey, Change, CloseReason, Detachment, Membership, Op, Position,
+    Recipients, Replica, SessionState, Tail, TopicKey,
     attachment::Attachments,
     audience::Audiences,
     entry::GAP_KEY,
@@ -83,60 +85,6 @@ use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     message::Message,
 };
-
-/// An event that the runtime has to act on.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Event {
-    /// An attachment has ended, and the runtime must close its connection.
-    AttachmentEnded {
-        /// The attachment.
-        key: AttachmentKey,
-        /// The reason.
-        why: Ended,
-    },
-    /// A push is open, and this node's handler must receive it after the pushes before it: see
-    /// [`Core::begin_push`].
-    Pushed {
-        /// The session that sent it.
-        session: Session,
-        /// The client's key for it.
-        key: PushKey,
-    },
-    /// The node of a client has died, and this node must notify the handler of the client's session.
-    NodeDied {
-        /// The session.
-        session: Session,
-    },
-    /// A client has been connected to this node all along, although another node took this one for dead.
-    /// This node must notify the handler.
-    NeverGone {
-        /// The session.
-        session: Session,
-    },
-    /// A session has ended, and this node must notify its handler.
-    SessionEnded {
-        /// The session in its last state.
-        session: Session,
-        /// The reason.
-        reason: CloseReason,
-    },
-}
-
-/// The reason why an attachment has ended although its connection has not.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum Ended {
-    /// The session has ended.
-    Closed(CloseReason),
-    /// The client did not read fast enough: see
-    /// [`SlowConsumers::Close`](crate::SlowConsumers::Close). Its session is detached.
-    Slow,
-    /// The client must connect again: see [`Core::resume`]. Its session is detached.
-    Resumed,
-    /// The session has a newer attachment, here or on another node.
-    Superseded,
-}
 
 /// The result of attaching a client.
 #[derive(Clone, Copy, Debug)]
@@ -209,8 +157,7 @@ pub struct Core {
     published: Option<MessageId>,
     /// True once this node is about to leave.
     leaving: bool,
-    /// True if peers or the disk have reported or done something since the last
-    /// [`poll_news`](Self::poll_news).
+    /// See [`Outputs::has_news`].
     news: bool,
     /// True while changes are being handled. Changes that they cause are then queued.
     is_handling: bool,
@@ -445,39 +392,9 @@ impl Core {
         self.flight.set_now(now);
     }
 
-    /// Starts or stops the recording of events for [`poll_node_events`](Self::poll_node_events).
+    /// Starts or stops the recording of events for [`Outputs::node_events`].
     pub fn set_followed(&mut self, is_followed: bool) {
         self.replica.topics_mut().ledger.events.set_followed(is_followed);
-    }
-
-    /// Returns the recorded events since the last call. Dropped messages are reported once a second.
-    pub fn poll_node_events(&mut self, now: Instant) -> Vec<NodeEvent> {
-        self.replica.topics_mut().ledger.events.poll(now)
-    }
-
-    /// Returns the next event that the runtime has to act on.
-    pub fn poll_event(&mut self) -> Option<Event> {
-        self.events.pop_front()
-    }
-
-    /// Returns the attachments that were waiting and have something to read now.
-    pub fn poll_wakes(&mut self) -> Vec<AttachmentKey> {
-        std::mem::take(&mut self.wakes)
-    }
-
-    /// Returns the lanes on which there may be something to send to some peer.
-    pub fn poll_lanes(&mut self) -> BTreeSet<Lane> {
-        self.poll_lanes_due().into_iter().map(|(lane, _)| lane).collect()
-    }
-
-    /// Returns the lanes on which there may be something to send, each with the peer, or `None` for all peers.
-    pub fn poll_lanes_due(&mut self) -> BTreeSet<(Lane, Option<NodeId>)> {
-        std::mem::take(&mut self.lanes_due)
-    }
-
-    /// Returns whether peers or the disk have reported or done something since the last call.
-    pub fn poll_news(&mut self) -> bool {
-        std::mem::take(&mut self.news)
     }
 
     /// Returns the id of this node.
@@ -523,7 +440,7 @@ impl Core {
                 Change::Missing { topic, before } => {
                     self.subscriptions.handle_missing(&topic, &before);
                 }
-                Change::Pushed { session, key } => self.tell_of_push(session, key),
+                Change::Pushed { session, key } => self.tell_of_push(session, &key),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
                 Change::TopicClosed => self.leave_closed(now),

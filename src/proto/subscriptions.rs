@@ -374,7 +374,7 @@ pub(super) struct Subscriptions {
     named: BTreeMap<TopicName, BTreeSet<SubscriptionKey>>,
     /// The subscriptions to patterns.
     patterns: BTreeSet<SubscriptionKey>,
-    wakes: Vec<SubscriptionKey>,
+    pub(super) wakes: Vec<SubscriptionKey>,
 }
 
 impl Subscriptions {
@@ -540,10 +540,6 @@ impl Subscriptions {
     pub(super) fn wake_all(&mut self) {
         let keys: Vec<_> = self.all.keys().copied().collect();
         keys.into_iter().for_each(|key| self.wake(key));
-    }
-
-    pub(super) fn poll_wakes(&mut self) -> Vec<SubscriptionKey> {
-        std::mem::take(&mut self.wakes)
     }
 
     /// Lowers `settled`, the position up to which everybody has the messages of a topic, to what all

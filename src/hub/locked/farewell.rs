@@ -112,7 +112,8 @@ impl State {
             slot.ended.get_or_insert_with(|| close.clone());
             wakers.extend(slot.waker.take());
         }
-        wakers.extend(self.subscribers.take_all()); // The core may have forgotten them.
+        // A new core does not know the subscriptions, and would never wake them.
+        wakers.extend(std::mem::take(&mut self.subscribers).into_values());
         wakers
     }
 }

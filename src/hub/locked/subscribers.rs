@@ -1,31 +1,12 @@
 //! Wakes the tasks that wait for messages of a subscription.
 
-use std::{
-    collections::BTreeMap,
-    task::{Context, Poll, Waker},
-};
+use std::task::{Context, Poll};
 
 use super::Hub;
 use crate::proto::{Budget, Position, Reading, Selection, StartAt, SubscriptionKey};
 
 /// The most that a subscriber takes at once, which bounds what it holds outside the log.
 const BUDGET: Budget = Budget { messages: 64, bytes: 1 << 20 };
-
-/// The tasks that wait, one for each subscription at most.
-#[derive(Debug, Default)]
-pub(super) struct Subscribers(BTreeMap<SubscriptionKey, Waker>);
-
-impl Subscribers {
-    /// Removes and returns the tasks that wait for these subscriptions.
-    pub(super) fn take(&mut self, keys: Vec<SubscriptionKey>) -> impl Iterator<Item = Waker> {
-        keys.into_iter().filter_map(|key| self.0.remove(&key))
-    }
-
-    /// Removes and returns all tasks.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
-        std::mem::take(&mut self.0).into_values()
-    }
-}
 
 impl Hub {
     /// Begins a subscription: see [`Core::subscribe`](crate::proto::Core::subscribe). The caller must end it.
@@ -58,7 +39,7 @@ impl Hub {
     ) -> Poll<Option<Vec<Reading>>> {
         self.locked(|state| match state.core.read_subscription(key, BUDGET) {
             Some(read) if read.is_empty() => {
-                state.subscribers.0.insert(key, cx.waker().clone());
+                state.subscribers.insert(key, cx.waker().clone());
                 Poll::Pending
             }
             read => Poll::Ready(read),
@@ -71,7 +52,7 @@ impl Hub {
     pub(crate) fn unsubscribe(&self, key: SubscriptionKey) {
         let _ = self.try_locked(|state| {
             state.core.unsubscribe(key);
-            state.subscribers.0.remove(&key)
+            state.subscribers.remove(&key)
         });
     }
 }

@@ -276,7 +276,7 @@ impl Core {
 
     /// Records the end of a session.
     pub(super) fn note_closed(&mut self, session: &Session, reason: CloseReason) {
-        self.end_questions(session.id);
+        self.pushes.ended.push(session.id);
         self.flight.record(session.id, Happened::Closed(reason));
         let (session, node) = (session.id, session.claim.node);
         self.tell(|| NodeEvent::SessionClosed { session, node, reason });

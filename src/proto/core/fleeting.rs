@@ -153,7 +153,7 @@ mod tests {
         }
         assert_eq!(carry(&mut a, &mut b, now), 1, "only the latest waits");
         assert_eq!((read(&mut a, one), read(&mut b, two)), (vec![], vec!["ana types more".into()]));
-        assert_eq!(b.poll_wakes(), [two]);
+        assert_eq!(std::mem::take(b.outputs().wakes), [two]);
 
         let alone = say(1, TopicName::private(session(2)), Recipients::Everyone, "psst");
         a.publish_fleeting(&alone).unwrap();

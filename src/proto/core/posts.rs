@@ -48,7 +48,7 @@ struct Taken {
 pub(super) struct Posts {
     made: u64,
     taken: BTreeMap<PostKey, Taken>,
-    posted: Vec<(PostKey, Posted)>,
+    pub(super) posted: Vec<(PostKey, Posted)>,
 }
 
 impl Posts {
@@ -59,7 +59,7 @@ impl Posts {
 }
 
 impl Core {
-    /// Accepts a client's post. [`poll_posted`](Self::poll_posted) returns what became of it.
+    /// Accepts a client's post. Its result appears in the [outputs](Self::outputs).
     pub fn post(&mut self, post: Post, now: Instant) -> PostKey {
         let key = self.posts.make();
         match self.replica.session(post.session).map(|known| known.claim.node) {
@@ -76,11 +76,6 @@ impl Core {
         for peer in self.peers.values_mut() {
             peer.handed_on.remove(key);
         }
-    }
-
-    /// Returns what became of posts, each once.
-    pub fn poll_posted(&mut self) -> Vec<(PostKey, Posted)> {
-        std::mem::take(&mut self.posts.posted)
     }
 
     /// Sets the name of the series of requests to which an attachment's marks belong, if its client confirms

@@ -83,11 +83,6 @@ impl Core {
         self.audience(self.audiences.find(None)?).map(Audience::len)
     }
 
-    /// Returns the audiences and watches in which somebody has come or gone since the last call.
-    pub fn poll_audiences(&mut self) -> BTreeSet<AudienceKey> {
-        self.audiences.take_changed()
-    }
-
     /// Sets an attribute of a session to a value in JSON, or removes it.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ pub enum Push {
     /// The push is accepted, now or before. [`Core::read`] will return an [`Acknowledgement`].
     Accepted,
     /// The push cannot be accepted yet: too many are open, or the session is being taken over.
-    /// [`Core::poll_wakes`] returns the attachment when the client may try again.
+    /// The attachment is [woken](super::Outputs::wakes) when the client may try again.
     Later,
     /// The push is refused, and always will be.
     Refused(Refused),
@@ -83,9 +83,9 @@ pub(super) struct Pushes {
     /// The sessions with a push that waits for earlier ones, and until when it waits.
     patient: BTreeSet<(Instant, SessionId)>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
-    answers: Vec<(SessionId, PushKey, Message)>,
+    pub(super) answers: Vec<(SessionId, PushKey, Message)>,
     /// The sessions whose clients will answer no more questions.
-    ended: Vec<SessionId>,
+    pub(super) ended: Vec<SessionId>,
     /// The sessions to be closed once all their pushes are handled.
     pub(super) closing: BTreeMap<SessionId, CloseReason>,
 }
@@ -250,7 +250,7 @@ impl Core {
         if is_own && !is_idle {
             // The handler may wait for an answer of this client, and the session for the handler.
             if self.pushes.closing.insert(session, reason).is_none() {
-                self.end_questions(session);
+                self.pushes.ended.push(session);
             }
         } else {
             self.pushes.closing.remove(&session);
@@ -275,25 +275,9 @@ impl Core {
         }
     }
 
-    /// Returns the pushes that answer questions of the application, on whichever node it asked, with the sessions
-    /// that sent them. A push may be returned more than once.
-    pub fn poll_answers(&mut self) -> Vec<(SessionId, PushKey, Message)> {
-        std::mem::take(&mut self.pushes.answers)
-    }
-
     /// Returns whether a session ends as soon as all pushes of its client are handled.
     pub fn is_ending(&self, session: SessionId) -> bool {
         self.pushes.closing.contains_key(&session)
-    }
-
-    /// Returns the sessions that have ended since the last call, and those that [are ending](Self::is_ending) since
-    /// then. A session may be returned more than once.
-    pub fn poll_ended(&mut self) -> Vec<SessionId> {
-        std::mem::take(&mut self.pushes.ended)
-    }
-
-    pub(super) fn end_questions(&mut self, session: SessionId) {
-        self.pushes.ended.push(session);
     }
 
     fn note_answer(&mut self, session: SessionId, key: &PushKey) {
@@ -304,16 +288,16 @@ impl Core {
     }
 
     /// Queues an event about a push for the handler, if this node owns the session.
-    pub(super) fn tell_of_push(&mut self, session: SessionId, key: PushKey) {
+    pub(super) fn tell_of_push(&mut self, session: SessionId, key: &PushKey) {
         if key.answered().is_some() {
-            self.note_answer(session, &key);
+            self.note_answer(session, key);
         }
         self.wake_if_patient(session);
         if let Some(known) = self.replica.session(session)
             && known.claim.node == self.id
             && !self.is_taking_over(session)
         {
-            self.events.push_back(Event::Pushed { session: known.clone(), key });
+            self.events.push_back(Event::Pushed { session: known.clone() });
         }
     }
 
@@ -323,7 +307,7 @@ impl Core {
         let open: Vec<_> =
             inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone())).collect();
         for key in open {
-            self.tell_of_push(session, key);
+            self.tell_of_push(session, &key);
         }
     }
 

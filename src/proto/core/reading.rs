@@ -13,7 +13,7 @@ use crate::{
 
 impl Core {
     /// Returns what an attachment must write next, as far as `budget` allows. Unless there is
-    /// [more](Batch::more), the attachment then waits, and [`poll_wakes`](Self::poll_wakes) returns it once
+    /// [more](Batch::more), the attachment then waits, and is [woken](super::Outputs::wakes) once
     /// there is something to read.
     pub fn read(&mut self, key: AttachmentKey, budget: Budget) -> Batch {
         let mut batch = Batch::default();

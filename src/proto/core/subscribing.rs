@@ -33,7 +33,7 @@ impl Core {
     }
 
     /// Returns what a subscription reads next, as far as `budget` allows. If that is nothing,
-    /// [`poll_subscriptions`](Self::poll_subscriptions) returns the subscription once there is something.
+    /// the subscription is [woken](super::Outputs::subscriptions) once there is something.
     /// Returns `None` for a subscription that has ended.
     pub fn read_subscription(
         &mut self,
@@ -51,11 +51,6 @@ impl Core {
         }
         let (topics, applied) = (self.replica.topics(), self.replica.applied());
         self.subscriptions.read(key, topics, applied, budget)
-    }
-
-    /// Returns the subscriptions that were waiting and may have something to read now.
-    pub fn poll_subscriptions(&mut self) -> Vec<SubscriptionKey> {
-        self.subscriptions.poll_wakes()
     }
 
     /// Sets how much is kept for later readers of the topics that match. The first match counts.
@@ -184,11 +179,11 @@ mod tests {
         let from_now = subscribe(&mut core, one("/a"), &StartAt::Now);
         let oldest = subscribe(&mut core, one("/a"), &StartAt::Oldest);
         assert!(read(&mut core, from_now, ALL).0.is_empty());
-        assert_eq!(core.poll_subscriptions(), []);
+        assert_eq!(std::mem::take(core.outputs().subscriptions), []);
         publish(&mut core, "/b", "other", now);
-        assert_eq!(core.poll_subscriptions(), []);
+        assert_eq!(std::mem::take(core.outputs().subscriptions), []);
         publish(&mut core, "/a", "2", now);
-        assert_eq!(core.poll_subscriptions(), [from_now]);
+        assert_eq!(std::mem::take(core.outputs().subscriptions), [from_now]);
         assert_eq!(read(&mut core, from_now, ALL).0, ["2"]);
         let (texts, position) = read(&mut core, oldest, Budget { messages: 1, bytes: 9 });
         assert_eq!(texts, ["1"]);

@@ -71,8 +71,8 @@ pub(super) struct Takeovers {
     /// first.
     by_owner: BTreeMap<NodeId, BTreeSet<(Option<Seq>, SessionId)>>,
     dues: BTreeSet<(Instant, SessionId)>,
-    /// True if a last owner was asked since the last [`Core::poll_asked`].
-    has_asked: bool,
+    /// See [`Outputs::has_asked`](super::Outputs::has_asked).
+    pub(super) has_asked: bool,
     /// For each origin, up to where this node's journal is recorded to follow that origin's journal.
     followed: BTreeMap<NodeId, Seq>,
     /// For each origin, its operations that wait for those that they follow.
@@ -164,7 +164,7 @@ impl Takeovers {
 
 impl Core {
     /// Returns whether a client must not be read from yet, as what it sent to its last node may still be on
-    /// its way. [`poll_wakes`](Self::poll_wakes) returns its attachment once it may be read from.
+    /// its way. Its attachment is [woken](super::Outputs::wakes) once it may be read from.
     pub fn is_taking_over(&self, session: SessionId) -> bool {
         self.takeovers.holds(session)
     }
@@ -264,11 +264,6 @@ impl Core {
         {
             attachment.epoch = epoch;
         }
-    }
-
-    /// Returns whether the last owners of more sessions were asked since the last call.
-    pub fn poll_asked(&mut self) -> bool {
-        std::mem::take(&mut self.takeovers.has_asked)
     }
 
     /// Returns the nodes that have not reported yet how far clients of theirs have read.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem::take,
     time::{Duration, Instant},
 };
 
@@ -175,7 +176,7 @@ fn a_session_can_be_closed_from_any_node() {
         for core in nodes.cores.values() {
             assert!(core.replica().session(session()).is_none(), "{closer} closes on {owner}");
         }
-        let ended = nodes.get(owner).poll_event();
+        let ended = nodes.get(owner).outputs().events.pop_front();
         let why = Ended::Closed(CloseReason::Application);
         assert!(matches!(ended, Some(Event::AttachmentEnded { why: told, .. }) if told == why));
     }
@@ -406,10 +407,10 @@ fn a_node_that_was_taken_for_dead_keeps_its_clients() {
         assert_eq!(owner(core), one);
     }
     // The handler on each side learns what that side believes, and the client notices nothing.
-    assert!(matches!(nodes.get(2).poll_event(), Some(Event::NodeDied { .. })));
-    assert!(matches!(nodes.get(1).poll_event(), Some(Event::NeverGone { .. })));
+    assert!(matches!(nodes.get(2).outputs().events.pop_front(), Some(Event::NodeDied { .. })));
+    assert!(matches!(nodes.get(1).outputs().events.pop_front(), Some(Event::NeverGone { .. })));
     for core in nodes.cores.values_mut() {
-        assert!(core.poll_event().is_none());
+        assert!(core.outputs().events.pop_front().is_none());
     }
     assert_eq!(nodes.receive(1, key), 1);
 }
@@ -445,19 +446,19 @@ fn a_message_is_reported_as_stored_on_as_many_nodes_as_there_are() {
     let id = core.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
     let [none, all, more] = [0, 2, 3].map(|nodes| core.watch_stored(id, nodes));
     let stored = |nodes, short| Verdict::Stored { nodes, short };
-    assert_eq!(core.poll_verdicts(), [(none, stored(0, false))]);
+    assert_eq!(take(core.outputs().verdicts), [(none, stored(0, false))]);
     nodes.settle();
     let core = nodes.get(1);
-    assert_eq!(core.poll_verdicts(), [(all, stored(2, false)), (more, stored(2, true))]);
+    assert_eq!(take(core.outputs().verdicts), [(all, stored(2, false)), (more, stored(2, true))]);
 
     let core = nodes.get(1);
     core.handle_link_down(NodeId::from_bits(2)); // The next message does not get there.
     let id = core.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
     let both = core.watch_stored(id, 2);
     core.handle_frame(NodeId::from_bits(3), have(1, id.seq.next()), now);
-    assert_eq!(core.poll_verdicts(), [], "the other may yet store it");
+    assert_eq!(take(core.outputs().verdicts), [], "the other may yet store it");
     core.handle_dead(NodeId::from_bits(2), now);
-    assert_eq!(core.poll_verdicts(), [(both, stored(1, true))]);
+    assert_eq!(take(core.outputs().verdicts), [(both, stored(1, true))]);
 }
 
 /// Goal: news of other sessions is no reason to search for one that lacks a message.
@@ -481,13 +482,13 @@ fn only_the_laggard_of_a_message_triggers_a_new_search() {
     let id = core.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
     let watch = core.watch_settled(id);
     while let Some(key) = keys.pop() {
-        assert_eq!((core.watches.looks, core.poll_verdicts()), (1, vec![]));
+        assert_eq!((core.watches.looks, take(core.outputs().verdicts)), (1, vec![]));
         core.read(key, ALL);
         let mark = core.mark(key).unwrap();
         core.acknowledge(key, mark);
     }
     let settled = Verdict::Settled(Some(Ending::Acknowledged));
-    assert_eq!((core.watches.looks, core.poll_verdicts()), (2, vec![(watch, settled)]));
+    assert_eq!((core.watches.looks, take(core.outputs().verdicts)), (2, vec![(watch, settled)]));
 }
 
 #[test]
@@ -501,7 +502,7 @@ fn a_message_does_not_wait_for_a_session_that_it_excludes() {
     let id = core.publish(&topic(), others, Message::from("m"), now).unwrap();
     let watch = core.watch_settled(id);
     let settled = Verdict::Settled(Some(Ending::Acknowledged));
-    assert_eq!(core.poll_verdicts(), [(watch, settled)]);
+    assert_eq!(take(core.outputs().verdicts), [(watch, settled)]);
 }
 
 #[test]
@@ -524,7 +525,7 @@ fn a_node_reports_the_fate_of_a_message() {
     let ended = Fate::Ended { topic: topic(), ending: Ending::Expired };
     assert_eq!(nodes.get(1).fate(id), ended);
     let expired = Verdict::Settled(Some(Ending::Expired));
-    assert_eq!(nodes.get(2).poll_verdicts(), [(watch, expired)]);
+    assert_eq!(take(nodes.get(2).outputs().verdicts), [(watch, expired)]);
     let tally = nodes.get(2).accounting().published;
     assert_eq!((tally.accepted, tally.expired, tally.unaccounted()), (1, 1, 0));
     assert_eq!(nodes.get(1).accounting().published.accepted, 0);
@@ -557,11 +558,14 @@ fn another_node_notifies_the_handler_if_the_owner_has_died() {
     let now = nodes.now;
     nodes.cores.remove(&NodeId::from_bits(1));
     nodes.get(2).close(session(), CloseReason::Application, now);
-    assert!(nodes.get(2).poll_event().is_none(), "the owner, which seems to live, does it");
+    assert!(
+        nodes.get(2).outputs().events.pop_front().is_none(),
+        "the owner, which seems to live, does it"
+    );
     nodes.get(2).handle_dead(NodeId::from_bits(1), now + Duration::from_secs(2));
-    let told = nodes.get(2).poll_event();
+    let told = nodes.get(2).outputs().events.pop_front();
     assert!(matches!(told, Some(Event::SessionEnded { session: it, .. }) if it.id == session()));
-    assert!(nodes.get(2).poll_event().is_none());
+    assert!(nodes.get(2).outputs().events.pop_front().is_none());
 }
 
 /// Goal: any node can make a session join a topic, in whatever order other nodes hear of the two.

@@ -55,7 +55,7 @@ pub(super) struct Watches {
     storing: BTreeMap<WatchKey, usize>,
     /// The messages of this node that are on their way to its disk.
     drying: BTreeSet<WatchKey>,
-    verdicts: Vec<(WatchKey, Verdict)>,
+    pub(super) verdicts: Vec<(WatchKey, Verdict)>,
     /// How often a laggard was searched for.
     #[cfg(test)]
     pub(super) looks: usize,
@@ -126,11 +126,6 @@ impl Core {
         self.watches.drying.remove(&key);
         self.end_settling(key);
         self.watches.verdicts.retain(|(over, _)| *over != key);
-    }
-
-    /// Returns the results of watches, each once.
-    pub fn poll_verdicts(&mut self) -> Vec<(WatchKey, Verdict)> {
-        std::mem::take(&mut self.watches.verdicts)
     }
 
     /// Returns the topic and the recipients of a message that is still kept. Newer messages are found sooner.

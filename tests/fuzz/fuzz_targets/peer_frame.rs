@@ -108,7 +108,7 @@ impl Node {
         core.handle_link_down(peer());
         core.handle_dead(peer(), now);
         core.handle_timeout(now + Duration::from_secs(1_000));
-        while core.poll_event().is_some() {}
+        core.outputs().events.clear();
     }
 }
 

@@ -186,13 +186,13 @@ impl World {
 
     fn handle_events(&mut self) {
         for (core, attachments) in self.nodes.iter_mut().zip(&mut self.attachments) {
-            while let Some(event) = core.poll_event() {
+            while let Some(event) = core.outputs().events.pop_front() {
                 if let Event::AttachmentEnded { key, .. } = event {
                     attachments.retain(|(attachment, _)| *attachment != key);
                 }
             }
-            core.poll_wakes();
-            core.poll_lanes();
+            core.outputs().wakes.clear();
+            core.outputs().lanes.clear();
         }
     }
 

@@ -152,7 +152,7 @@ impl World {
             }
         }
         loop {
-            for (lane, to) in self.core_mut(node).poll_lanes_due() {
+            for (lane, to) in std::mem::take(self.core_mut(node).outputs().lanes) {
                 let at = lane_index(lane);
                 for peer in 0..self.nodes.len() {
                     let is_meant = to.is_none_or(|to| to == self.nodes[peer].id);

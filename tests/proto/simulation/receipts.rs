@@ -23,7 +23,7 @@ impl World {
 
     /// Checks rule S11: each request gets one answer, and the answer is true.
     pub(super) fn check_verdicts(&mut self, node: usize) -> Checked {
-        for (key, verdict) in self.core_mut(node).poll_verdicts() {
+        for (key, verdict) in std::mem::take(self.core_mut(node).outputs().verdicts) {
             let Some(id) = self.asked.remove(&(node, key)) else {
                 return violated("S11 receipts", format!("n{node} was not asked: {verdict:?}"));
             };

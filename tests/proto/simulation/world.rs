@@ -316,16 +316,16 @@ impl World {
 
     /// Carries out what a node requests after a change, and checks its new state.
     pub(super) fn after(&mut self, node: usize) -> Checked {
-        while let Some(event) = self.core_mut(node).poll_event() {
+        while let Some(event) = self.core_mut(node).outputs().events.pop_front() {
             self.handle_event(node, event)?;
         }
-        for key in self.core_mut(node).poll_wakes() {
+        for key in std::mem::take(self.core_mut(node).outputs().wakes) {
             let is_its = |c: &Connection| c.node == node && c.key == key;
             if let Some(connection) = self.connections.iter().rposition(is_its) {
                 self.plan_read(connection);
             }
         }
-        for _ in self.core_mut(node).poll_subscriptions() {
+        for _ in std::mem::take(self.core_mut(node).outputs().subscriptions) {
             self.plan_listening(node);
         }
         self.pump(node);

@@ -296,7 +296,7 @@ impl Cluster {
                     self.worked.extend(entry.message().as_text().map(str::to_owned));
                 }
             }
-            while let Some(event) = node.core.poll_event() {
+            while let Some(event) = node.core.outputs().events.pop_front() {
                 if let Event::AttachmentEnded { key, .. } = event {
                     node.clients.remove(&key);
                 }

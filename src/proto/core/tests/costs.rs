@@ -105,7 +105,9 @@ fn messages_in_quick_succession_are_gathered_for_nodes_without_readers() {
     nodes.settle();
     let core = nodes.get(1);
     let sent_to = |core: &mut Core| {
-        let due = core.poll_lanes_due().into_iter().filter(|(lane, _)| *lane == Lane::Journal);
+        let due = std::mem::take(core.outputs().lanes)
+            .into_iter()
+            .filter(|(lane, _)| *lane == Lane::Journal);
         due.map(|(_, peer)| peer.map(NodeId::to_bits)).collect::<Vec<_>>()
     };
     sent_to(core);

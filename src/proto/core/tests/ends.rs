@@ -15,7 +15,7 @@ fn told(nodes: &mut Nodes) -> Vec<(u64, CloseReason)> {
     nodes.pass(kept + Duration::from_secs(5), Duration::from_secs(1));
     let mut told = Vec::new();
     for core in nodes.cores.values_mut() {
-        while let Some(event) = core.poll_event() {
+        while let Some(event) = core.outputs().events.pop_front() {
             if let Event::SessionEnded { reason, .. } = event {
                 told.push((core.id().to_bits(), reason));
             }
@@ -135,7 +135,7 @@ fn a_stranger_gets_a_session_of_its_own_and_disturbs_nobody() {
     }
     let claim = nodes.get(2).replica().session(session()).unwrap().claim;
     assert_eq!((claim.node, claim.epoch.next()), (NodeId::from_bits(1), Epoch::new(2)));
-    assert!(nodes.get(1).poll_event().is_none(), "its connection goes on");
+    assert!(nodes.get(1).outputs().events.pop_front().is_none(), "its connection goes on");
     assert_eq!(attach(&mut nodes, 2, 300, &alice), (session(), true));
 }
 
@@ -203,7 +203,7 @@ fn publish_many(nodes: &mut Nodes) {
 }
 
 fn is_ended(nodes: &mut Nodes, key: AttachmentKey) -> bool {
-    let ended = nodes.get(1).poll_event();
+    let ended = nodes.get(1).outputs().events.pop_front();
     matches!(ended, Some(Event::AttachmentEnded { key: told, why: Ended::Slow }) if told == key)
 }
 
@@ -212,7 +212,7 @@ fn a_slow_client_gets_a_gap_if_that_is_the_policy() {
     let (mut nodes, key) = begin(SlowConsumers::Gap);
     publish_many(&mut nodes);
     nodes.pass(Duration::from_secs(1), Duration::from_millis(100));
-    assert!(nodes.get(1).poll_event().is_none());
+    assert!(nodes.get(1).outputs().events.pop_front().is_none());
     let batch = nodes.get(1).read(key, ALL);
     assert_eq!((batch.gaps.len(), batch.entries.len()), (1, 10));
     assert_eq!(nodes.get(1).deliveries().slow, 1);
@@ -241,7 +241,10 @@ fn a_slow_client_is_closed_if_that_is_the_policy_and_then_gets_the_gap() {
     assert_eq!(presence, Some(Presence::Detached(Detachment::Slow)));
     let key = nodes.attach(1);
     nodes.pass(Duration::from_secs(1), Duration::from_millis(100));
-    assert!(nodes.get(1).poll_event().is_none(), "a client that is back is not slow");
+    assert!(
+        nodes.get(1).outputs().events.pop_front().is_none(),
+        "a client that is back is not slow"
+    );
     let batch = nodes.get(1).read(key, ALL);
     assert_eq!((batch.gaps.len(), batch.entries.len()), (1, 10));
     publish_many(&mut nodes);
@@ -263,6 +266,6 @@ fn a_client_that_keeps_up_is_not_closed_whatever_is_dropped() {
             "it has them, but does not confirm"
         );
         nodes.pass(Duration::from_millis(200), Duration::from_millis(100));
-        assert!(nodes.get(1).poll_event().is_none());
+        assert!(nodes.get(1).outputs().events.pop_front().is_none());
     }
 }

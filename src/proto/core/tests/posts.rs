@@ -43,7 +43,7 @@ impl Nodes {
     /// Returns how many pushes of the one post on node `id` are stored, or `None` if it must be posted again.
     fn posted(&mut self, id: u64) -> Option<usize> {
         self.settle();
-        match &self.get(id).poll_posted()[..] {
+        match &std::mem::take(self.get(id).outputs().posted)[..] {
             [(_, Posted::Stored(stored))] => {
                 assert!(stored.iter().all(|it| it.nodes > 1), "{stored:?}");
                 Some(stored.len())
@@ -137,12 +137,12 @@ fn posts_to_forward_are_bounded_and_those_nobody_waits_for_are_not_sent() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach_series(1, SERIES);
     let posts: Vec<_> = (1..=8).map(|number| nodes.post_much(2, number)).collect();
-    assert_eq!(nodes.get(2).poll_posted(), []);
+    assert_eq!(std::mem::take(nodes.get(2).outputs().posted), []);
     let refused = nodes.post_much(2, 9);
-    assert_eq!(nodes.get(2).poll_posted(), [(refused, Posted::Later)]);
+    assert_eq!(std::mem::take(nodes.get(2).outputs().posted), [(refused, Posted::Later)]);
     nodes.get(2).forget_post(posts[0]);
     nodes.post_much(2, 10);
-    assert_eq!(nodes.get(2).poll_posted(), [], "there is room again");
+    assert_eq!(std::mem::take(nodes.get(2).outputs().posted), [], "there is room again");
     let sent = nodes.journal(2, 1, usize::MAX).into_iter().map(|frame| match frame {
         Frame::Post { post, .. } => post.pushes[0].0.clone(),
         frame => panic!("{frame:?}"),
@@ -152,7 +152,7 @@ fn posts_to_forward_are_bounded_and_those_nobody_waits_for_are_not_sent() {
     for number in 11..=18 {
         nodes.post_much(2, number);
     }
-    assert_eq!(nodes.get(2).poll_posted(), [], "nothing waits to be sent");
+    assert_eq!(std::mem::take(nodes.get(2).outputs().posted), [], "nothing waits to be sent");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_post_is_answered_once_it_is_stored() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach_series(1, SERIES);
     let post = nodes.post(1, None, &[1]);
-    assert_eq!(nodes.get(1).poll_posted(), [], "nobody else has it");
+    assert_eq!(std::mem::take(nodes.get(1).outputs().posted), [], "nobody else has it");
     nodes.get(1).forget_post(post);
     assert_eq!(nodes.posted(1), Some(1));
 }
@@ -224,10 +224,10 @@ fn an_attachment_that_waits_for_a_confirmation_is_woken_by_it() {
     nodes.get(1).read(attachment, ALL);
     assert_eq!(nodes.get(1).mark(attachment), None, "one is under way");
     assert!(nodes.get(1).read(attachment, ALL).is_empty());
-    nodes.get(1).poll_wakes();
+    nodes.get(1).outputs().wakes.clear();
     nodes.post(2, Some((SERIES, mark)), &[]);
     assert_eq!(nodes.posted(2), Some(0));
-    assert_eq!(nodes.get(1).poll_wakes(), [attachment]);
+    assert_eq!(std::mem::take(nodes.get(1).outputs().wakes), [attachment]);
     assert!(nodes.get(1).mark(attachment).is_some());
 }
 
@@ -290,7 +290,10 @@ fn a_client_that_is_faster_than_the_news_of_it_gets_nothing_twice() {
         let claim = nodes.get(third).replica().session(session()).unwrap().claim;
         assert_eq!(claim.node, NodeId::from_bits(third), "{first} {second} {third}");
         assert_eq!(nodes.get(third).attachment_of(session()), Some(key), "it is not cut off");
-        assert!(nodes.get(third).poll_wakes().contains(&key), "nobody waits for the first node");
+        assert!(
+            std::mem::take(nodes.get(third).outputs().wakes).contains(&key),
+            "nobody waits for the first node"
+        );
         assert_eq!(poll(&mut nodes, third, key), 0, "{first} {second} {third}");
         nodes.publish(first);
         assert_eq!(poll(&mut nodes, third, key), 1, "{first} {second} {third}");

@@ -22,7 +22,7 @@ impl Nodes {
     fn begun(&mut self, id: u64) -> Vec<PushKey> {
         let (now, core) = (self.now, self.get(id));
         let mut begun = Vec::new();
-        while let Some(event) = core.poll_event() {
+        while let Some(event) = core.outputs().events.pop_front() {
             if let Event::Pushed { session, .. } = event
                 && let Some((key, _)) = core.begin_push(session.id, now)
             {
@@ -100,7 +100,7 @@ fn a_client_is_not_read_from_while_too_many_of_its_pushes_are_not_stored() {
     assert!(taken < 2_000, "{taken}");
     assert_eq!(push(), Push::Later);
     nodes.settle();
-    assert!(nodes.get(1).poll_wakes().contains(&attachment));
+    assert!(std::mem::take(nodes.get(1).outputs().wakes).contains(&attachment));
     assert_eq!(nodes.acknowledged(1, attachment).len(), taken);
     assert_eq!(nodes.push(1, attachment, 1), Push::Accepted);
 }
@@ -254,7 +254,7 @@ fn a_push_waits_for_earlier_ones_that_are_on_their_way() {
         nodes.push(1, attachment, 1);
         let attachment = nodes.attach(2);
         assert_eq!(nodes.push(2, attachment, 3), Push::Later);
-        nodes.get(2).poll_wakes();
+        nodes.get(2).outputs().wakes.clear();
         if is_heard_of {
             let id = MessageId::new(NodeId::from_bits(9), Seq::FIRST);
             let message = Message::from("p");
@@ -265,10 +265,13 @@ fn a_push_waits_for_earlier_ones_that_are_on_their_way() {
         } else {
             nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
             assert_eq!(nodes.push(2, attachment, 3), Push::Later);
-            nodes.get(2).poll_wakes();
+            nodes.get(2).outputs().wakes.clear();
             nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
         }
-        assert!(nodes.get(2).poll_wakes().contains(&attachment), "heard of: {is_heard_of}");
+        assert!(
+            std::mem::take(nodes.get(2).outputs().wakes).contains(&attachment),
+            "heard of: {is_heard_of}"
+        );
         assert_eq!(nodes.push(2, attachment, 3), Push::Accepted);
     }
 }
@@ -369,10 +372,10 @@ fn a_push_at_the_limit_waits_until_another_is_handled() {
     let mut nodes = Nodes::new([1]);
     let attachment = nodes.attach(1);
     let full = (1..).find(|&number| nodes.push(1, attachment, number) == Push::Later).unwrap();
-    let _ = nodes.get(1).poll_wakes();
+    nodes.get(1).outputs().wakes.clear();
     nodes.begun(1);
     nodes.finish(1, 1);
-    assert_eq!(nodes.get(1).poll_wakes(), [attachment]);
+    assert_eq!(std::mem::take(nodes.get(1).outputs().wakes), [attachment]);
     assert_eq!(nodes.push(1, attachment, full), Push::Accepted);
 }
 
@@ -395,7 +398,7 @@ fn the_last_owner_reports_how_far_its_client_has_read() {
     assert!(nodes.get(2).read(behind, ALL).is_empty(), "the last owner is being asked");
     nodes.settle();
     assert!(!nodes.get(2).is_taking_over(session()));
-    assert!(nodes.get(2).poll_wakes().contains(&behind));
+    assert!(std::mem::take(nodes.get(2).outputs().wakes).contains(&behind));
     assert_eq!(nodes.receive(2, behind), 0);
 }
 

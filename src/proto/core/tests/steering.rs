@@ -62,7 +62,10 @@ fn a_withdrawn_message_reaches_no_more_sessions() {
     assert_eq!(read(&mut nodes, 1, one), ["a", "wrong", "b"]);
     let watch = nodes.get(1).watch_settled(wrong);
     withdraw(&mut nodes, 2, wrong, Recipients::Everyone).unwrap();
-    assert_eq!(nodes.get(1).poll_verdicts(), [(watch, Verdict::Settled(Some(WITHDRAWN)))]);
+    assert_eq!(
+        std::mem::take(nodes.get(1).outputs().verdicts),
+        [(watch, Verdict::Settled(Some(WITHDRAWN)))]
+    );
     for core in nodes.cores.values() {
         let fate = Fate::Ended { topic: topic(), ending: WITHDRAWN };
         assert_eq!(core.fate(wrong), fate, "on {}", core.id());
@@ -78,7 +81,10 @@ fn a_withdrawn_message_reaches_no_more_sessions() {
         assert!(matches!(core.fate(last), Fate::Ended { ending: Ending::Acknowledged, .. }));
     }
     let watch = nodes.get(1).watch_settled(wrong);
-    assert_eq!(nodes.get(1).poll_verdicts(), [(watch, Verdict::Settled(Some(WITHDRAWN)))]);
+    assert_eq!(
+        std::mem::take(nodes.get(1).outputs().verdicts),
+        [(watch, Verdict::Settled(Some(WITHDRAWN)))]
+    );
     let late = withdraw(&mut nodes, 1, first, Recipients::Everyone);
     assert_eq!(late, Err(Refused::NoMessage), "it is gone, as all have it");
 }
@@ -91,10 +97,12 @@ fn a_message_that_is_withdrawn_from_one_session_reaches_the_others() {
     let id = publish(&mut nodes, "m");
     let watch = nodes.get(2).watch_settled(id);
     withdraw(&mut nodes, 1, id, Recipients::only([session()])).unwrap();
-    assert_eq!(nodes.get(2).poll_verdicts(), []);
+    assert_eq!(std::mem::take(nodes.get(2).outputs().verdicts), []);
     assert_eq!(read(&mut nodes, 1, one), [""; 0]);
     assert_eq!(read(&mut nodes, 2, two), ["m"]);
-    assert!(matches!(nodes.get(2).poll_verdicts()[..], [(key, _)] if key == watch));
+    assert!(
+        matches!(std::mem::take(nodes.get(2).outputs().verdicts)[..], [(key, _)] if key == watch)
+    );
     nodes.pass(Duration::from_secs(10), Duration::from_millis(100));
     for core in nodes.cores.values() {
         let stored = core.accounting().stored;
@@ -290,7 +298,7 @@ fn any_node_can_make_clients_connect_again() {
     let (mut nodes, [one, two]) = begin();
     let now = nodes.now;
     let ended = |nodes: &mut Nodes, on: u64| {
-        std::iter::from_fn(|| nodes.get(on).poll_event())
+        std::iter::from_fn(|| nodes.get(on).outputs().events.pop_front())
             .map(|event| match event {
                 Event::AttachmentEnded { key, why: Ended::Resumed } => key,
                 other => panic!("{other:?}"),

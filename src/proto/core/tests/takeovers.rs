@@ -93,10 +93,12 @@ fn nobody_waits_for_a_node_whose_process_is_gone() {
     let holder = Holder::default();
     let attach = |core: &mut Core| core.attach(Some(session()), session(), "/a", &holder, now).key;
     let key = attach(nodes.get(2));
-    assert!(nodes.get(2).poll_asked() && nodes.get(2).asked().contains(&one));
+    assert!(
+        std::mem::take(nodes.get(2).outputs().has_asked) && nodes.get(2).asked().contains(&one)
+    );
     assert_eq!(nodes.get(2).read(key, ALL).entries.len(), 0);
     nodes.get(2).handle_unreachable(one);
-    assert!(nodes.get(2).poll_wakes().contains(&key));
+    assert!(std::mem::take(nodes.get(2).outputs().wakes).contains(&key));
     assert_eq!(nodes.get(2).read(key, ALL).entries.len(), 1);
     assert!(nodes.get(2).asked().is_empty());
 }

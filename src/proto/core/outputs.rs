@@ -1,0 +1,130 @@
+//! The outputs of the core: what its driver must do after each input.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Instant,
+};
+
+use super::{Core, Lane, PostKey, Verdict, WatchKey};
+use crate::{
+    id::{NodeId, PushKey, SessionId},
+    message::Message,
+    proto::{
+        AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, Session, SubscriptionKey,
+        news::News,
+    },
+};
+
+/// The output queues of a [`Core`]. After each input, the driver empties the queues and clears the flags.
+/// What it leaves in a queue stays there.
+///
+/// Frames and disk records are not queued here, because links and disks take them at their own speed: see
+/// [`Core::poll_transmit`] and [`Core::poll_work`]. The next timer is [`Core::poll_timeout`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Outputs<'a> {
+    /// Connections to close and handlers to call, the oldest first.
+    pub events: &'a mut VecDeque<Event>,
+    /// The attachments that were waiting, and can read or push now.
+    pub wakes: &'a mut Vec<AttachmentKey>,
+    /// The subscriptions that were waiting, and may have something to read now.
+    pub subscriptions: &'a mut Vec<SubscriptionKey>,
+    /// The lanes that may have frames to send, each with the peer, or `None` for all peers.
+    pub lanes: &'a mut BTreeSet<(Lane, Option<NodeId>)>,
+    /// The results of watches, each once.
+    pub verdicts: &'a mut Vec<(WatchKey, Verdict)>,
+    /// The results of posts, each once.
+    pub posted: &'a mut Vec<(PostKey, Posted)>,
+    /// The pushes that answer questions of the application, on whichever node it asked. They may repeat.
+    pub answers: &'a mut Vec<(SessionId, PushKey, Message)>,
+    /// The sessions that have ended or [are ending](Core::is_ending). They may repeat. Their questions get
+    /// no answers other than those in `answers`.
+    pub ended: &'a mut Vec<SessionId>,
+    /// The audiences and watches in which somebody has come or gone.
+    pub audiences: &'a mut BTreeSet<AudienceKey>,
+    /// True if peers or the disk have reported or done something.
+    pub has_news: &'a mut bool,
+    /// True if the last owners of more sessions were [asked](Core::asked).
+    pub has_asked: &'a mut bool,
+    node_events: &'a mut News,
+}
+
+impl Outputs<'_> {
+    /// Takes the events for [followers](Core::set_followed). Dropped messages are reported once a second.
+    pub fn node_events(&mut self, now: Instant) -> Vec<NodeEvent> {
+        self.node_events.poll(now)
+    }
+}
+
+impl Core {
+    /// Lends the output queues to the driver. Nothing is copied or allocated.
+    #[inline]
+    pub fn outputs(&mut self) -> Outputs<'_> {
+        Outputs {
+            events: &mut self.events,
+            wakes: &mut self.wakes,
+            subscriptions: &mut self.subscriptions.wakes,
+            lanes: &mut self.lanes_due,
+            verdicts: &mut self.watches.verdicts,
+            posted: &mut self.posts.posted,
+            answers: &mut self.pushes.answers,
+            ended: &mut self.pushes.ended,
+            audiences: &mut self.audiences.changed,
+            has_news: &mut self.news,
+            has_asked: &mut self.takeovers.has_asked,
+            node_events: &mut self.replica.topics_mut().ledger.events,
+        }
+    }
+}
+
+/// An event that the runtime has to act on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Event {
+    /// An attachment has ended, and the runtime must close its connection.
+    AttachmentEnded {
+        /// The attachment.
+        key: AttachmentKey,
+        /// The reason.
+        why: Ended,
+    },
+    /// A push is open, and this node's handler must receive it after the pushes before it: see
+    /// [`Core::begin_push`].
+    Pushed {
+        /// The session that sent it.
+        session: Session,
+    },
+    /// The node of a client has died, and this node must notify the handler of the client's session.
+    NodeDied {
+        /// The session.
+        session: Session,
+    },
+    /// A client has been connected to this node all along, although another node took this one for dead.
+    /// This node must notify the handler.
+    NeverGone {
+        /// The session.
+        session: Session,
+    },
+    /// A session has ended, and this node must notify its handler.
+    SessionEnded {
+        /// The session in its last state.
+        session: Session,
+        /// The reason.
+        reason: CloseReason,
+    },
+}
+
+/// The reason why an attachment has ended although its connection has not.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Ended {
+    /// The session has ended.
+    Closed(CloseReason),
+    /// The client did not read fast enough: see
+    /// [`SlowConsumers::Close`](crate::SlowConsumers::Close). Its session is detached.
+    Slow,
+    /// The client must connect again: see [`Core::resume`]. Its session is detached.
+    Resumed,
+    /// The session has a newer attachment, here or on another node.
+    Superseded,
+}
