@@ -1,6 +1,6 @@
 //! The node's core behind one lock, shared by the node's tasks.
 //!
-//! Every change goes through [`Hub::with`]: lock, act, collect what is due, unlock, wake. While the
+//! Every change goes through [`Hub::change`]: lock, act, collect what is due, unlock, wake. While the
 //! lock is held, nothing is awaited, no task is woken, and no application code runs: no handler, no
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
@@ -21,11 +21,13 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     hash::BuildHasherDefault,
     mem::take,
+    panic::resume_unwind,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -126,10 +128,10 @@ struct Slot {
     session: SessionId,
     waker: Option<Waker>,
     ended: Option<Close>,
-    connection: Option<Connection>,
+    connection: Connection,
     request: Option<ClientRequest>,
     /// When the client attached.
-    since: Option<Instant>,
+    since: Instant,
     /// When the client's credential expires.
     expires: Option<Instant>,
     /// What the client is shown of who is present, if it has asked.
@@ -211,15 +213,40 @@ impl Hub {
     ///
     /// Panics if `act` does. The node then [fails](failing).
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
-        let now = clock::now();
-        let (value, due) = self.locked(|state| {
-            state.core.set_now(now);
+        self.change(|state, now| {
             let value = act(&mut state.core, now);
-            state.sample(&self.counters, now);
-            (value, state.collect(now))
-        });
+            if self.counters.is_on() {
+                state.samples.look_at_published(&mut state.core, now);
+            }
+            value
+        })
+    }
+
+    /// Locks, runs `act`, collects the core's outputs, unlocks, and carries them out.
+    fn change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> T {
+        self.try_change(act).unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Does the same as [`change`](Self::change) for a `drop`, which must not panic. It may ignore the error,
+    /// because the node has already failed then.
+    fn try_change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> thread::Result<T> {
+        let now = clock::now();
+        let (value, due) = self.try_locked(|state| {
+            state.core.set_now(now);
+            (act(state, now), state.collect(now))
+        })?;
         self.carry_out(due);
-        value
+        Ok(value)
+    }
+
+    /// Changes the slot of an attachment, if there is one, and wakes its task.
+    fn change_slot(&self, key: AttachmentKey, act: impl FnOnce(&mut Slot)) {
+        let waker = self.locked(|state| {
+            let slot = state.slots.get_mut(&key)?;
+            act(slot);
+            slot.waker.take()
+        });
+        waker.into_iter().for_each(Waker::wake);
     }
 
     /// Looks at the core. This costs less than [`with`](Self::with), because no work follows from it.
@@ -238,22 +265,25 @@ impl Hub {
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
-        let now = clock::now();
-        let connection = Some(connection);
-        let (attached, due) = self.locked(|state| {
-            state.core.set_now(now);
+        self.change(|state, now| {
             let attached = state.core.attach(asked, fresh, path, holder, now);
-            let due = state.collect(now);
-            let (ended, since) = (state.closing.clone(), Some(now));
-            let session = attached.session;
-            let (waker, expires, view) = (None, None, None);
-            let slot = Slot { session, ended, connection, request, since, waker, expires, view };
+            let slot = Slot {
+                session: attached.session,
+                waker: None,
+                ended: state.closing.clone(),
+                connection,
+                request,
+                since: now,
+                expires: None,
+                view: None,
+            };
             state.slots.insert(attached.key, slot);
-            (attached, due)
-        });
-        self.count_attached(&attached, connection);
-        self.carry_out(due);
-        attached
+            self.counters.opened(Some(connection.transport));
+            if !attached.resumed {
+                self.counters.begun();
+            }
+            attached
+        })
     }
 
     /// Detaches a client whose connection is gone: see [`Core::detach`]. If this node sent the
@@ -264,17 +294,12 @@ impl Hub {
         let (session, is_sent_away) = self.let_go(key);
         let why = if is_sent_away { Detachment::NodeLeft } else { why };
         self.counters.detached(why);
-        let now = clock::now();
-        let due = self.try_locked(|state| {
-            let kept = state.core.limits().session_kept;
-            state.core.set_now(now);
-            state.core.detach(key, why, kept, now);
-            let mut due = state.collect(now);
-            let absence = session.and_then(|session| state.absence(session));
-            due.calls.extend(absence.map(|(session, why)| (session.clone(), Call::Detached(why))));
-            due
+        let call = self.try_change(|state, now| {
+            state.core.detach(key, why, state.core.limits().session_kept, now);
+            let (session, why) = state.absence(session?)?;
+            Some((session.clone(), Call::Detached(why)))
         });
-        due.into_iter().for_each(|due| self.carry_out(due));
+        self.call(call.unwrap_or_default());
     }
 
     /// Returns the filters that messages pass through.
@@ -295,27 +320,22 @@ impl Hub {
 
     /// Ends a session, and sends `close` to its client if that is attached here.
     pub(crate) fn end(&self, session: SessionId, close: Close) {
-        let now = clock::now();
-        let due = self.locked(|state| {
-            let key = state.core.attachment_of(session);
-            state.core.close(session, CloseReason::Application, now);
-            let due = state.collect(now);
-            if let Some(slot) = key.and_then(|key| state.slots.get_mut(&key)) {
+        self.change(|state, now| {
+            if let Some(slot) = state.slot_of(session) {
                 slot.ended = Some(close);
             }
-            due
+            state.core.close(session, CloseReason::Application, now);
         });
-        self.carry_out(due);
     }
 
     /// Returns how a session's client is connected here, if it is.
     pub(crate) fn connection_of(&self, session: SessionId) -> Option<Connection> {
-        self.locked(|state| state.slots.get(&state.core.attachment_of(session)?)?.connection)
+        self.locked(|state| Some(state.slot_of(session)?.connection))
     }
 
     /// Returns the request with which a session's client connected here, if it is connected here.
     pub(crate) fn request_of(&self, session: SessionId) -> Option<ClientRequest> {
-        self.locked(|state| state.slots.get(&state.core.attachment_of(session)?)?.request.clone())
+        self.locked(|state| state.slot_of(session)?.request.clone())
     }
 
     /// Returns why this node ended an attachment, if it did.
@@ -349,13 +369,18 @@ impl Hub {
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn until(&self, is_so: impl Fn(&Core) -> bool) {
+        self.until_state(&self.news, move |state| is_so(&state.core)).await;
+    }
+
+    /// Waits until `is_so` returns true. It is called again each time that `changed` is notified.
+    async fn until_state(&self, changed: &Notify, is_so: impl Fn(&State) -> bool) {
         loop {
-            let mut news = std::pin::pin!(self.news.notified());
-            news.as_mut().enable();
-            if self.locked(|state| is_so(&state.core)) {
+            let mut changed = std::pin::pin!(changed.notified());
+            changed.as_mut().enable();
+            if self.locked(|state| is_so(state)) {
                 return;
             }
-            news.await;
+            changed.await;
         }
     }
 
@@ -365,20 +390,17 @@ impl Hub {
     ///
     /// Dropping the future ends the watch.
     pub(crate) async fn watch(&self, watch: impl FnOnce(&mut Core) -> WatchKey) -> Option<Verdict> {
-        let now = clock::now();
         let (sender, verdict) = oneshot::channel();
-        let (key, due) = self.locked(|state| {
+        let key = self.change(|state, _| {
             let key = watch(&mut state.core);
             state.watchers.insert(key, sender);
-            (key, state.collect(now))
+            key
         });
-        let _watch = Watch { hub: self, key };
-        self.carry_out(due);
-        tokio::select! {
-            biased;
-            verdict = verdict => verdict.ok(),
-            () = self.tasks.cancelled() => None,
-        }
+        let _unwatch = OnDrop(self, |state: &mut State| {
+            state.core.unwatch(key);
+            state.watchers.remove(&key);
+        });
+        self.receive(verdict).await
     }
 
     /// Gives the core what a client has posted, and waits for the outcome: see [`Core::post`].
@@ -388,18 +410,24 @@ impl Hub {
     /// Dropping the future does not withdraw the post: it may still be carried out.
     pub(crate) async fn post(&self, post: Post) -> Posted {
         let (sender, posted) = oneshot::channel();
-        let now = clock::now();
-        let (key, due) = self.locked(|state| {
+        let key = self.change(|state, now| {
             let key = state.core.post(post, now);
             state.posters.insert(key, sender);
-            (key, state.collect(now))
+            key
         });
-        let _waiting = Waiting { hub: self, key };
-        self.carry_out(due);
+        let _forget = OnDrop(self, |state: &mut State| {
+            state.core.forget_post(key);
+            state.posters.remove(&key);
+        });
+        self.receive(posted).await.unwrap_or(Posted::Later)
+    }
+
+    /// Waits for a result of the core. Returns `None` if the node ends first.
+    async fn receive<T>(&self, result: oneshot::Receiver<T>) -> Option<T> {
         tokio::select! {
             biased;
-            posted = posted => posted.unwrap_or(Posted::Later),
-            () = self.tasks.cancelled() => Posted::Later,
+            result = result => result.ok(),
+            () = self.tasks.cancelled() => None,
         }
     }
 
@@ -411,7 +439,7 @@ impl Hub {
     }
 
     /// Calls the handlers of sessions, until the node ends.
-    fn call(&self, calls: Vec<(Session, Call)>) {
+    fn call(&self, calls: impl IntoIterator<Item = (Session, Call)>) {
         for (session, call) in calls {
             if let Call::Disconnect(reason) = call {
                 self.counters.closed(reason);
@@ -486,6 +514,11 @@ impl Drop for Hub {
 }
 
 impl State {
+    /// Returns the slot of a session whose client is attached here.
+    fn slot_of(&mut self, session: SessionId) -> Option<&mut Slot> {
+        self.slots.get_mut(&self.core.attachment_of(session)?)
+    }
+
     /// Turns the core's outputs into the work that follows once the lock is released.
     fn collect(&mut self, now: Instant) -> Due {
         self.now = now;
@@ -550,33 +583,12 @@ impl State {
     }
 }
 
-/// A watch that ends when its caller stops waiting.
-struct Watch<'a> {
-    hub: &'a Hub,
-    key: WatchKey,
-}
+/// A guard that cleans up under the lock when a caller stops waiting.
+struct OnDrop<'a, F: FnMut(&mut State)>(&'a Hub, F);
 
-impl Drop for Watch<'_> {
+impl<F: FnMut(&mut State)> Drop for OnDrop<'_, F> {
     fn drop(&mut self) {
         // A panic has already made the node fail, and need not go further.
-        let _ = self.hub.try_locked(|state| {
-            state.core.unwatch(self.key);
-            state.watchers.remove(&self.key)
-        });
-    }
-}
-
-/// A post whose client waits for an answer.
-struct Waiting<'a> {
-    hub: &'a Hub,
-    key: PostKey,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        let _ = self.hub.try_locked(|state| {
-            state.core.forget_post(self.key);
-            state.posters.remove(&self.key)
-        });
+        let _ = self.0.try_locked(&mut self.1);
     }
 }

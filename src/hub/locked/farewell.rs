@@ -30,45 +30,31 @@ impl Hub {
 
     /// Sends `close` to one client, if it is still attached, so that it goes to another node.
     pub(crate) fn send_away(&self, key: AttachmentKey, close: Close) {
-        let waker = self.locked(|state| {
-            let slot = state.slots.get_mut(&key)?;
-            slot.ended.get_or_insert(close);
-            slot.waker.take()
-        });
-        waker.into_iter().for_each(Waker::wake);
+        self.change_slot(key, |slot| _ = slot.ended.get_or_insert(close));
     }
 
     /// Removes the runtime's part of an attachment. Returns its session, unless the part was removed
     /// before, and whether this node sent its client away.
     pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, bool) {
         self.locked(|state| {
-            let slot = state.slots.remove(&key);
-            if let Some(end) = slot.as_ref().and_then(|slot| slot.expires) {
+            let Some(slot) = state.slots.remove(&key) else { return (None, false) };
+            if let Some(end) = slot.expires {
                 state.expiries.remove(&(end, key));
             }
-            if let Some(connection) = slot.as_ref().and_then(|slot| slot.connection) {
-                self.counters.ended(Some(connection.transport));
-            }
-            slot.iter().for_each(|slot| state.end_view(key, slot));
-            let session = slot.as_ref().map(|slot| slot.session);
-            if state.closing.is_none() {
-                return (session, false);
-            }
-            if state.slots.is_empty() {
+            self.counters.ended(Some(slot.connection.transport));
+            state.end_view(key, &slot);
+            let is_closing = state.closing.is_some();
+            if is_closing && state.slots.is_empty() {
                 self.emptied.notify_waiters();
             }
-            (session, slot.is_some_and(|slot| slot.ended.is_some()))
+            (Some(slot.session), is_closing && slot.ended.is_some())
         })
     }
 
     /// Returns why the client of a session is away, if it was connected to this node last. `None` for a
     /// session that is not ready.
     pub(crate) fn absence(&self, session: SessionId) -> Option<Detachment> {
-        let absence = |state: &mut State| {
-            let (known, why) = state.absence(session)?;
-            known.ready.then_some(why)
-        };
-        self.locked(absence)
+        self.locked(|state| state.absence(session).and_then(|(it, why)| it.ready.then_some(why)))
     }
 
     /// Waits until no client is attached, once clients are being sent away.
@@ -77,14 +63,7 @@ impl Hub {
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn until_empty(&self) {
-        loop {
-            let mut emptied = std::pin::pin!(self.emptied.notified());
-            emptied.as_mut().enable();
-            if self.locked(|state| state.slots.is_empty()) {
-                return;
-            }
-            emptied.await;
-        }
+        self.until_state(&self.emptied, |state| state.slots.is_empty()).await;
     }
 
     /// Sends `close` to every client, and to those that connect later, so that they go to other nodes.

@@ -9,13 +9,14 @@ use std::{
 use tokio::sync::broadcast;
 
 use super::Hub;
+#[cfg(feature = "socketio")]
+use crate::{connection::Connection, proto::AttachmentKey};
 use crate::{
-    connection::Connection,
     hub::{
         clock,
         statistics::{Counters, MAX_SETTLING, SAMPLE_EVERY, SETTLED_EVERY, Statistics},
     },
-    proto::{Attached, Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
+    proto::{Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
 };
 
 /// Samples of how long deliveries and settling take.
@@ -35,7 +36,7 @@ impl Samples {
     pub(super) fn look_at_delivery(
         &mut self,
         core: &Core,
-        since: Option<Instant>,
+        since: Instant,
         batch: &Batch,
         counters: &Counters,
     ) {
@@ -44,14 +45,14 @@ impl Samples {
             && counters.is_on()
             && let Some(first) = batch.entries.first()
             && let Some(stored) = core.stored_at(first.id())
-            && since.is_some_and(|since| since <= stored)
+            && since <= stored
         {
             counters.delivery.record(clock::now().saturating_duration_since(stored));
         }
     }
 
     /// Watches the message that was published just now, if a sample is due.
-    fn look_at_published(&mut self, core: &mut Core, now: Instant) {
+    pub(super) fn look_at_published(&mut self, core: &mut Core, now: Instant) {
         let Some(id) = core.take_published() else { return };
         let is_due = self.last.is_none_or(|last| now - last >= SETTLED_EVERY);
         if is_due && self.settling.len() < MAX_SETTLING {
@@ -121,18 +122,13 @@ impl Hub {
 
     /// Records that an attached client has changed its transport.
     #[cfg(feature = "socketio")]
-    pub(crate) fn set_connection(&self, key: crate::proto::AttachmentKey, connection: Connection) {
-        let before = self.locked(|state| state.slots.get_mut(&key)?.connection.replace(connection));
+    pub(crate) fn set_connection(&self, key: AttachmentKey, connection: Connection) {
+        let before = self.locked(|state| {
+            Some(std::mem::replace(&mut state.slots.get_mut(&key)?.connection, connection))
+        });
         if let Some(before) = before {
             self.counters.opened(Some(connection.transport));
             self.counters.ended(Some(before.transport));
-        }
-    }
-
-    pub(super) fn count_attached(&self, attached: &Attached, connection: Option<Connection>) {
-        self.counters.opened(connection.map(|it| it.transport));
-        if !attached.resumed {
-            self.counters.begun();
         }
     }
 }
@@ -151,14 +147,5 @@ impl Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         self.0.counters.ended(None);
-    }
-}
-
-impl super::State {
-    /// Samples the message that was published just now, if a sample is due.
-    pub(super) fn sample(&mut self, counters: &Counters, now: Instant) {
-        if counters.is_on() {
-            self.samples.look_at_published(&mut self.core, now);
-        }
     }
 }

@@ -54,13 +54,10 @@ impl Hub {
         self: &Arc<Self>,
         enter: impl FnOnce(&mut Core, Instant) -> AudienceKey,
     ) -> Presence {
-        let now = clock::now();
-        let (key, changed, due) = self.locked(|state: &mut State| {
+        let (key, changed) = self.change(|state, now| {
             let key = enter(&mut state.core, now);
-            let changed = Arc::clone(state.audiences.entry(key).or_default());
-            (key, changed, state.collect(now))
+            (key, Arc::clone(state.audiences.entry(key).or_default()))
         });
-        self.carry_out(due);
         Presence { hub: Arc::clone(self), key, changed }
     }
 }
@@ -101,15 +98,11 @@ impl Presence {
 
 impl Drop for Presence {
     fn drop(&mut self) {
-        let now = clock::now();
-        // A panic has already made the node fail, and need not go further.
-        let due = self.hub.try_locked(|state| {
+        let _ = self.hub.try_change(|state, now| {
             if state.core.leave_audience(self.key, now) {
                 state.audiences.remove(&self.key);
             }
-            state.collect(now)
         });
-        due.into_iter().for_each(|due| self.hub.carry_out(due));
     }
 }
 
@@ -183,8 +176,8 @@ impl Following {
 
 /// Returns those of `all` who are not in `some`.
 fn lacking(some: &[Person], all: &[Person]) -> Vec<Person> {
-    let some: BTreeMap<_, ()> = some.iter().map(|person| (person.identity(), ())).collect();
-    all.iter().filter(|person| !some.contains_key(&person.identity())).cloned().collect()
+    let some: BTreeSet<_> = some.iter().map(Person::identity).collect();
+    all.iter().filter(|person| !some.contains(&person.identity())).cloned().collect()
 }
 
 /// Returns those of `now` who had other attributes before.
@@ -230,12 +223,9 @@ impl Watching {
             let watched = presence.hub.locked(|state| state.core.take_watched(presence.key));
             let mut change = OnlineChange::default();
             for (principal, is_online) in watched {
-                let was_online = online.contains(&principal);
-                if is_online && !was_online {
-                    online.insert(principal.clone());
+                if is_online && online.insert(principal.clone()) {
                     change.came.push(principal);
-                } else if was_online && !is_online {
-                    online.remove(&principal);
+                } else if !is_online && online.remove(&principal) {
                     change.went.push(principal);
                 }
             }
@@ -300,12 +290,7 @@ impl Hub {
 
     /// Shows one client a frame about who is present, in place of one that it has not taken yet.
     pub(crate) fn show_alone(&self, key: AttachmentKey, text: Arc<str>) {
-        let waker = self.locked(|state| {
-            let slot = state.slots.get_mut(&key)?;
-            slot.view.get_or_insert_default().news = Some(text);
-            slot.waker.take()
-        });
-        waker.into_iter().for_each(Waker::wake);
+        self.change_slot(key, |slot| slot.view.get_or_insert_default().news = Some(text));
     }
 
     /// Returns a receiver that is closed once the client is gone.

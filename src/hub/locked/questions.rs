@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::Hub;
 use crate::{
-    hub::{clock, traces::traced},
+    hub::traces::traced,
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::{AnswerError, Message},
     proto::{Recipients, Refused, wire::MAX_MESSAGE_BYTES},
@@ -90,15 +90,11 @@ impl Hub {
         let sent = traced(&question.topic, message, send);
         question.message = Some(sent.map_err(error_of)?);
         self.counters.asked();
-        tokio::select! {
-            biased;
-            answer = answered => answer.unwrap_or(Err(AnswerError::NoNode)),
-            () = self.tasks.cancelled() => Err(AnswerError::NoNode),
-            () = tokio::time::sleep(within) => {
-                self.counters.timed_out();
-                Err(AnswerError::TimedOut { within })
-            }
-        }
+        let Ok(answer) = tokio::time::timeout(within, self.receive(answered)).await else {
+            self.counters.timed_out();
+            return Err(AnswerError::TimedOut { within });
+        };
+        answer.unwrap_or(Err(AnswerError::NoNode))
     }
 }
 
@@ -122,16 +118,12 @@ struct Question<'a> {
 
 impl Drop for Question<'_> {
     fn drop(&mut self) {
-        let now = clock::now();
-        // A panic has already made the node fail, and need not go further.
-        let due = self.hub.try_locked(|state| {
+        let _ = self.hub.try_change(|state, now| {
             let is_open = state.questions.close(self.session, &self.id).is_some();
             if let Some(id) = self.message.filter(|_| is_open) {
                 // Fails if the client has the question already.
                 let _ = state.core.withdraw(&self.topic, id, Recipients::Everyone, now);
             }
-            state.collect(now)
         });
-        due.into_iter().for_each(|due| self.hub.carry_out(due));
     }
 }

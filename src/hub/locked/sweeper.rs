@@ -4,10 +4,7 @@
 use std::{task::Waker, time::Instant};
 
 use super::{Hub, State};
-use crate::{
-    hub::clock,
-    proto::{AttachmentKey, Close, CloseCode, Detachment},
-};
+use crate::proto::{AttachmentKey, Close, CloseCode, Detachment};
 
 /// The reason that a client receives when its credential has expired.
 pub(crate) const EXPIRED: &str = "the credential has expired; connect again with a new one";
@@ -15,12 +12,12 @@ pub(crate) const EXPIRED: &str = "the credential has expired; connect again with
 impl Hub {
     /// Ends an attachment at `end`, if it lasts until then. Its session continues when the client is back.
     pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
-        let due = self.locked(|state| {
-            state.slots.get_mut(&key)?.expires = Some(end);
-            state.expiries.insert((end, key));
-            Some(state.collect(clock::now()))
+        self.change(|state, _| {
+            if let Some(slot) = state.slots.get_mut(&key) {
+                slot.expires = Some(end);
+                state.expiries.insert((end, key));
+            }
         });
-        due.into_iter().for_each(|due| self.carry_out(due));
     }
 
     /// Does what is due until the node ends.
@@ -42,20 +39,10 @@ impl Hub {
                 () = self.timeout.notified() => {}
                 () = sleep => {
                     self.with(|core, now| core.handle_timeout(now));
-                    self.end_expired();
+                    self.change(State::end_expired).into_iter().for_each(Waker::wake);
                 }
             }
         }
-    }
-
-    fn end_expired(&self) {
-        let now = clock::now();
-        let (wakers, due) = self.locked(|state| {
-            state.core.set_now(now);
-            (state.end_expired(now), state.collect(now))
-        });
-        self.carry_out(due);
-        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
