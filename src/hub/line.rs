@@ -116,29 +116,22 @@ impl Line {
     /// Removes and returns what is to be written next.
     pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<Saying> {
         let mut queue = self.queue.lock();
-        match queue.sayings.pop_front() {
-            Some(saying) => {
-                if queue.sayings.is_empty() {
-                    queue.sayings = VecDeque::new();
-                }
-                drop(queue);
-                self.room.add_permits(saying.cost() as usize);
-                Poll::Ready(saying)
-            }
-            None => {
-                queue.writer = Some(cx.waker().clone());
-                Poll::Pending
-            }
+        let Some(saying) = queue.sayings.pop_front() else {
+            queue.writer = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        if queue.sayings.is_empty() {
+            queue.sayings = VecDeque::new(); // An idle connection keeps no buffer.
         }
+        drop(queue);
+        self.room.add_permits(saying.cost() as usize);
+        Poll::Ready(saying)
     }
 
     /// Ends the line because the connection is gone, and drops all that was not written.
     pub(crate) fn end(&self) {
         self.room.close();
-        let mut queue = self.queue.lock();
-        queue.is_over = true;
-        queue.sayings = VecDeque::new();
-        queue.writer = None;
+        *self.queue.lock() = Queue { is_over: true, ..Queue::default() };
     }
 
     /// Returns whether something can still be queued.

@@ -26,11 +26,10 @@ struct Guard(Dispatch);
 /// is no subscriber.
 pub(crate) fn guarded() -> Option<Dispatch> {
     let current = get_default(Dispatch::clone);
-    let is_guarded = current.is::<Guard>() || current.is::<NoSubscriber>();
-    match is_guarded {
-        true => Some(current).filter(|current| !current.is::<NoSubscriber>()),
-        false => Some(Dispatch::new(Guard(current))),
+    if current.is::<NoSubscriber>() {
+        return None;
     }
+    Some(if current.is::<Guard>() { current } else { Dispatch::new(Guard(current)) })
 }
 
 /// Runs `task` with its logging guarded, so that the application's subscriber cannot end it.

@@ -25,14 +25,14 @@ pub(super) const SETTLED_EVERY: Duration = Duration::from_millis(250);
 pub(super) const MAX_SETTLING: usize = 16;
 
 /// The counters of a node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Counters {
-    is_on: AtomicBool,
+    is_off: AtomicBool,
     /// One for each transport, and a last one for bare WebSockets.
     open: [AtomicI64; KINDS],
     opened: [AtomicU64; KINDS],
-    /// One for each reason, in the order of [`WHYS`].
-    detached: [AtomicU64; WHYS.len()],
+    /// One for each reason, in the order of [`DETACHMENTS`].
+    detached: [AtomicU64; DETACHMENTS.len()],
     browsers: [AtomicU64; Browser::ALL.len()],
     requests: AtomicU64,
     received: AtomicU64,
@@ -51,7 +51,7 @@ pub(crate) struct Counters {
 /// How many kinds of connections there are: one for each transport, and bare WebSockets.
 const KINDS: usize = Transport::ALL.len() + 1;
 
-const WHYS: [Detachment; 8] = [
+const DETACHMENTS: [Detachment; 8] = [
     Detachment::Left,
     Detachment::Lost,
     Detachment::NodeDied,
@@ -65,38 +65,14 @@ const WHYS: [Detachment; 8] = [
 /// The labels of what can end a session.
 const REASONS: [&str; 4] = ["abandoned", "application", "client", "other"];
 
-impl Default for Counters {
-    fn default() -> Self {
-        Self {
-            is_on: AtomicBool::new(true),
-            open: Default::default(),
-            opened: Default::default(),
-            detached: Default::default(),
-            browsers: Default::default(),
-            requests: AtomicU64::default(),
-            received: AtomicU64::default(),
-            refused: AtomicU64::default(),
-            answers: AtomicU64::default(),
-            questions: AtomicU64::default(),
-            questions_timed_out: AtomicU64::default(),
-            begun: AtomicU64::default(),
-            closed: Default::default(),
-            parked: AtomicI64::default(),
-            delivery: Histogram::default(),
-            settled: Histogram::default(),
-            handler: Histogram::default(),
-        }
-    }
-}
-
 impl Counters {
     /// Switches counting on or off. Open connections are counted in any case.
     pub(super) fn switch(&self, on: bool) {
-        self.is_on.store(on, Relaxed);
+        self.is_off.store(!on, Relaxed);
     }
 
     pub(crate) fn is_on(&self) -> bool {
-        self.is_on.load(Relaxed)
+        !self.is_off.load(Relaxed)
     }
 
     /// Counts a client that connects. `None` stands for a bare WebSocket.
@@ -112,7 +88,7 @@ impl Counters {
 
     /// Counts the end of a session's connection, by its reason.
     pub(super) fn detached(&self, why: Detachment) {
-        if let Some(at) = WHYS.iter().position(|it| *it == why) {
+        if let Some(at) = DETACHMENTS.iter().position(|it| *it == why) {
             self.count(&self.detached[at]);
         }
     }
@@ -120,9 +96,7 @@ impl Counters {
     /// Counts a client that connects by its browser.
     pub(crate) fn told(&self, user_agent: Option<&str>) {
         if self.is_on() {
-            let browser = Browser::of(user_agent);
-            let at = Browser::ALL.iter().position(|it| *it == browser);
-            at.into_iter().for_each(|at| self.count(&self.browsers[at]));
+            self.count(&self.browsers[Browser::of(user_agent) as usize]);
         }
     }
 
@@ -208,11 +182,9 @@ impl Counters {
             .open()
             .zip(&self.opened)
             .map(|((transport, open), total)| Connections { transport, open, total: of(total) });
-        let detached =
-            |why| WHYS.iter().position(|it| *it == why).map_or(0, |at| of(&self.detached[at]));
         Statistics {
             connections: connections.collect(),
-            detached: WHYS.map(|why| (why, detached(why))).to_vec(),
+            detached: DETACHMENTS.into_iter().zip(self.detached.iter().map(of)).collect(),
             browsers: Browser::ALL.into_iter().zip(self.browsers.iter().map(of)).collect(),
             requests: of(&self.requests),
             received: of(&self.received),
@@ -306,20 +278,13 @@ impl Statistics {
     /// Returns how many connections ended cleanly: the client left, was sent to another node, or
     /// was asked to connect again.
     pub fn clean(&self) -> u64 {
-        self.ended(|why| {
-            matches!(why, Detachment::Left | Detachment::NodeLeft | Detachment::Resumed)
-        })
+        let clean = [Detachment::Left, Detachment::NodeLeft, Detachment::Resumed];
+        self.detached.iter().filter(|(why, _)| clean.contains(why)).map(|(_, count)| count).sum()
     }
 
     /// Returns how many connections ended in any other way.
     pub fn dirty(&self) -> u64 {
-        self.ended(|why| {
-            !matches!(why, Detachment::Left | Detachment::NodeLeft | Detachment::Resumed)
-        })
-    }
-
-    fn ended(&self, which: impl Fn(Detachment) -> bool) -> u64 {
-        self.detached.iter().filter(|(why, _)| which(*why)).map(|(_, count)| count).sum()
+        self.detached.iter().map(|(_, count)| count).sum::<u64>() - self.clean()
     }
 }
 
@@ -356,7 +321,7 @@ pub enum Browser {
 }
 
 impl Browser {
-    /// All kinds.
+    /// All kinds, in the order of their declaration.
     pub const ALL: [Self; 7] = [
         Self::Chrome,
         Self::Edge,

@@ -76,7 +76,7 @@ impl Recorded {
 }
 
 /// The records that wait for the disk, and the state of the disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Recorder {
     waiting: Vec<Encoded>,
     waiting_bytes: usize,
@@ -108,19 +108,7 @@ struct UnderWay {
 
 impl Recorder {
     pub(super) fn new() -> Self {
-        Self {
-            waiting: Vec::new(),
-            waiting_bytes: 0,
-            is_broken: true,
-            is_suspended: false,
-            checkpoint: None,
-            recorded_bytes: 0,
-            checkpoint_bytes: 0,
-            count: 0,
-            durable: Recorded::default(),
-            topics: BTreeSet::new(),
-            next_progress: None,
-        }
+        Self { is_broken: true, ..Self::default() }
     }
 
     /// Adds a record.
