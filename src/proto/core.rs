@@ -72,7 +72,7 @@ use takeover::Takeovers;
 
 use super::{
     Accounting, AttachmentKey, Change, CloseReason, Detachment, Membership, Op, Position,
-    Recipients, Replica, SessionState, Tail, TopicKey,
+    Recipients, Replica, SessionState, Tail, TopicKey, What,
     attachment::Attachments,
     audience::Audiences,
     entry::GAP_KEY,
@@ -316,7 +316,7 @@ impl Core {
         };
         self.remove_attachment(key);
         self.flight.set_now(now);
-        self.flight.detach(session, why);
+        self.flight.record(session, Happened::Step(What::Detached(why)));
         if let Some(epoch) = self.replica.session(session).map(|session| session.claim.epoch) {
             self.commit(Op::SessionDetached { session, epoch, why }, now);
             self.set_deadline(session, now + kept);

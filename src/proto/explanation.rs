@@ -96,14 +96,15 @@ impl Explanation {
         testimonies: &[Testimony],
         unanswered: Vec<NodeId>,
     ) -> Self {
-        let found = Found::new(message, testimonies, &unanswered);
+        let owner = testimonies.iter().find(|it| it.owner == Some(it.node));
+        let found = Found { message, all: testimonies, unanswered: &unanswered, owner };
         let (outcome, sentence) = found.decide();
         let mut steps: Vec<_> = testimonies.iter().flat_map(|it| it.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
         let keeps = |it: &&Testimony| it.kept == Kept::Still;
         let mut kept_on: Vec<_> = testimonies.iter().filter(keeps).map(|it| it.node).collect();
         kept_on.sort_unstable();
-        let topic = found.topic().cloned();
+        let topic = testimonies.iter().find_map(|it| it.topic.clone());
         Self { message, session, outcome, sentence, topic, kept_on, steps, unanswered }
     }
 }
@@ -121,16 +122,7 @@ type Decision = (Outcome, String);
 
 const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
 
-impl<'a> Found<'a> {
-    fn new(message: MessageId, all: &'a [Testimony], unanswered: &'a [NodeId]) -> Self {
-        let owner = all.iter().find(|it| it.owner == Some(it.node));
-        Self { message, all, unanswered, owner }
-    }
-
-    fn topic(&self) -> Option<&'a TopicName> {
-        self.all.iter().find_map(|it| it.topic.as_ref())
-    }
-
+impl Found<'_> {
     /// Answers the questions in an order in which each answer makes the later questions needless.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
@@ -246,13 +238,9 @@ impl<'a> Found<'a> {
     /// message is gone.
     fn owed(&self) -> Decision {
         let is_kept = self.all.iter().any(|it| it.kept == Kept::Still);
-        let endings = self.all.iter().filter_map(|it| match it.kept {
-            Kept::Ended(ending) => Some(ending),
-            _ => None,
-        });
         let owner = self.owner;
         let is_past = owner.map_or_else(|| self.all.iter().any(|it| it.is_past), |it| it.is_past);
-        let loss = endings.clone().find(|ending| *ending != Ending::Acknowledged);
+        let loss = self.all.iter().find_map(loss_of);
         let is_certain = owner.is_some_and(|owner| self.has_all_of(owner));
         let is_let_pass =
             self.all.iter().all(|it| it.remembers_withheld) || self.has_step(What::Given);
@@ -262,7 +250,7 @@ impl<'a> Found<'a> {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
-            (true, None) if is_certain => self.told(Outcome::Acknowledged),
+            (true, _) if is_certain => self.told(Outcome::Acknowledged),
             // A node that is gone may have notified it: a message reported as gone counts as received.
             (true, None) if self.all.iter().any(|it| it.is_lost) || self.misses_an_owner() => {
                 self.unknown(sentence::HAD_OR_TOLD)
@@ -271,13 +259,12 @@ impl<'a> Found<'a> {
                 self.told(Outcome::Acknowledged)
             }
             (true, None) => self.unknown(sentence::HAD_OR_JOINED),
-            (true, Some(_)) if is_certain => self.told(Outcome::Acknowledged),
             (true, Some(_)) => self.unknown(sentence::HAD_OR_TOLD),
             (false, _) if owner.is_some_and(|it| it.is_given && it.kept == Kept::Still) => {
                 self.told(Outcome::Delivered)
             }
             (false, _) if owner.is_some_and(|it| it.is_lost) => self.told(Outcome::Gap),
-            (false, Some(ending)) if !is_kept || owner.is_some_and(has_ended) => lost(ending, self),
+            (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.told(loss),
             (false, _) if is_kept => self.on_its_way(),
             // A node dropped it as received by all, without knowing this session or all that it lacks.
             (false, _) if owner.is_some() => self.told(Outcome::Gap),
@@ -337,15 +324,8 @@ impl<'a> Found<'a> {
     /// Decides the outcome when the client was notified that the message is gone. The node that
     /// notified it knows why.
     fn gone(&self, told: &Testimony) -> Decision {
-        let others = self.all.iter().filter(|it| it.node != told.node);
-        let endings = std::iter::once(told).chain(others).filter_map(|it| match it.kept {
-            Kept::Ended(ending) if ending != Ending::Acknowledged => Some(ending),
-            _ => None,
-        });
-        match endings.into_iter().next() {
-            Some(ending) => lost(ending, self),
-            None => self.told(Outcome::Gap),
-        }
+        let loss = loss_of(told).or_else(|| self.all.iter().find_map(loss_of));
+        self.told(loss.unwrap_or(Outcome::Gap))
     }
 
     /// Decides the outcome when the session's membership is not known.
@@ -389,11 +369,12 @@ fn has_ended(testimony: &Testimony) -> bool {
     matches!(testimony.kept, Kept::Ended(_))
 }
 
-fn lost(ending: Ending, found: &Found<'_>) -> Decision {
-    found.told(match ending {
-        Ending::Acknowledged => Outcome::Acknowledged,
-        Ending::Expired => Outcome::Expired,
-        WITHDRAWN => Outcome::Withdrawn,
-        Ending::Dropped(cause) => Outcome::Dropped(cause),
-    })
+/// Returns how the node lost the message, if it dropped it before all recipients had it.
+fn loss_of(testimony: &Testimony) -> Option<Outcome> {
+    match testimony.kept {
+        Kept::Ended(Ending::Expired) => Some(Outcome::Expired),
+        Kept::Ended(WITHDRAWN) => Some(Outcome::Withdrawn),
+        Kept::Ended(Ending::Dropped(cause)) => Some(Outcome::Dropped(cause)),
+        _ => None,
+    }
 }

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{CloseReason, Detachment, Gap, Position};
+use super::{Gap, Position, What};
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
 
 /// How much the flight recorder remembers. At a limit, the oldest entry is forgotten.
@@ -72,38 +72,27 @@ pub struct Deliveries {
 }
 
 /// The flight recorder.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Flight {
     limits: FlightLimits,
     /// The time of the current event, and that of the first one.
     now: Option<Instant>,
     began: Option<Instant>,
-    sessions: Ring<Event>,
-    deliveries: Ring<Delivery>,
+    sessions: VecDeque<Event>,
+    deliveries: VecDeque<Delivery>,
     /// The time since when all joins, leaves and gaps are remembered. `None` if none was ever missed.
     since: Option<Instant>,
     /// The time of the newest forgotten delivery, and of the newest forgotten one that a filter withheld.
     forgotten: Option<Instant>,
     forgotten_withheld: Option<Instant>,
     /// The counters. They stand still while counting is off.
-    counted: Deliveries,
-    is_counting: bool,
+    pub(super) counted: Deliveries,
+    pub(super) is_counting: bool,
 }
 
 impl Flight {
     pub(super) fn new(limits: FlightLimits) -> Self {
-        Self {
-            limits,
-            now: None,
-            began: None,
-            sessions: Ring::new(limits.sessions),
-            deliveries: Ring::new(limits.deliveries),
-            since: None,
-            forgotten: None,
-            forgotten_withheld: None,
-            counted: Deliveries::default(),
-            is_counting: true,
-        }
+        Self { limits, is_counting: true, ..Self::default() }
     }
 
     /// Sets the time of the entries that follow.
@@ -123,10 +112,9 @@ impl Flight {
             self.counted.gaps += 1;
         }
         let Some(at) = self.now else { return };
-        match self.sessions.push(Event { session, at, happened }) {
-            Some(forgotten) => self.since = Some(forgotten.at),
-            None if self.limits.sessions == 0 => self.since = Some(at),
-            None => {}
+        let event = Event { session, at, happened };
+        if let Some(forgotten) = push_within(&mut self.sessions, self.limits.sessions, event) {
+            self.since = Some(forgotten.at);
         }
     }
 
@@ -143,7 +131,7 @@ impl Flight {
         }
         let at = self.micros();
         for id in messages {
-            self.deliver(Delivery::given(session, id, mark, at));
+            self.deliver(Delivery::new(Kind::Given, session, id, mark, at));
         }
     }
 
@@ -157,7 +145,9 @@ impl Flight {
             self.counted.withheld += messages.len() as u64;
         }
         let at = self.micros();
-        messages.for_each(|id| self.deliver(Delivery::withheld(session, id, at)));
+        for id in messages {
+            self.deliver(Delivery::new(Kind::Withheld, session, id, (0, 0), at));
+        }
     }
 
     /// Records that a session's client has everything written before a mark. `messages` counts the
@@ -167,7 +157,8 @@ impl Flight {
             self.counted.confirmed += messages;
         }
         let at = self.micros();
-        self.deliver(Delivery::confirmed(session, mark, at));
+        let nothing = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
+        self.deliver(Delivery::new(Kind::Confirmed, session, nothing, mark, at));
     }
 
     /// Counts a connected client that was too slow for what is kept.
@@ -176,14 +167,11 @@ impl Flight {
     }
 
     fn deliver(&mut self, delivery: Delivery) {
-        let forgotten = match self.limits.deliveries {
-            0 => Some(delivery),
-            _ => self.deliveries.push(delivery),
-        };
+        let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some((forgotten, began)) = forgotten.zip(self.began) {
-            let at = Some(began + Duration::from_micros(forgotten.at_micros()));
+            let at = Some(began + Duration::from_micros(forgotten.at_micros));
             self.forgotten = at;
-            if forgotten.is_withheld() {
+            if forgotten.is(Kind::Withheld) {
                 self.forgotten_withheld = at;
             }
         }
@@ -225,15 +213,10 @@ impl Flight {
         let (it, confirmed) = Delivery::find(self.deliveries.iter().rev(), session, id)?;
         let instant = |micros: u64| Some(self.began? + Duration::from_micros(micros));
         Some(Delivered {
-            given: instant(it.at_micros())?,
+            given: instant(it.at_micros)?,
             confirmed: confirmed.and_then(instant),
-            is_withheld: it.is_withheld(),
+            is_withheld: it.is(Kind::Withheld),
         })
-    }
-
-    /// Turns counting on or off.
-    pub(super) fn set_counting(&mut self, on: bool) {
-        self.is_counting = on;
     }
 
     /// Counts fleeting messages.
@@ -242,11 +225,6 @@ impl Flight {
             self.counted.fleeting += given;
             self.counted.fleeting_dropped += dropped;
         }
-    }
-
-    /// Returns the counters.
-    pub(super) fn counted(&self) -> Deliveries {
-        self.counted
     }
 
     /// Returns how many events of sessions and how many deliveries are remembered.
@@ -260,35 +238,20 @@ impl Flight {
     }
 }
 
-/// Records events that come from operations, of whichever node.
-impl Flight {
-    /// Records that a session's connection is gone.
-    pub(super) fn detach(&mut self, session: SessionId, why: Detachment) {
-        self.record(session, Happened::Detached(why));
-    }
-
-    /// Records a session that joined a topic at an unknown time.
-    pub(super) fn find_member(&mut self, session: SessionId, topic: &TopicName) {
-        if topic.private_session().is_none() {
-            self.record(session, Happened::Joined { topic: topic.clone(), from: None });
-        }
-    }
-}
-
 /// The delivery of a message to a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::proto) struct Delivered {
+pub(super) struct Delivered {
     /// When the message was handed to the connection.
-    pub(in crate::proto) given: Instant,
+    pub(super) given: Instant,
     /// When the client confirmed the message, if it has.
-    pub(in crate::proto) confirmed: Option<Instant>,
+    pub(super) confirmed: Option<Instant>,
     /// True if the message was not written after all.
-    pub(in crate::proto) is_withheld: bool,
+    pub(super) is_withheld: bool,
 }
 
 /// A delivery to a session, or a confirmation of its client, in 48 bytes.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::proto) struct Delivery {
+struct Delivery {
     session: SessionId,
     /// The message that was given. A confirmation has a meaningless id here.
     message: MessageId,
@@ -314,26 +277,14 @@ const _: () = assert!(size_of::<Delivery>() <= 48);
 
 impl Delivery {
     fn new(
-        (session, message): (SessionId, MessageId),
-        (attachment, mark): (u64, u64),
         kind: Kind,
+        session: SessionId,
+        message: MessageId,
+        (attachment, mark): (u64, u64),
         at_micros: u64,
     ) -> Self {
         let tagged = (mark as u32 & ((1 << MARK_BITS) - 1)) | (kind as u32) << MARK_BITS;
         Self { session, message, at_micros, attachment: attachment as u32, tagged }
-    }
-
-    fn given(session: SessionId, message: MessageId, mark: (u64, u64), at_micros: u64) -> Self {
-        Self::new((session, message), mark, Kind::Given, at_micros)
-    }
-
-    fn confirmed(session: SessionId, mark: (u64, u64), at_micros: u64) -> Self {
-        let nothing = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
-        Self::new((session, nothing), mark, Kind::Confirmed, at_micros)
-    }
-
-    fn withheld(session: SessionId, message: MessageId, at_micros: u64) -> Self {
-        Self::new((session, message), (0, 0), Kind::Withheld, at_micros)
     }
 
     fn mark(&self) -> u32 {
@@ -342,15 +293,6 @@ impl Delivery {
 
     fn is(&self, kind: Kind) -> bool {
         self.tagged >> MARK_BITS == kind as u32
-    }
-
-    fn at_micros(&self) -> u64 {
-        self.at_micros
-    }
-
-    /// Returns whether the message was not written after all.
-    fn is_withheld(&self) -> bool {
-        self.is(Kind::Withheld)
     }
 
     /// Finds the last delivery of a message to a session, and when its client confirmed it. The
@@ -376,23 +318,12 @@ impl Delivery {
     }
 }
 
-/// An event of a session.
+/// An event of a session. Joins, leaves and gaps keep their positions, because they become a [`What`] only
+/// in relation to one message.
 #[derive(Debug)]
-pub(in crate::proto) enum Happened {
-    /// The session's client connected to this node.
-    Attached {
-        /// True if the session existed before.
-        resumed: bool,
-        /// The other node that owned the session, if there was one.
-        from: Option<NodeId>,
-    },
-    /// The connection of the session's client to this node is gone.
-    Detached(Detachment),
-    /// Another node has claimed the session, or this node has claimed it again for a newer connection.
-    Claimed {
-        /// The owner from now on.
-        by: NodeId,
-    },
+pub(super) enum Happened {
+    /// An event that means the same for every message.
+    Step(What),
     /// This node has claimed the session, because its owner is dead.
     Adopted {
         /// The dead node.
@@ -412,41 +343,19 @@ pub(in crate::proto) enum Happened {
     },
     /// The session's connection was notified of a gap.
     Gap(Box<Gap>),
-    /// The session ended.
-    Closed(CloseReason),
 }
 
 const _: () = assert!(size_of::<Happened>() <= 32);
 
-/// The last entries of some kind. The memory grows with use.
-#[derive(Debug)]
-struct Ring<T> {
-    limit: usize,
-    items: VecDeque<T>,
-}
-
-impl<T> Ring<T> {
-    fn new(limit: usize) -> Self {
-        Self { limit, items: VecDeque::new() }
+/// Adds an item to a ring of at most `limit` items. Returns the item that is forgotten for that, which is the
+/// new one if the limit is zero.
+fn push_within<T>(ring: &mut VecDeque<T>, limit: usize, item: T) -> Option<T> {
+    if limit == 0 {
+        return Some(item);
     }
-
-    /// Adds an entry. Returns the oldest one if it had to be forgotten for that.
-    fn push(&mut self, item: T) -> Option<T> {
-        if self.limit == 0 {
-            return None;
-        }
-        let oldest = if self.items.len() == self.limit { self.items.pop_front() } else { None };
-        self.items.push_back(item);
-        oldest
-    }
-
-    fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
-        self.items.iter()
-    }
-
-    fn len(&self) -> usize {
-        self.items.len()
-    }
+    let oldest = if ring.len() == limit { ring.pop_front() } else { None };
+    ring.push_back(item);
+    oldest
 }
 
 #[cfg(test)]

@@ -108,12 +108,6 @@ pub struct Step {
     pub what: What,
 }
 
-impl Step {
-    pub(super) fn new(at_ms: u64, node: NodeId, what: What) -> Self {
-        Self { at_ms, node, what }
-    }
-}
-
 /// An event on the way of a message to a session.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]

@@ -141,7 +141,7 @@ impl Core {
         let (mut seat, mut is_in, mut is_new) = (Seat::Unknown, None, false);
         for event in self.flight.of(asked.session) {
             match &event.happened {
-                Happened::Attached { resumed: false, .. } => is_new = true,
+                Happened::Step(What::Attached { resumed: false, .. }) => is_new = true,
                 Happened::Joined { topic, from } if Some(topic) == asked.topic => {
                     is_in = from.as_ref().map(|from| !from.covers(asked.message));
                     match is_in {
@@ -188,7 +188,7 @@ impl Core {
     fn knows_all_of(&self, session: SessionId) -> bool {
         let mut events = self.flight.of(session).map(|event| &event.happened);
         self.replica.session(session).is_some()
-            || events.any(|it| matches!(it, Happened::Attached { resumed: false, .. }))
+            || events.any(|it| matches!(it, Happened::Step(What::Attached { resumed: false, .. })))
     }
 
     /// Returns whether a session's connection was given a message, or something after it.
@@ -227,7 +227,7 @@ impl Core {
             !is_spare
         });
         steps.drain(..steps.len().saturating_sub(Testimony::MAX_STEPS));
-        let step = |(at, what)| Step::new(calendar(at), self.id, what);
+        let step = |(at, what)| Step { at_ms: calendar(at), node: self.id, what };
         steps.into_iter().map(step).collect()
     }
 
@@ -252,8 +252,11 @@ impl Core {
                     });
                 }
                 for (topic, _) in &state.memberships {
-                    if self.membership_of(state.session.id, topic).is_none() {
-                        self.flight.find_member(state.session.id, topic);
+                    if self.membership_of(state.session.id, topic).is_none()
+                        && topic.private_session().is_none()
+                    {
+                        let joined = Happened::Joined { topic: topic.clone(), from: None };
+                        self.flight.record(state.session.id, joined);
                     }
                 }
             }
@@ -277,7 +280,7 @@ impl Core {
     /// Records the end of a session.
     pub(super) fn note_closed(&mut self, session: &Session, reason: CloseReason) {
         self.pushes.ended.push(session.id);
-        self.flight.record(session.id, Happened::Closed(reason));
+        self.flight.record(session.id, Happened::Step(What::Closed(reason)));
         let (session, node) = (session.id, session.claim.node);
         self.tell(|| NodeEvent::SessionClosed { session, node, reason });
     }
@@ -290,7 +293,7 @@ impl Core {
     pub(super) fn note_claimed(&mut self, session: SessionId) {
         let by = self.replica.session(session).map(|session| session.claim.node);
         if let Some(by) = by.filter(|by| *by != self.id) {
-            self.flight.record(session, Happened::Claimed { by });
+            self.flight.record(session, Happened::Step(What::Claimed { by }));
         }
     }
 }
@@ -298,13 +301,8 @@ impl Core {
 /// Returns what an event of a session means for a message, if it concerns that message.
 fn what(happened: &Happened, Asked { message, topic: asked, .. }: Asked<'_>) -> Option<What> {
     match happened {
-        Happened::Attached { resumed, from } => {
-            Some(What::Attached { resumed: *resumed, from: *from })
-        }
-        Happened::Detached(why) => Some(What::Detached(*why)),
-        Happened::Claimed { by } => Some(What::Claimed { by: *by }),
+        Happened::Step(what) => Some(*what),
         Happened::Adopted { from } => Some(What::Adopted { from: *from }),
-        Happened::Closed(reason) => Some(What::Closed(*reason)),
         Happened::Joined { topic, from } if Some(topic) == asked => {
             Some(What::Joined { behind: from.as_ref().map(|from| from.covers(message)) })
         }

@@ -7,7 +7,7 @@ use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
         Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
-        Session, SessionState, SlowConsumers, Stamp, TopicKey, attachment::Attachment,
+        Session, SessionState, SlowConsumers, Stamp, TopicKey, What, attachment::Attachment,
     },
 };
 
@@ -301,7 +301,7 @@ impl Core {
         self.claim(state, Presence::Attached, now);
         let key = self.add_attachment(session);
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
-        self.flight.record(session, Happened::Attached { resumed, from });
+        self.flight.record(session, Happened::Step(What::Attached { resumed, from }));
         for topic in self.replica.topics_of(session).to_vec() {
             self.follow(key, session, topic);
         }

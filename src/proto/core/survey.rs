@@ -31,12 +31,12 @@ impl Core {
 
     /// Returns the counts of deliveries to sessions, as far as [they are counted](Self::count_deliveries).
     pub fn deliveries(&self) -> Deliveries {
-        self.flight.counted()
+        self.flight.counted
     }
 
     /// Starts or stops the counting of deliveries.
     pub fn count_deliveries(&mut self, on: bool) {
-        self.flight.set_counting(on);
+        self.flight.is_counting = on;
     }
 
     /// Returns the last message that was published here since the last call.
