@@ -46,7 +46,6 @@ mod inbox;
 mod journal;
 mod ledger;
 pub mod licensing;
-mod log_limits;
 mod news;
 #[cfg(feature = "socketio")]
 mod offsets;
@@ -95,7 +94,6 @@ pub use flight::{Deliveries, FlightLimits};
 pub use history::{HistoryReader, Older, Page};
 pub use inbox::{Inbox, InboxMemory, OpenPush};
 pub use journal::{Tail, TailLimits};
-pub use log_limits::{History, LogLimits};
 pub use news::NodeEvent;
 #[cfg(feature = "socketio")]
 pub(crate) use offsets::{Offsets, in_order};
@@ -117,5 +115,5 @@ pub use session::{
 pub use snapshot::Snapshot;
 pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
 pub use testimony::{Kept, Seat, Step, Testimony, What};
-pub use topic_log::{Cursor, TopicLog};
+pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{Topic, TopicKey, Topics};

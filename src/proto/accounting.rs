@@ -93,18 +93,7 @@ impl Tally {
 
     /// Counts a message that ended.
     pub(super) fn end(&mut self, how: Ending) {
-        *self.ended_mut(how) += 1;
-    }
-
-    /// Moves this many messages from acknowledged to dropped, as far as they were counted here.
-    pub(super) fn revoke(&mut self, messages: u64) {
-        let here = messages.min(self.acknowledged);
-        self.acknowledged -= here;
-        self.dropped.unheard += here;
-    }
-
-    fn ended_mut(&mut self, how: Ending) -> &mut u64 {
-        match how {
+        let count = match how {
             Ending::Acknowledged => &mut self.acknowledged,
             Ending::Expired => &mut self.expired,
             Ending::Dropped(DropCause::TopicMessages) => &mut self.dropped.topic_messages,
@@ -112,6 +101,15 @@ impl Tally {
             Ending::Dropped(DropCause::NodeBytes) => &mut self.dropped.node_bytes,
             Ending::Dropped(DropCause::Unheard) => &mut self.dropped.unheard,
             Ending::Dropped(DropCause::Withdrawn) => &mut self.dropped.withdrawn,
+        };
+        *count += 1;
+    }
+
+    /// Moves a message from acknowledged to dropped, if one was counted here.
+    pub(super) fn revoke(&mut self) {
+        if self.acknowledged > 0 {
+            self.acknowledged -= 1;
+            self.dropped.unheard += 1;
         }
     }
 }

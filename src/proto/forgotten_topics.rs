@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Position;
-use crate::id::{NodeId, Seq, TopicName};
+use crate::id::{NodeId, TopicName};
 
 /// Losses of topics that had no sessions left, as far as this node knew. A session on a node that
 /// was not heard of may have been in such a topic all the same. It must be notified when the topic
@@ -47,23 +47,11 @@ impl ForgottenTopics {
         gone
     }
 
-    /// Records that another node has lost the messages of `origin` before `before` in a forgotten topic.
-    pub(super) fn handle_lost(&mut self, topic: &TopicName, origin: NodeId, before: Seq) {
+    /// Changes what is gone of a topic, without opening it.
+    pub(super) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut Gone)) {
         let mut gone = self.take(topic);
-        gone.lost.advance(origin, before);
+        change(&mut gone);
         self.remember(topic, gone);
-    }
-
-    /// Records that other nodes have dropped messages of a forgotten topic, which everybody had.
-    pub(super) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
-        let mut gone = self.take(topic);
-        gone.handle_passed(before);
-        self.remember(topic, gone);
-    }
-
-    /// Returns up to where messages of each topic are lost.
-    pub(super) fn lost(&self) -> impl Iterator<Item = (&TopicName, &Position)> {
-        self.topics.iter().map(|(topic, (_, gone))| (topic, &gone.lost))
     }
 
     /// Returns what is gone of each topic.
@@ -112,6 +100,18 @@ impl Gone {
         self.is_cut = true;
     }
 
+    /// Returns whether a reader on this node that has everything before `given` misses a message. Either it was
+    /// lost, or other nodes dropped it before this node had it.
+    pub(super) fn lacks_after(&self, given: &Position) -> bool {
+        !given.includes(&self.lost) || !given.includes(&self.absent)
+    }
+
+    /// Moves a position behind all messages that are missing here.
+    pub(super) fn skip_missing(&self, given: &mut Position) {
+        given.merge(&self.lost);
+        given.merge(&self.absent);
+    }
+
     /// Returns whether nothing is gone.
     pub(super) fn is_nothing(&self) -> bool {
         !self.is_cut && self.passed() == Position::new()
@@ -128,6 +128,7 @@ impl Gone {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::Seq;
 
     const ORIGIN: NodeId = NodeId::from_bits(1);
 
@@ -145,7 +146,7 @@ mod tests {
     fn a_topic_that_is_opened_again_gets_its_losses_back_once() {
         let mut forgotten = ForgottenTopics::default();
         forgotten.remember(&topic(1), lost(7));
-        forgotten.handle_lost(&topic(1), ORIGIN, Seq::new(9));
+        forgotten.update(&topic(1), |gone| _ = gone.lost.advance(ORIGIN, Seq::new(9)));
         assert_eq!(forgotten.take(&topic(1)).lost.get(ORIGIN), Seq::new(9));
         assert!(forgotten.take(&topic(1)).is_nothing());
         assert!(forgotten.order.is_empty());
@@ -157,10 +158,10 @@ mod tests {
         for number in 0..=ForgottenTopics::MAX {
             forgotten.remember(&topic(number), lost(7));
         }
-        assert_eq!((forgotten.lost().count(), forgotten.order.len()), (4_096, 4_096));
+        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (4_096, 4_096));
         assert!(forgotten.take(&topic(0)).is_nothing(), "it was forgotten first");
         forgotten.forget(ORIGIN);
-        assert_eq!((forgotten.lost().count(), forgotten.order.len()), (0, 0));
+        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (0, 0));
     }
 
     #[test]
@@ -168,6 +169,6 @@ mod tests {
         let mut forgotten = ForgottenTopics::default();
         let session = crate::id::SessionId::from_bits(1);
         forgotten.remember(&TopicName::private(session), lost(7));
-        assert_eq!(forgotten.lost().count(), 0);
+        assert_eq!(forgotten.iter().count(), 0);
     }
 }

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Accounting, DropCause, Ending, Entry, Position, Recipients, news::News};
+use super::{Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, news::News};
 use crate::id::{MessageId, NodeId, TopicName};
 
 /// How many ended messages are remembered. At the limit, the one that ended first is forgotten.
@@ -43,13 +43,13 @@ pub(super) struct Ledger {
     own: NodeId,
     /// The counts of all messages that were stored here, including those of topics that are closed
     /// by now.
-    total: Accounting,
+    pub(super) total: Accounting,
     /// The memory that all kept messages take together, in bytes.
-    bytes: usize,
+    pub(super) bytes: usize,
     lines: BTreeMap<MessageId, Line>,
     ended: VecDeque<MessageId>,
     /// The messages whose end somebody waits for.
-    watched: BTreeSet<MessageId>,
+    pub(super) watched: BTreeSet<MessageId>,
     /// The watched messages that have ended, until [`poll_news`](Self::poll_news) takes them.
     news: Vec<(MessageId, Ending)>,
     /// The time of the last event.
@@ -101,11 +101,6 @@ impl Ledger {
         self.bytes -= entry.cost();
     }
 
-    /// Sets how many messages are in the logs, and how many of them this node published.
-    pub(super) fn set_pending(&mut self, (stored, published): (u64, u64)) {
-        (self.total.stored.pending, self.total.published.pending) = (stored, published);
-    }
-
     /// Updates the memory count when a message in a log is replaced by its remainder.
     pub(super) fn replace(&mut self, entry: &Entry, left: &Entry) {
         self.bytes = self.bytes - entry.cost() + left.cost();
@@ -152,21 +147,11 @@ impl Ledger {
                 && line.ending == Some(Ending::Acknowledged)
             {
                 line.ending = Some(Ending::Dropped(DropCause::Unheard));
-                self.total.count(id.origin == self.own, |tally| tally.revoke(1));
+                self.total.count(id.origin == self.own, Tally::revoke);
                 revoked.push(id);
             }
         }
         revoked
-    }
-
-    /// Watches a message that has not ended yet, so that its end is reported.
-    pub(super) fn watch(&mut self, id: MessageId) {
-        self.watched.insert(id);
-    }
-
-    /// Stops watching a message.
-    pub(super) fn unwatch(&mut self, id: MessageId) {
-        self.watched.remove(&id);
     }
 
     /// Takes the watched messages that have ended.
@@ -177,21 +162,6 @@ impl Ledger {
     /// Returns whether this node published the message.
     pub(super) fn is_own(&self, id: MessageId) -> bool {
         id.origin == self.own
-    }
-
-    /// Returns the counts of all messages that were stored here.
-    pub(super) fn total(&self) -> Accounting {
-        self.total
-    }
-
-    /// Returns how many messages are kept.
-    pub(super) fn messages(&self) -> usize {
-        usize::try_from(self.total.stored.pending).unwrap_or(usize::MAX)
-    }
-
-    /// Returns the memory that all kept messages take together, in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Returns the entry of a message, if it is remembered.

@@ -174,7 +174,7 @@ impl Subscription {
         }
         for (key, topic) in topics.selected(&this.topics) {
             let mut given = this.given.clone();
-            given.merge(&topic.log.passed());
+            given.merge(&topic.log.gone.passed());
             let (cursor, end) = (Cursor::default(), topic.log.end());
             this.round.insert(key, Reader { cursor, end, given });
         }
@@ -255,11 +255,11 @@ impl Subscription {
     ) {
         // All other topics of this round were read before. So whatever is read now moves the position.
         let is_last = self.round.is_empty();
-        if topic.log.lacks_after(&reader.given) {
+        if topic.log.gone.lacks_after(&reader.given) {
             let from = reader.given.clone();
-            topic.log.skip_missing(&mut reader.given);
+            topic.log.gone.skip_missing(&mut reader.given);
             if let Selection::Topic(_) = self.topics {
-                topic.log.skip_missing(&mut self.given);
+                topic.log.gone.skip_missing(&mut self.given);
             }
             let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
             read.push(Reading::Gap { gap, position: self.given.clone() });
@@ -316,14 +316,14 @@ impl Subscription {
 
     /// Handles that a topic is closed, and its log gone. Returns whether there is something to report.
     fn handle_closed(&mut self, key: TopicKey, topic: &Topic) -> bool {
-        let from = self.lacks(key).filter(|given| topic.log.lacks_after(given)).cloned();
+        let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
         self.round.remove(&key);
         self.grown.remove(&key);
         self.places.remove(&key);
         let is_news = from.is_some();
         self.gaps.extend(from.map(|from| {
             let mut to = from.clone();
-            topic.log.skip_missing(&mut to);
+            topic.log.gone.skip_missing(&mut to);
             Gap { topic: topic.name.clone(), from, to }
         }));
         is_news

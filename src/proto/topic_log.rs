@@ -16,6 +16,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    num::NonZeroUsize,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,11 +24,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Accounting, DropCause, Ending, Entry, History, LogLimits, Position, Recipients,
-    forgotten_topics::Gone, ledger::Ledger,
+    Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, forgotten_topics::Gone,
+    ledger::Ledger,
 };
 use crate::{
-    id::{MessageId, NodeId, Seq, SessionId, TopicName},
+    id::{MessageId, NodeId, SessionId, TopicName},
     message::Message,
 };
 
@@ -55,7 +56,7 @@ pub struct TopicLog {
     /// The place of the oldest entry.
     start: Cursor,
     bytes: usize,
-    gone: Gone,
+    pub(super) gone: Gone,
     /// The last `settled` that a late reader had not seen completely, and what all such readers had.
     late: Option<(Position, Position)>,
     /// The counts of the messages, except for the pending ones, which the entries tell.
@@ -65,7 +66,8 @@ pub struct TopicLog {
     /// The kept messages that were taken back, and from which sessions.
     withdrawn: BTreeMap<MessageId, Recipients>,
     limits: LogLimits,
-    history: History,
+    /// How much is kept for later readers.
+    pub(super) history: History,
 }
 
 impl TopicLog {
@@ -181,11 +183,6 @@ impl TopicLog {
         let with_room = |history: usize| history.saturating_add(history / 4);
         let messages = self.limits.messages.get().max(with_room(self.history.messages));
         (messages, self.limits.bytes.get().max(with_room(self.history.bytes)))
-    }
-
-    /// Sets how much is kept for later readers.
-    pub(super) fn set_history(&mut self, history: History) {
-        self.history = history;
     }
 
     /// Returns whether the oldest message is kept for later readers.
@@ -329,27 +326,10 @@ impl TopicLog {
             }
             all.meet(before);
         }
-        let revoked = ledger.revoke(topic, from, &self.gone.settled);
-        let own = revoked.iter().filter(|id| ledger.is_own(**id)).count() as u64;
-        self.counted.stored.revoke(revoked.len() as u64);
-        self.counted.published.revoke(own);
+        for id in ledger.revoke(topic, from, &self.gone.settled) {
+            self.counted.count(ledger.is_own(id), Tally::revoke);
+        }
         self.late = Some((self.gone.settled.clone(), all));
-    }
-
-    /// Records that another node had lost the messages of `origin` before `before`, so that they
-    /// are lost here too.
-    pub fn handle_lost(&mut self, origin: NodeId, before: Seq) {
-        self.gone.lost.advance(origin, before);
-    }
-
-    /// Returns what is gone of the topic.
-    pub(super) fn gone(self) -> Gone {
-        self.gone
-    }
-
-    /// Forgets an origin of which no message is left.
-    pub(super) fn forget(&mut self, origin: NodeId) {
-        self.gone.forget(origin);
     }
 
     /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor behind it.
@@ -377,33 +357,6 @@ impl TopicLog {
     /// Returns the position below which messages were dropped before everybody had them.
     pub fn lost(&self) -> &Position {
         &self.gone.lost
-    }
-
-    /// Returns whether messages were dropped, for whatever reason.
-    pub(super) fn is_cut(&self) -> bool {
-        self.gone.is_cut
-    }
-
-    /// Records that other nodes have dropped messages before `before`, which everybody had.
-    pub(super) fn handle_passed(&mut self, before: &Position) {
-        self.gone.handle_passed(before);
-    }
-
-    /// Returns whether a reader on this node that has everything before `given` misses a message. Either it was
-    /// lost, or other nodes dropped it before this node had it.
-    pub(super) fn lacks_after(&self, given: &Position) -> bool {
-        !given.includes(&self.gone.lost) || !given.includes(&self.gone.absent)
-    }
-
-    /// Moves a position behind all messages that are missing here.
-    pub(super) fn skip_missing(&self, given: &mut Position) {
-        given.merge(&self.gone.lost);
-        given.merge(&self.gone.absent);
-    }
-
-    /// Returns the position below which messages were dropped, whether everybody had them or not.
-    pub(super) fn passed(&self) -> Position {
-        self.gone.passed()
     }
 
     /// Returns the counts of the messages since the topic was opened.
@@ -457,5 +410,64 @@ impl TopicLog {
         debug_assert!(self.entries.len() <= self.capacity().0);
         debug_assert!(self.bytes <= self.capacity().1);
         debug_assert!(!self.entries.is_empty() || self.bytes == 0);
+    }
+}
+
+/// How much of a topic is kept. At a limit, the oldest message is dropped, and sessions that lack
+/// it are notified of a gap.
+#[derive(Clone, Copy, Debug)]
+#[expect(
+    clippy::exhaustive_structs,
+    reason = "every value is valid, and a new limit breaks no caller"
+)]
+pub struct LogLimits {
+    /// The most messages. Defaults to 10,000.
+    pub messages: NonZeroUsize,
+    /// The most bytes. Defaults to 16 MiB.
+    pub bytes: NonZeroUsize,
+    /// How long a message waits for sessions that have not read it. Defaults to 5 minutes.
+    pub unread_for: Duration,
+    /// How long a message that everybody has is kept for joins that are still on their way.
+    /// Defaults to 5 seconds.
+    pub floor: Duration,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        const MESSAGES: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
+        const BYTES: NonZeroUsize = NonZeroUsize::new(16 << 20).expect("not zero");
+        Self {
+            messages: MESSAGES,
+            bytes: BYTES,
+            unread_for: Duration::from_secs(300),
+            floor: Duration::from_secs(5),
+        }
+    }
+}
+
+/// How much of a topic is kept for later readers, although all of its sessions have it: see
+/// [`Builder::history`](crate::Builder::history). At a limit, the oldest message is dropped.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[expect(
+    clippy::exhaustive_structs,
+    reason = "a further limit would have a default, which callers fill in"
+)]
+pub struct History {
+    /// The most messages. Defaults to 1,000.
+    pub messages: usize,
+    /// The most bytes. Each message takes some 600 bytes in addition to its own. Defaults to 4 MiB.
+    pub bytes: usize,
+    /// How long each node keeps a message, from the time when it received it. Defaults to a day.
+    pub kept_for: Duration,
+}
+
+impl History {
+    /// Keeps nothing.
+    pub(super) const NONE: Self = Self { messages: 0, bytes: 0, kept_for: Duration::ZERO };
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self { messages: 1_000, bytes: 4 << 20, kept_for: Duration::from_secs(86_400) }
     }
 }

@@ -17,8 +17,7 @@ use std::{
 
 use super::{
     Accounting, DropCause, Ending, Entry, History, LogLimits, Membership, NodeEvent, Pattern,
-    Position, Recipients, Selection, Stamp, TopicLog,
-    forgotten_topics::{ForgottenTopics, Gone},
+    Position, Recipients, Selection, Stamp, TopicLog, forgotten_topics::ForgottenTopics,
     ledger::Ledger,
 };
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
@@ -54,12 +53,10 @@ pub struct Topics {
 impl Topics {
     /// Creates the topics of node `own`, without any yet. Each one will keep to `limits`.
     pub fn new(own: NodeId, limits: LogLimits) -> Self {
-        let (names, ledger) = (BTreeMap::new(), Ledger::new(own));
-        let forgotten = ForgottenTopics::default();
         Self {
             slots: Vec::new(),
             free: Vec::new(),
-            names,
+            names: BTreeMap::new(),
             private: 0,
             due: BTreeSet::new(),
             resting: BTreeMap::new(),
@@ -67,8 +64,8 @@ impl Topics {
             rouse_at: None,
             history: Vec::new(),
             latest: Vec::new(),
-            ledger,
-            forgotten,
+            ledger: Ledger::new(own),
+            forgotten: ForgottenTopics::default(),
             limits,
         }
     }
@@ -78,18 +75,17 @@ impl Topics {
         if let Some(&key) = self.names.get(name) {
             return key;
         }
-        let (history, gone) = (self.history_of(name), self.forgotten.take(name));
-        let topic = Some(Topic::new(name.clone(), self.limits, history, gone));
-        let key = match self.free.pop() {
-            Some(slot) => {
-                self.slots[slot] = topic;
-                TopicKey(slot)
-            }
-            None => {
-                self.slots.push(topic);
-                TopicKey(self.slots.len() - 1)
-            }
-        };
+        let log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
+        let key = TopicKey(self.free.pop().unwrap_or(self.slots.len()));
+        if key.0 == self.slots.len() {
+            self.slots.push(None);
+        }
+        self.slots[key.0] = Some(Topic {
+            name: name.clone(),
+            log,
+            members: BTreeMap::new(),
+            leaving: BTreeSet::new(),
+        });
         self.names.insert(name.clone(), key);
         if name.private_session().is_none() {
             self.ledger.events.tell(|| NodeEvent::TopicOpened(name.clone()));
@@ -117,7 +113,7 @@ impl Topics {
         self.history = history;
         for key in self.keys() {
             let history = self.history_of(&self.get(key).name);
-            self.get_mut(key).log.set_history(history);
+            self.get_mut(key).log.history = history;
         }
     }
 
@@ -178,13 +174,12 @@ impl Topics {
 
     fn close_idle(&mut self, key: TopicKey) {
         if let Some(slot) = self.slots.get_mut(key.0)
-            && slot.as_ref().is_some_and(Topic::is_idle)
-            && let Some(topic) = slot.take()
+            && let Some(topic) = slot.take_if(|topic| topic.is_idle())
         {
             self.due.remove(&key);
             self.rouse(key);
             self.names.remove(&topic.name);
-            self.forgotten.remember(&topic.name, topic.log.gone());
+            self.forgotten.remember(&topic.name, topic.log.gone);
             if topic.name.private_session().is_none() {
                 self.ledger.events.tell(|| NodeEvent::TopicClosed(topic.name.clone()));
             }
@@ -197,22 +192,23 @@ impl Topics {
     /// that they are lost here too.
     pub(super) fn handle_lost(&mut self, topic: &TopicName, origin: NodeId, before: Seq) {
         if self.find(topic).is_none() && topic.private_session().is_none() {
-            self.forgotten.handle_lost(topic, origin, before);
+            self.forgotten.update(topic, |gone| _ = gone.lost.advance(origin, before));
             return;
         }
         let key = self.open(topic);
-        self.get_mut(key).log.handle_lost(origin, before);
+        self.get_mut(key).log.gone.lost.advance(origin, before);
     }
 
     /// Returns up to where messages of forgotten topics are lost.
     pub(super) fn forgotten_lost(&self) -> impl Iterator<Item = (&TopicName, &Position)> {
-        self.forgotten.lost().filter(|(_, lost)| **lost != Position::new())
+        let lost = self.forgotten.iter().map(|(topic, gone)| (topic, &gone.lost));
+        lost.filter(|(_, lost)| **lost != Position::new())
     }
 
     /// Returns up to where messages of each topic were dropped because everybody had them. Topics that are
     /// forgotten are included.
     pub(super) fn passed(&self) -> impl Iterator<Item = (&TopicName, Position)> {
-        let open = self.iter().map(|(_, topic)| (&topic.name, topic.log.passed()));
+        let open = self.iter().map(|(_, topic)| (&topic.name, topic.log.gone.passed()));
         let forgotten = self.forgotten.iter().map(|(name, gone)| (name, gone.passed()));
         let are_public = |(name, passed): &(&TopicName, Position)| {
             name.private_session().is_none() && *passed != Position::new()
@@ -222,7 +218,7 @@ impl Topics {
 
     /// Forgets an origin of which no message is left.
     pub(super) fn forget(&mut self, origin: NodeId) {
-        self.slots.iter_mut().flatten().for_each(|topic| topic.log.forget(origin));
+        self.slots.iter_mut().flatten().for_each(|topic| topic.log.gone.forget(origin));
         self.forgotten.forget(origin);
     }
 
@@ -298,15 +294,15 @@ impl Topics {
     /// Records that other nodes have dropped messages of a topic before `before`, which everybody had.
     pub(super) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
         match self.find(topic) {
-            Some(key) => self.get_mut(key).log.handle_passed(before),
-            None => self.forgotten.handle_passed(topic, before),
+            Some(key) => self.get_mut(key).log.gone.handle_passed(before),
+            None => self.forgotten.update(topic, |gone| gone.handle_passed(before)),
         }
     }
 
     /// Returns whether messages of a topic were dropped, for whatever reason, as far as this is remembered.
     pub(super) fn is_cut(&self, topic: &TopicName) -> bool {
         match self.find(topic) {
-            Some(key) => self.get(key).log.is_cut(),
+            Some(key) => self.get(key).log.gone.is_cut,
             None => self.forgotten.iter().any(|(name, gone)| name == topic && gone.is_cut),
         }
     }
@@ -328,12 +324,12 @@ impl Topics {
 
     /// Returns the counts of all messages, including those of closed topics.
     pub fn accounting(&self) -> Accounting {
-        self.ledger.total()
+        self.ledger.total
     }
 
     /// Returns the memory that all kept messages take together, in bytes.
     pub fn bytes(&self) -> usize {
-        self.ledger.bytes()
+        self.ledger.bytes
     }
 
     /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
@@ -344,7 +340,7 @@ impl Topics {
             let Accounting { stored: all, published: own } = log.accounting();
             (stored + all.pending, published + own.pending)
         });
-        self.ledger.set_pending(kept);
+        (self.ledger.total.stored.pending, self.ledger.total.published.pending) = kept;
     }
 
     /// Returns whether a session has left any topic and is still a member of it.
@@ -355,7 +351,7 @@ impl Topics {
 
     /// Returns how many messages are kept in all topics.
     pub fn messages(&self) -> usize {
-        self.ledger.messages()
+        usize::try_from(self.ledger.total.stored.pending).unwrap_or(usize::MAX)
     }
 
     /// Returns the topics that keep messages.
@@ -428,7 +424,7 @@ impl Topics {
     /// are. Topics that are forgotten are included.
     pub(super) fn gone_of(&self, selection: &Selection) -> Vec<(TopicName, Position)> {
         let open = self.selected(selection).into_iter();
-        let open = open.map(|(_, topic)| (topic.name.clone(), topic.log.passed()));
+        let open = open.map(|(_, topic)| (topic.name.clone(), topic.log.gone.passed()));
         let forgotten = self.forgotten.iter().filter(|(name, _)| selection.includes(name));
         let forgotten = forgotten.map(|(name, gone)| (name.clone(), gone.passed()));
         open.chain(forgotten).collect()
@@ -483,11 +479,6 @@ pub struct Topic {
 }
 
 impl Topic {
-    pub(super) fn new(name: TopicName, limits: LogLimits, history: History, gone: Gone) -> Self {
-        let log = TopicLog::new(limits, history, gone);
-        Self { name, log, members: BTreeMap::new(), leaving: BTreeSet::new() }
-    }
-
     /// Returns the position up to which every recipient has the messages. Returns `None` if there
     /// is no session.
     pub fn settled(&self) -> Option<Position> {

@@ -90,7 +90,7 @@ impl Core {
         let ended = if self.is_withdrawn(id) { Some(Some(WITHDRAWN)) } else { ended };
         match (ended, self.find(id)) {
             (Some(None), Some((topic, to))) => {
-                self.replica.topics_mut().ledger.watch(id);
+                self.replica.topics_mut().ledger.watched.insert(id);
                 let settling = Settling { topic, to, laggard: FIRST_SESSION };
                 self.watches.settling.insert(key, settling);
                 self.look_for_laggard(key);
@@ -280,7 +280,7 @@ impl Core {
             let from = WatchKey { id: key.id, number: 0 };
             let next = self.watches.settling.range(from..).next();
             if next.is_none_or(|(next, _)| next.id != key.id) {
-                self.replica.topics_mut().ledger.unwatch(key.id);
+                self.replica.topics_mut().ledger.watched.remove(&key.id);
             }
         }
     }

@@ -1,9 +1,7 @@
 //! Tests of a topic's log.
 
-use std::num::NonZeroUsize;
-
 use super::*;
-use crate::proto::{Dropped, Tally};
+use crate::{id::Seq, proto::Dropped};
 
 fn id(seq: u64) -> MessageId {
     MessageId::new(NodeId::from_bits(1), Seq::new(seq))
@@ -79,13 +77,13 @@ fn a_history_keeps_messages_that_all_have_by_number_bytes_and_age() {
     let begin = start();
     let mut kept = Kept::new(10, 8, begin);
     let kept_for = Duration::from_secs(60);
-    kept.0.set_history(History { messages: 5, bytes: 1 << 20, kept_for });
+    kept.0.history = History { messages: 5, bytes: 1 << 20, kept_for };
     let floor = begin + LogLimits::default().floor;
     assert!(kept.trim(None, 8, floor));
-    assert_eq!((kept.0.len(), kept.0.is_cut()), (5, true));
+    assert_eq!((kept.0.len(), kept.0.gone.is_cut), (5, true));
     assert_eq!(kept.0.lost(), &Position::new(), "nobody lacked them");
     assert!(!kept.0.is_trim_due(floor) && kept.0.is_at_rest(begin + kept_for / 2));
-    kept.0.set_history(History { messages: 5, bytes: kept.0.bytes() - 1, kept_for });
+    kept.0.history = History { messages: 5, bytes: kept.0.bytes() - 1, kept_for };
     assert!(kept.trim(None, 8, floor));
     assert_eq!(kept.0.len(), 4);
     assert!(kept.trim(None, 8, begin + kept_for));
@@ -97,7 +95,7 @@ fn a_history_above_the_limits_of_a_topic_loses_nothing_that_is_read_in_time() {
     let begin = start();
     let mut kept = Kept::new(4, 0, begin);
     let kept_for = Duration::from_secs(9_999);
-    kept.0.set_history(History { messages: 100, bytes: 1 << 20, kept_for });
+    kept.0.history = History { messages: 100, bytes: 1 << 20, kept_for };
     for seq in 0..500 {
         let now = begin + Duration::from_secs(seq);
         kept.push(seq, now);
