@@ -162,9 +162,8 @@ struct Watch {
 #[derive(Debug, Default)]
 pub(super) struct Audiences {
     last: AudienceKey,
-    topics: BTreeMap<TopicName, AudienceKey>,
-    /// The audience of the whole cluster.
-    cluster: Option<AudienceKey>,
+    /// The audiences by topic. `None` is the whole cluster.
+    topics: BTreeMap<Option<TopicName>, AudienceKey>,
     audiences: BTreeMap<AudienceKey, Audience>,
     /// When who leaves. Without an identity, the audience itself is forgotten.
     dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
@@ -185,14 +184,7 @@ impl Audiences {
     pub(super) fn enter(&mut self, topic: Option<&TopicName>) -> (AudienceKey, bool) {
         let known = self.find(topic);
         let key = known.unwrap_or_else(|| self.fresh_key());
-        if known.is_none() {
-            match topic {
-                Some(topic) => {
-                    self.topics.insert(topic.clone(), key);
-                }
-                None => self.cluster = Some(key),
-            }
-        }
+        self.topics.insert(topic.cloned(), key);
         let audience = self.audiences.entry(key).or_default();
         audience.topic = topic.cloned();
         audience.users += 1;
@@ -262,7 +254,7 @@ impl Audiences {
 
     /// Returns the audience of a topic, or of the whole cluster, if it is known.
     pub(super) fn find(&self, topic: Option<&TopicName>) -> Option<AudienceKey> {
-        topic.map_or(self.cluster, |topic| self.topics.get(topic).copied())
+        self.topics.get(&topic.cloned()).copied()
     }
 
     /// Updates an audience after a change of one session. `is_member` is true if the session belongs to the
@@ -353,12 +345,7 @@ impl Audiences {
 
     fn forget(&mut self, key: AudienceKey) {
         let Some(audience) = self.audiences.remove(&key) else { return };
-        match audience.topic {
-            Some(topic) => {
-                self.topics.remove(&topic);
-            }
-            None => self.cluster = None,
-        }
+        self.topics.remove(&audience.topic);
         for (identity, attendance) in audience.people {
             if let Some(at) = attendance.leaves_at {
                 self.dues.remove(&(at, key, Some(identity)));

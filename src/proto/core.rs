@@ -43,7 +43,6 @@ mod watches;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -71,8 +70,8 @@ use schedules::Schedules;
 use takeover::Takeovers;
 
 use super::{
-    Accounting, AttachmentKey, Change, CloseReason, Detachment, Membership, Op, Position,
-    Recipients, Replica, SessionState, Tail, TopicKey, What,
+    Accounting, AttachmentKey, Change, CloseReason, Detachment, Op, Position, Recipients, Replica,
+    SessionState, Tail, TopicKey, What,
     attachment::Attachments,
     audience::Audiences,
     entry::GAP_KEY,
@@ -325,8 +324,7 @@ impl Core {
 
     /// Ends a session, wherever it is. Harmless if it has ended already.
     pub fn close(&mut self, session: SessionId, reason: CloseReason, now: Instant) {
-        if let Some(known) = self.replica.session(session) {
-            let owner = known.claim.node;
+        if let Some(owner) = self.replica.owner(session) {
             // Exactly one node notifies the handler, even if others claim the session meanwhile.
             let owner = if self.live.contains(&owner) { owner } else { self.id };
             self.commit(Op::SessionClosed { session, owner, reason }, now);
@@ -467,7 +465,7 @@ impl Core {
     /// one takes a later epoch.
     fn epoch_for(&self, session: SessionId, topic: &TopicName) -> Result<Epoch, Refused> {
         let claimed = self.replica.session(session).ok_or(Refused::NoSession)?.claim.epoch;
-        let member = self.membership_of(session, topic).map(|member| member.stamp);
+        let member = self.replica.membership(session, topic).map(|member| member.stamp);
         let Some(last) = member.max(self.replica.departed(session, topic)) else {
             return Ok(claimed);
         };
@@ -475,25 +473,18 @@ impl Core {
         Ok(claimed.max(later))
     }
 
-    fn membership_of(&self, session: SessionId, topic: &TopicName) -> Option<&Membership> {
-        let key = self.replica.topics().find(topic)?;
-        self.replica.topics().get(key).members.get(&session).map(Arc::as_ref)
-    }
-
     fn membership_is_open(&self, session: SessionId, topic: &TopicName) -> bool {
-        self.membership_of(session, topic).is_some_and(|member| member.until.is_none())
+        self.replica.membership(session, topic).is_some_and(|member| member.until.is_none())
     }
 
     /// Returns the position from which a joining session reads. That is the end of what this node knows, or before
     /// the topic's latest message, with two exceptions. A session that left, and has not received everything from
     /// before, continues with that. A client that [reported](Self::resume_at) a position continues from it.
     fn start_of(&self, session: SessionId, topic: &TopicName) -> Position {
-        if let Some(member) = self.membership_of(session, topic) {
+        if let Some(member) = self.replica.membership(session, topic) {
             return member.acknowledged.clone();
         }
-        let key = self.attachment_of(session);
-        let resumes = key.and_then(|key| self.attachments.get(key)?.resumes.as_deref());
-        match resumes {
+        match self.attachment(session).and_then(|it| it.resumes.as_deref()) {
             Some((named, position)) if named == topic => position.clone(),
             _ => self.replica.topics().start_of(topic, self.replica.applied()),
         }

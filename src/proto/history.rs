@@ -60,7 +60,7 @@ impl Topics {
         (at_most, bytes): (usize, usize),
     ) -> Page {
         let (mut entries, mut start, mut left) = (Vec::new(), end.clone(), bytes);
-        let log = self.find(topic).map(|key| &self.get(key).log);
+        let log = self.by_name(topic).map(|topic| &topic.log);
         let kept = log.into_iter().flat_map(|log| log.iter().rev());
         let mut before = kept.filter(|it| end.covers(it.id()) && reader.includes(it.to()));
         // Without a history, a log keeps messages only for the sessions that were there at the time.

@@ -20,7 +20,7 @@ const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// What is known of a key.
 #[derive(Clone, Copy, Debug)]
-struct Known {
+pub(super) struct Known {
     since: Instant,
     id: MessageId,
     /// True if this node had the message.
@@ -51,18 +51,8 @@ impl PublishedKeys {
         known.id == id
     }
 
-    /// Records that another node knows a key.
-    pub(super) fn handle_known(
-        &mut self,
-        topic: &TopicName,
-        key: &PushKey,
-        id: MessageId,
-        now: Instant,
-    ) {
-        self.learn(topic, key, id, now);
-    }
-
-    fn learn(
+    /// Remembers a key, of whichever node, unless it is known.
+    pub(super) fn learn(
         &mut self,
         topic: &TopicName,
         key: &PushKey,
@@ -145,7 +135,7 @@ mod tests {
     fn a_message_that_never_was_here_does_not_empty_the_next_one() {
         let (mut keys, now) = (PublishedKeys::default(), start());
         let (topic, key) = (TopicName::parse("/a").unwrap(), PushKey::Named("k".into()));
-        keys.handle_known(&topic, &key, id(1), now);
+        keys.learn(&topic, &key, id(1), now);
         assert_eq!(keys.get(&topic, &key, now), Some(id(1)));
         assert!(keys.remember(&topic, &key, id(2), now));
         assert!(!keys.remember(&topic, &key, id(1), now));

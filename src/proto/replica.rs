@@ -160,6 +160,16 @@ impl Known {
         Self { session, topics, departed, inbox, attributes }
     }
 
+    /// Returns the session as claims and snapshots carry it.
+    pub(super) fn state(&self, memberships: Vec<(TopicName, Membership)>) -> SessionState {
+        SessionState {
+            session: self.session.clone(),
+            memberships,
+            departed: self.departed.iter().cloned().collect(),
+            attributes: self.attributes.clone(),
+        }
+    }
+
     fn depart(&mut self, topic: TopicName, left: Stamp) {
         match self.departed.iter_mut().find(|(name, _)| *name == topic) {
             Some((_, stamp)) => *stamp = left.max(*stamp),
@@ -251,11 +261,6 @@ impl Replica {
             op => self.fold(id, op, now),
         }
         true
-    }
-
-    /// Applies the effect of an operation that was counted earlier without taking effect.
-    pub fn apply_late(&mut self, id: MessageId, op: Op, now: Instant) {
-        self.fold(id, op, now);
     }
 
     /// Takes the next change.
@@ -358,10 +363,7 @@ impl Replica {
 
     /// Removes the retired origins from a position, because nothing more will come from them.
     pub fn strip(&self, position: &mut Position) {
-        let origins: Vec<_> = position.iter().map(|(origin, _)| origin).collect();
-        for origin in origins.into_iter().filter(|&origin| self.is_retired(origin)) {
-            position.forget(origin);
-        }
+        self.retired.iter().for_each(|&origin| position.forget(origin));
     }
 
     /// Returns what was applied of each origin.
@@ -382,6 +384,16 @@ impl Replica {
     /// Returns the session `id`.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id).map(|known| &known.session)
+    }
+
+    /// Returns the node that owns a session.
+    pub fn owner(&self, id: SessionId) -> Option<NodeId> {
+        self.session(id).map(|session| session.claim.node)
+    }
+
+    /// Returns the membership of a session in a topic. It lasts after a leave until the session has departed.
+    pub fn membership(&self, id: SessionId, topic: &TopicName) -> Option<&Membership> {
+        self.topics.by_name(topic)?.members.get(&id).map(Arc::as_ref)
     }
 
     /// Returns the session `id`, if its client asked for `path` and a client that presents `shown`
@@ -482,12 +494,7 @@ impl Replica {
             let topic = self.topics.get(key);
             topic.members.get(&id).map(|member| (topic.name.clone(), Membership::clone(member)))
         });
-        Some(SessionState {
-            session: known.session.clone(),
-            memberships: memberships.collect(),
-            departed: known.departed.iter().cloned().collect(),
-            attributes: known.attributes.clone(),
-        })
+        Some(known.state(memberships.collect()))
     }
 
     /// Returns the topics.

@@ -126,6 +126,16 @@ impl Membership {
         is_known(self.stamp) || self.carried.is_some_and(is_known)
     }
 
+    /// Returns whether a message was published before the session left, or the session has not left.
+    pub(super) fn reaches(&self, id: MessageId) -> bool {
+        self.until.as_ref().is_none_or(|until| until.covers(id))
+    }
+
+    /// Returns whether the session must still get a message, provided that it is a recipient.
+    pub(super) fn lacks(&self, id: MessageId) -> bool {
+        !self.acknowledged.covers(id) && self.reaches(id)
+    }
+
     /// Merges what another node knows of the same membership.
     pub fn merge(&mut self, other: Self) {
         if other.stamp == self.stamp {

@@ -27,7 +27,7 @@ use std::{
 };
 
 use super::{
-    Entry, Membership, Position, Replica, SessionState,
+    Entry, Membership, Position, Replica,
     peer::Arriving,
     replica::Known,
     wire::{Encoded, SnapshotPart},
@@ -136,12 +136,7 @@ impl Snapshot {
             debug_assert_eq!(id, session, "a member of {topic}");
             Some((topic.clone(), Arc::unwrap_or_clone(member)))
         });
-        let state = SessionState {
-            session: known.session.clone(),
-            memberships: memberships.collect(),
-            departed: known.departed.iter().cloned().collect(),
-            attributes: known.attributes.clone(),
-        };
+        let state = known.state(memberships.collect());
         self.next.push_back(SnapshotPart::Session(state));
         let memory = known.inbox.memory();
         if !memory.is_empty() {

@@ -403,6 +403,11 @@ impl Topics {
         self.names.get(name).copied()
     }
 
+    /// Returns the topic `name`, if it is open.
+    pub fn by_name(&self, name: &TopicName) -> Option<&Topic> {
+        self.find(name).map(|key| self.get(key))
+    }
+
     /// Returns all topics, by name.
     pub fn iter(&self) -> impl Iterator<Item = (TopicKey, &Topic)> {
         self.names.values().map(|&key| (key, self.get(key)))
@@ -494,7 +499,7 @@ impl Topic {
         let Some(until) = &member.until else {
             return false;
         };
-        let has = |id| member.acknowledged.covers(id) || !until.covers(id);
+        let has = |id| !member.lacks(id);
         let was_told = |(origin, lost): (_, Seq)| {
             member.acknowledged.get(origin) >= lost.min(until.get(origin))
         };

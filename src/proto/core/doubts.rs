@@ -85,7 +85,7 @@ impl Core {
 
     fn end_doubt(&mut self, node: NodeId, now: Instant) {
         for (id, op) in self.doubts.0.remove(&node).into_iter().flat_map(|doubt| doubt.handled) {
-            self.replica.apply_late(id, op, now);
+            self.replica.fold(id, op, now);
         }
     }
 }

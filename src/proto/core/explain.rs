@@ -1,13 +1,13 @@
 //! Explains what became of a message, and why a session received it or did not, from what one node knows.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 use super::{Core, Happened};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        CloseReason, DropCause, Ending, Kept, Membership, NodeEvent, Op, Position, Presence, Seat,
-        Session, Step, Testimony, TopicKey, What,
+        CloseReason, DropCause, Ending, Kept, Membership, NodeEvent, Op, Presence, Seat, Session,
+        Step, Testimony, TopicKey, What,
     },
 };
 
@@ -91,8 +91,7 @@ impl Core {
     }
 
     fn member(&self, asked: Asked<'_>) -> Option<&Membership> {
-        let topic = self.replica.topics().get(asked.key?);
-        topic.members.get(&asked.session).map(Arc::as_ref)
+        self.replica.membership(asked.session, asked.topic?)
     }
 
     /// Returns whether a message is addressed to a session, provided that the session is in the topic.
@@ -193,8 +192,8 @@ impl Core {
 
     /// Returns whether a session's connection was given a message, or something after it.
     fn is_given(&self, Asked { message, session, key, .. }: Asked<'_>) -> bool {
-        let attachment = self.attachment_of(session).and_then(|at| self.attachments.get(at));
-        let given = attachment.zip(key).and_then(|(attachment, key)| attachment.given(key));
+        let given =
+            self.attachment(session).zip(key).and_then(|(attachment, key)| attachment.given(key));
         given.is_some_and(|given| given.covers(message))
     }
 
@@ -252,7 +251,7 @@ impl Core {
                     });
                 }
                 for (topic, _) in &state.memberships {
-                    if self.membership_of(state.session.id, topic).is_none()
+                    if self.replica.membership(state.session.id, topic).is_none()
                         && topic.private_session().is_none()
                     {
                         let joined = Happened::Joined { topic: topic.clone(), from: None };
@@ -291,7 +290,7 @@ impl Core {
 
     /// Records that another node claimed a session of this node.
     pub(super) fn note_claimed(&mut self, session: SessionId) {
-        let by = self.replica.session(session).map(|session| session.claim.node);
+        let by = self.replica.owner(session);
         if let Some(by) = by.filter(|by| *by != self.id) {
             self.flight.record(session, Happened::Step(What::Claimed { by }));
         }
@@ -378,17 +377,12 @@ impl Core {
             return Fate::Forgotten;
         };
         let members = self.replica.topics().get(key).members.iter();
-        let is_for = |until: &Option<Position>| until.as_ref().is_none_or(|it| it.covers(id));
-        let sessions = members.filter(|(id, member)| to.include(**id) && is_for(&member.until));
-        let (sessions, mut lacking) = (sessions.count(), 0);
-        let mut waiting = Vec::new();
-        for session in self.lacking(key, &to, id, SessionId::from_bits(0)) {
-            lacking += 1;
-            if waiting.len() < Pending::MAX_WAITING {
-                waiting.push(session);
-            }
-        }
-        Fate::Pending(Pending { topic, sessions, acknowledged: sessions - lacking, waiting })
+        let sessions =
+            members.filter(|(it, member)| to.include(**it) && member.reaches(id)).count();
+        let mut lacking = self.lacking(key, &to, id, SessionId::from_bits(0)).fuse();
+        let waiting: Vec<_> = lacking.by_ref().take(Pending::MAX_WAITING).collect();
+        let acknowledged = sessions - waiting.len() - lacking.count();
+        Fate::Pending(Pending { topic, sessions, acknowledged, waiting })
     }
 
     /// Returns how many other live nodes have stored a message, as far as this node has heard.

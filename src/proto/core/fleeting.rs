@@ -63,18 +63,15 @@ impl Core {
 
     /// Returns the nodes whose clients may read a topic. These are all if it has more than `at_most` sessions.
     pub(super) fn readers_of(&self, topic: &TopicName, at_most: usize) -> BTreeSet<NodeId> {
-        let owner = |session| self.replica.session(session).map(|session| session.claim.node);
+        let owner = |session| self.replica.owner(session);
         if let Some(session) = topic.private_session() {
             return owner(session).into_iter().collect();
         }
-        let topics = self.replica.topics();
-        let members = topics.find(topic).map(|key| &topics.get(key).members);
-        match members {
-            Some(members) if members.len() > at_most => self.linked_peers().into_iter().collect(),
-            members => {
-                members.into_iter().flat_map(|it| it.keys()).filter_map(|&it| owner(it)).collect()
-            }
+        let Some(topic) = self.replica.topics().by_name(topic) else { return BTreeSet::new() };
+        if topic.members.len() > at_most {
+            return self.linked_peers().into_iter().collect();
         }
+        topic.members.keys().copied().filter_map(owner).collect()
     }
 }
 

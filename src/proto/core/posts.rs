@@ -62,7 +62,7 @@ impl Core {
     /// Accepts a client's post. Its result appears in the [outputs](Self::outputs).
     pub fn post(&mut self, post: Post, now: Instant) -> PostKey {
         let key = self.posts.make();
-        match self.replica.session(post.session).map(|known| known.claim.node) {
+        match self.replica.owner(post.session) {
             Some(owner) if owner == self.id => self.take_post(Poster::Client(key), post, now),
             Some(owner) => self.hand_on(key, owner, &post),
             None => self.posts.posted.push((key, Posted::Later)),
@@ -89,7 +89,7 @@ impl Core {
 
     /// Handles a post that a peer received and forwarded, because it considers this node the session's owner.
     pub(super) fn handle_post(&mut self, peer: NodeId, number: u64, post: Post, now: Instant) {
-        let owner = self.replica.session(post.session).map(|known| known.claim.node);
+        let owner = self.replica.owner(post.session);
         match owner == Some(self.id) {
             true => self.take_post(Poster::Peer(peer, number), post, now),
             false => self.answer_post(Poster::Peer(peer, number), Posted::Later),

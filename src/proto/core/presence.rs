@@ -20,26 +20,20 @@ impl Core {
     /// [`leave_audience`](Self::leave_audience). The first caller waits until it is built from the replica.
     pub fn enter_audience(&mut self, topic: Option<&TopicName>, now: Instant) -> AudienceKey {
         let (key, is_new) = self.audiences.enter(topic);
-        if is_new {
-            let grace = self.limits.presence_grace;
-            let seen = |session: &Session| see(&self.replica, session, grace, now);
-            match topic {
-                None => {
-                    for session in self.replica.sessions() {
-                        self.audiences.update(key, &seen(session), true, now);
-                    }
-                }
-                Some(topic) => {
-                    let topics = self.replica.topics();
-                    let topic = topics.find(topic).map(|key| topics.get(key));
-                    for &id in topic.into_iter().flat_map(|topic| topic.members.keys()) {
-                        if let Some(session) = self.replica.session(id) {
-                            let is_in = topic.is_some_and(|topic| is_in(topic, id));
-                            self.audiences.update(key, &seen(session), is_in, now);
-                        }
-                    }
-                }
+        if !is_new {
+            return key;
+        }
+        let add = |session: &Session| {
+            let seen = see(&self.replica, session, self.limits.presence_grace, now);
+            self.audiences.update(key, &seen, true, now);
+        };
+        match topic.map(|name| self.replica.topics().by_name(name)) {
+            None => self.replica.sessions().for_each(add),
+            Some(Some(topic)) => {
+                let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
+                staying.filter_map(|(&id, _)| self.replica.session(id)).for_each(add);
             }
+            Some(None) => {}
         }
         key
     }

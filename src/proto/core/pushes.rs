@@ -158,9 +158,7 @@ impl Core {
     /// Makes this node's next operations follow the one that accepted a push before, perhaps on another node.
     /// A peer that has stored the next ones has then stored that one, too.
     fn follow_acceptance(&mut self, session: SessionId, key: &PushKey, now: Instant) {
-        let inbox = self.replica.inbox(session);
-        let open = inbox.and_then(|inbox| inbox.open().find(|push| push.key == *key));
-        if let Some(id) = open.map(|push| push.id) {
+        if let Some(id) = self.open_push(session, key).map(|push| push.id) {
             self.follow_journal(id.origin, id.seq.next(), now);
         }
         self.follow_handled(session, now);
@@ -215,11 +213,7 @@ impl Core {
         if self.leaving {
             return;
         }
-        let is_open = |core: &Self| {
-            let inbox = core.replica.inbox(session);
-            inbox.is_some_and(|inbox| inbox.open().any(|push| push.key == *key))
-        };
-        if is_open(self) {
+        if self.open_push(session, key).is_some() {
             self.commit(Op::Handled { session, key: key.clone() }, now);
         }
         if let Some(attachment) = self.pushes.waiting.remove(&session) {
@@ -245,7 +239,7 @@ impl Core {
         reason: CloseReason,
         now: Instant,
     ) {
-        let is_own = self.replica.session(session).is_some_and(|it| it.claim.node == self.id);
+        let is_own = self.replica.owner(session) == Some(self.id);
         let is_idle = self.replica.inbox(session).is_none_or(|inbox| inbox.is_idle());
         if is_own && !is_idle {
             // The handler may wait for an answer of this client, and the session for the handler.
@@ -280,17 +274,16 @@ impl Core {
         self.pushes.closing.contains_key(&session)
     }
 
-    fn note_answer(&mut self, session: SessionId, key: &PushKey) {
-        let mut open = self.replica.inbox(session).into_iter().flat_map(Inbox::open);
-        if let Some(push) = open.find(|push| push.key == *key) {
-            self.pushes.answers.push((session, key.clone(), push.message.clone()));
-        }
+    fn open_push(&self, session: SessionId, key: &PushKey) -> Option<&OpenPush> {
+        self.replica.inbox(session)?.open().find(|push| push.key == *key)
     }
 
     /// Queues an event about a push for the handler, if this node owns the session.
     pub(super) fn tell_of_push(&mut self, session: SessionId, key: &PushKey) {
-        if key.answered().is_some() {
-            self.note_answer(session, key);
+        if key.answered().is_some()
+            && let Some(push) = self.open_push(session, key)
+        {
+            self.pushes.answers.push((session, key.clone(), push.message.clone()));
         }
         self.wake_if_patient(session);
         if let Some(known) = self.replica.session(session)
@@ -332,8 +325,7 @@ impl Core {
     /// Wakes a session whose later pushes may have waited for one that was just accepted.
     fn wake_if_patient(&mut self, session: SessionId) {
         if !self.pushes.patient.is_empty()
-            && let Some(key) = self.attachment_of(session)
-            && let Some(due) = self.attachments.get(key).and_then(|it| it.patient_until)
+            && let Some(due) = self.attachment(session).and_then(|it| it.patient_until)
             && self.pushes.patient.remove(&(due, session))
         {
             self.wake_session(session);

@@ -150,6 +150,15 @@ impl Core {
         self.attached.get(&session).copied()
     }
 
+    /// Returns the state of a session's attachment on this node.
+    pub(super) fn attachment(&self, session: SessionId) -> Option<&Attachment> {
+        self.attachments.get(self.attachment_of(session)?)
+    }
+
+    pub(super) fn attachment_mut(&mut self, session: SessionId) -> Option<&mut Attachment> {
+        self.attachments.get_mut(self.attachment_of(session)?)
+    }
+
     /// Returns the session of an attachment that has not ended.
     pub fn session_of(&self, key: AttachmentKey) -> Option<SessionId> {
         self.attachments.get(key).map(|attachment| attachment.session)
@@ -260,9 +269,7 @@ impl Core {
             }
         }
     }
-}
 
-impl Core {
     /// Attaches a client that is connected to `path` and has shown that it is `holder`. It resumes the
     /// session `asked` if that session is known, has the same path, and belongs to `holder`. Otherwise it
     /// gets a new session with the id `fresh`, which belongs to `holder`.
@@ -318,18 +325,12 @@ impl Core {
     /// the client was to get messages that are gone.
     pub fn recover(&mut self, key: AttachmentKey, offset: Option<&Position>) -> bool {
         if let (Some(session), Some(offset)) = (self.session_of(key), offset) {
-            self.resume_all_at(session, offset);
+            for topic in self.replica.topics_of(session).to_vec() {
+                let name = self.replica.topics().get(topic).name.clone();
+                self.resume_at(session, &name, offset);
+            }
         }
         !self.has_gap(key)
-    }
-
-    /// Does the same as [`resume_at`](Self::resume_at) for every topic that a session reads. So everything
-    /// below `position` that was for the client must have reached it, whatever the topic.
-    pub fn resume_all_at(&mut self, session: SessionId, position: &Position) {
-        for topic in self.replica.topics_of(session).to_vec() {
-            let name = self.replica.topics().get(topic).name.clone();
-            self.resume_at(session, &name, position);
-        }
     }
 
     /// Records that a client that is back has everything of `topic` below `position`, which can be more than
@@ -339,9 +340,8 @@ impl Core {
     pub fn resume_at(&mut self, session: SessionId, topic: &TopicName, position: &Position) {
         let mut position = position.clone();
         position.meet(self.replica.applied());
-        if self.membership_of(session, topic).is_none() {
-            let key = self.attachment_of(session);
-            if let Some(attachment) = key.and_then(|key| self.attachments.get_mut(key)) {
+        if self.replica.membership(session, topic).is_none() {
+            if let Some(attachment) = self.attachment_mut(session) {
                 attachment.resumes = Some(Box::new((topic.clone(), position)));
             }
             return;

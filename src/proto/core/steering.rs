@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use super::{Core, Ended, Event, Refused};
 use crate::{
-    id::{MessageId, SessionId, TopicName},
-    proto::{Closures, Detachment, Op, Recipients, TopicKey},
+    id::{MessageId, TopicName},
+    proto::{Detachment, Op, Recipients, TopicKey},
 };
 
 impl Core {
@@ -23,8 +23,7 @@ impl Core {
         now: Instant,
     ) -> Result<(), Refused> {
         self.check_staying()?;
-        let topics = self.replica.topics();
-        let log = topics.find(topic).map(|key| &topics.get(key).log);
+        let log = self.replica.topics().by_name(topic).map(|topic| &topic.log);
         let it = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
         if it.named > Recipients::MAX_NAMED {
             return Err(Refused::TooManyRecipients { named: it.named });
@@ -78,9 +77,10 @@ impl Core {
 
     /// Ends those connections of a topic's sessions that are to this node.
     pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
+        let open = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {
             Some(session) => vec![session],
-            None => self.members_of(topic),
+            None => open.into_iter().flat_map(|it| it.members.keys().copied()).collect(),
         };
         for session in sessions {
             let Some(key) = self.attachment_of(session) else { continue };
@@ -115,15 +115,8 @@ impl Core {
         }
     }
 
-    fn members_of(&self, topic: &TopicName) -> Vec<SessionId> {
-        let topics = self.replica.topics();
-        let members = topics.find(topic).map(|key| &topics.get(key).members);
-        members.into_iter().flat_map(|members| members.keys().copied()).collect()
-    }
-
     /// Returns whether a topic is closed.
     pub fn is_closed(&self, topic: &TopicName) -> bool {
-        let closures: &Closures = self.replica.closures();
-        closures.are_closed(topic)
+        self.replica.closures().are_closed(topic)
     }
 }

@@ -5,7 +5,7 @@ use std::{ops::Bound, time::Instant};
 use super::{Core, Limits};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{Deliveries, Entry, Position, Session, TopicKey, snapshot::Snapshot},
+    proto::{Deliveries, Entry, Session, TopicKey, snapshot::Snapshot},
 };
 
 /// How far a peer lags behind a node.
@@ -80,14 +80,8 @@ impl Core {
     pub fn pending_in(&self, topic: TopicKey, session: SessionId, within: usize) -> usize {
         let topic = self.replica.topics().get(topic);
         let Some(member) = topic.members.get(&session) else { return 0 };
-        let is_due = |until: Option<&Position>, id| until.is_none_or(|until| until.covers(id));
-        let pending = topic.log.iter().rev().take(within).filter(|entry| {
-            let id = entry.id();
-            !member.acknowledged.covers(id)
-                && is_due(member.until.as_ref(), id)
-                && entry.to().include(session)
-        });
-        pending.count()
+        let newest = topic.log.iter().rev().take(within);
+        newest.filter(|entry| member.lacks(entry.id()) && entry.to().include(session)).count()
     }
 
     /// Returns the topics from `from` on, ordered by name.

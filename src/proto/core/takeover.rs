@@ -188,9 +188,7 @@ impl Core {
     }
 
     fn note_parting(&mut self, session: SessionId, parting: Parting) {
-        if let Some(key) = self.attachment_of(session)
-            && let Some(attachment) = self.attachments.get_mut(key)
-        {
+        if let Some(attachment) = self.attachment_mut(session) {
             attachment.parting.get_or_insert(parting);
         }
     }
@@ -214,7 +212,7 @@ impl Core {
             self.claim(state, Presence::Attached, now);
             self.take_over(session, last_owner, now);
         } else {
-            let claimed = self.attachment_of(session).and_then(|key| self.attachments.get(key));
+            let claimed = self.attachment(session);
             let epoch = claimed.map(|attachment| attachment.epoch);
             // Only a client that polls has no connection in between. Any other has lost its own, even if this node
             // has not noticed yet.
@@ -244,10 +242,7 @@ impl Core {
     /// it.
     fn keeps(&self, state: &SessionState) -> bool {
         let claim = state.session.claim;
-        let Some(&key) = self.attached.get(&state.session.id) else {
-            return false;
-        };
-        let Some(attachment) = self.attachments.get(key) else { return false };
+        let Some(attachment) = self.attachment(state.session.id) else { return false };
         state.session.presence != Presence::Attached
             || !self.live.contains(&claim.node)
             || attachment.epoch == claim.epoch && !attachment.away
@@ -259,9 +254,7 @@ impl Core {
         state.session.presence = presence;
         let (session, epoch) = (state.session.id, state.session.claim.epoch);
         self.commit(Op::SessionClaimed(state), now);
-        if let Some(&key) = self.attached.get(&session)
-            && let Some(attachment) = self.attachments.get_mut(key)
-        {
+        if let Some(attachment) = self.attachment_mut(session) {
             attachment.epoch = epoch;
         }
     }

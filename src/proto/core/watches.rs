@@ -146,11 +146,7 @@ impl Core {
     ) -> impl Iterator<Item = SessionId> {
         let topic = self.replica.topics().try_get(topic);
         let members = topic.into_iter().flat_map(move |topic| topic.members.range(from..));
-        let lacks = members.filter(move |(session, member)| {
-            !member.acknowledged.covers(id)
-                && to.include(**session)
-                && member.until.as_ref().is_none_or(|until| until.covers(id))
-        });
+        let lacks = members.filter(move |(it, member)| member.lacks(id) && to.include(**it));
         lacks.map(|(&session, _)| session)
     }
 

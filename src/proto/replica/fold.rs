@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl Replica {
-    pub(super) fn fold(&mut self, id: MessageId, op: Op, now: Instant) {
+    /// Applies the effect of an operation that is already counted as applied.
+    pub(in crate::proto) fn fold(&mut self, id: MessageId, op: Op, now: Instant) {
         if let Some(session) = op.concerned()
             && !self.sessions.contains_key(&session)
         {
@@ -135,8 +136,7 @@ impl Replica {
         stamp: Stamp,
         until: Position,
     ) {
-        let key = self.topics.find(topic);
-        let member = key.and_then(|key| self.topics.get(key).members.get(&id));
+        let member = self.membership(id, topic);
         let acknowledged = member.map_or_else(|| until.clone(), |here| here.acknowledged.clone());
         self.merge_member(
             id,
@@ -187,7 +187,8 @@ impl Replica {
         for (topic, member) in memberships {
             // No session leaves its private topic, and the first message there may arrive before
             // the session is known.
-            let is_here = self.find_member(id, &topic) || topic.private_session().is_some();
+            let is_here =
+                self.membership(id, &topic).is_some() || topic.private_session().is_some();
             if is_new || is_here || !member.stamp.is_known_at(&self.known) {
                 self.merge_member(id, &topic, member);
             }
@@ -208,11 +209,6 @@ impl Replica {
         {
             self.changes.push_back(Change::AttributesChanged(session));
         }
-    }
-
-    pub(super) fn find_member(&self, session: SessionId, topic: &TopicName) -> bool {
-        let key = self.topics.find(topic);
-        key.is_some_and(|key| self.topics.get(key).members.contains_key(&session))
     }
 
     pub(super) fn merge_member(
@@ -278,9 +274,7 @@ impl Replica {
         let owner = owner.unwrap_or(session.claim.node);
         self.changes.push_back(Change::Closed { session, owner, reason, topics });
     }
-}
 
-impl Replica {
     /// Takes a message back from the sessions in `from`: now if it is kept, otherwise when it arrives.
     pub(super) fn fold_withdrawal(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
         self.withdrawals.learn(topic, id, from);
@@ -309,7 +303,7 @@ impl Replica {
     /// Returns whether a message was taken back from a session, if the message is kept or the
     /// withdrawal is recent.
     pub fn is_withdrawn_from(&self, topic: &TopicName, id: MessageId, session: SessionId) -> bool {
-        let log = self.topics.find(topic).map(|key| &self.topics.get(key).log);
+        let log = self.topics.by_name(topic).map(|topic| &topic.log);
         self.withdrawals.of(topic, id).is_some_and(|from| from.include(session))
             || log.is_some_and(|log| log.is_withdrawn_from(id, session))
     }
@@ -320,9 +314,7 @@ impl Replica {
             self.changes.push_back(Change::Withdrawn { topic, id });
         }
     }
-}
 
-impl Replica {
     /// Returns the attributes of a session, also if it was closed recently.
     pub fn attributes(&self, session: SessionId) -> Option<&Attributes> {
         let known = self.sessions.get(&session).map(|known| &known.attributes);

@@ -118,7 +118,7 @@ impl Replica {
             SnapshotPart::Passed { topic, before } => self.restore_passed(&topic, before),
             SnapshotPart::Keys { topic, keys } => {
                 for (key, id) in keys {
-                    self.keys.handle_known(&topic, &key, id, now);
+                    self.keys.learn(&topic, &key, id, now);
                 }
             }
             SnapshotPart::Record { name, number, by, age, value } => {
@@ -159,10 +159,8 @@ impl Replica {
     }
 
     /// Records as lost what another node had lost, unless it was here before.
-    fn restore_lost(&mut self, topic: &TopicName, mut lost: Position) {
-        self.strip(&mut lost);
-        let missing = lost.iter().filter(|&(origin, next)| next > self.applied.get(origin));
-        let missing: Position = missing.collect();
+    fn restore_lost(&mut self, topic: &TopicName, lost: Position) {
+        let missing = self.not_applied(lost);
         for (origin, before) in missing.iter() {
             self.topics.handle_lost(topic, origin, before);
         }
@@ -170,14 +168,18 @@ impl Replica {
     }
 
     /// Records which messages another node had dropped because everybody had them, unless they were here before.
-    fn restore_passed(&mut self, topic: &TopicName, mut passed: Position) {
-        self.strip(&mut passed);
-        let missing = passed.iter().filter(|&(origin, next)| next > self.applied.get(origin));
-        let missing: Position = missing.collect();
+    fn restore_passed(&mut self, topic: &TopicName, passed: Position) {
+        let missing = self.not_applied(passed);
         if missing != Position::new() {
             self.topics.handle_passed(topic, &missing);
             self.tell_of_missing(topic, missing);
         }
+    }
+
+    /// Returns the part of a position that is ahead of this node, without retired origins.
+    fn not_applied(&self, mut position: Position) -> Position {
+        self.strip(&mut position);
+        position.iter().filter(|&(origin, next)| next > self.applied.get(origin)).collect()
     }
 
     fn tell_of_missing(&mut self, topic: &TopicName, before: Position) {
