@@ -54,7 +54,6 @@ mod pace;
 mod pattern;
 mod peer;
 mod position;
-mod post;
 pub mod progress;
 mod published_keys;
 mod recipients;
@@ -84,7 +83,8 @@ pub use audience::{Audience, AudienceKey, Person};
 pub use closure::{Closure, Closures};
 pub use core::{
     Acknowledgement, Attached, Core, Ended, Event, ExclusiveReader, Fate, Lag, LimitKind, Limits,
-    NearLimit, Outputs, Pending, PostKey, Push, Refused, Scheduled, Usage, Verdict, WatchKey,
+    NearLimit, Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled, Usage, Verdict,
+    WatchKey,
 };
 pub use durability::{Durability, Level, SlowConsumers};
 pub use entry::Entry;
@@ -102,7 +102,6 @@ pub use pace::Pace;
 pub use pattern::{InvalidPattern, Pattern};
 pub use peer::Lane;
 pub use position::{InvalidToken, Position};
-pub use post::{Post, Posted};
 pub use recipients::Recipients;
 pub use recorder::{Recorded, Work};
 pub use records::{Record, Records};

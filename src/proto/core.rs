@@ -51,7 +51,7 @@ pub use explain::{Fate, Pending};
 pub use limits::{Limits, Refused};
 pub use near_limits::{LimitKind, NearLimit};
 pub use outputs::{Ended, Event, Outputs};
-pub use posts::PostKey;
+pub use posts::{Post, PostKey, Posted};
 pub use pushes::{Acknowledgement, Push};
 pub use schedules::Scheduled;
 pub use survey::{Lag, Usage};

@@ -76,11 +76,6 @@ impl Tail {
         *self = Self::new(next, self.limits);
     }
 
-    /// Returns the number of the oldest operation that is kept.
-    pub fn start(&self) -> Seq {
-        self.start
-    }
-
     /// Returns the number of the operation that will be pushed next.
     pub fn next(&self) -> Seq {
         Seq::new(self.start.get().saturating_add(self.ops.len() as u64))
@@ -150,7 +145,7 @@ mod tests {
         for seq in 5..10 {
             tail.push(op(seq));
         }
-        assert_eq!((tail.start(), tail.next()), (Seq::new(7), Seq::new(10)));
+        assert_eq!((tail.start, tail.next()), (Seq::new(7), Seq::new(10)));
         assert!(tail.get(Seq::new(6)).is_none());
         assert_eq!(tail.get(Seq::new(7)), Some(&op(7)));
         assert!(tail.get(Seq::new(10)).is_none());
@@ -171,8 +166,8 @@ mod tests {
             tail.push(op(seq));
         }
         tail.trim(Seq::new(2));
-        assert_eq!(tail.start(), Seq::new(2));
+        assert_eq!(tail.start, Seq::new(2));
         tail.trim(Seq::new(5));
-        assert_eq!(tail.start(), Seq::new(3));
+        assert_eq!(tail.start, Seq::new(3));
     }
 }

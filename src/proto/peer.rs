@@ -9,8 +9,8 @@ use super::{
     Position, PostKey, TopicKey,
     fleeting::PeerQueue,
     progress::Report,
-    snapshot::Snapshot,
-    wire::{Encoded, SnapshotPart},
+    snapshot::{Arriving, Snapshot},
+    wire::Encoded,
 };
 use crate::id::{NodeId, Seq, TopicName};
 
@@ -45,22 +45,6 @@ pub(super) struct Offer {
     pub(super) bytes: u64,
     /// How many earlier snapshots were sent completely without being applied by the peer.
     pub(super) refused: u32,
-}
-
-/// A snapshot that a peer is sending. Its parts may arrive in any order.
-#[derive(Debug)]
-pub(super) struct Arriving {
-    /// The snapshot's number with its sender. Parts of two snapshots do not mix, even if both have
-    /// the same state.
-    pub(super) number: u64,
-    pub(super) parts: BTreeMap<u32, SnapshotPart>,
-    /// The index of the last part, and what the sender knew, once the last part is here.
-    pub(super) end: Option<(u32, Position)>,
-    pub(super) bytes: usize,
-    /// When the newest part arrived.
-    pub(super) since: Instant,
-    /// True if the snapshot is too large. Nothing of it is kept then.
-    pub(super) is_refused: bool,
 }
 
 /// A peer.
@@ -104,12 +88,6 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Resets the state of the link, which is gone. Only `have` is kept.
-    pub(super) fn handle_link_down(&mut self) {
-        let have = std::mem::take(&mut self.have);
-        *self = Self { have, ..Self::default() };
-    }
-
     /// Forgets `origin`, which is dead: nothing of it is expected any more.
     pub(super) fn forget(&mut self, origin: NodeId) {
         self.have.forget(origin);

@@ -153,11 +153,8 @@ impl Records {
 
     /// Forgets removals that can no longer have overtaken a record, and subscriptions that nobody has.
     pub(super) fn sweep(&mut self, now: Instant) {
-        while let Some((since, name)) = self.finished.pop_front() {
-            if now.saturating_duration_since(since) < Self::FINISHED_FOR {
-                self.finished.push_front((since, name));
-                break;
-            }
+        let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
+        while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
             self.forget_removal(since, &name);
         }
         if self.expire_at.is_none_or(|due| due <= now) {

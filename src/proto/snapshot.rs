@@ -28,7 +28,6 @@ use std::{
 
 use super::{
     Entry, Membership, Position, Replica,
-    peer::Arriving,
     replica::Known,
     wire::{Encoded, SnapshotPart},
 };
@@ -46,8 +45,7 @@ pub struct Snapshot {
     /// For each topic, by its key, the members whose sessions are still to come.
     members: Vec<Option<Members>>,
     closed: vec::IntoIter<SnapshotPart>,
-    logs: vec::IntoIter<Log>,
-    log: Option<Log>,
+    logs: VecDeque<Log>,
     /// How many messages are still to come.
     messages: usize,
     rest: vec::IntoIter<SnapshotPart>,
@@ -102,8 +100,7 @@ impl Snapshot {
             sessions: replica.shared().cloned().collect::<Vec<_>>().into_iter(),
             members,
             closed: closed.collect::<Vec<_>>().into_iter(),
-            logs: logs.into_iter(),
-            log: None,
+            logs: logs.into(),
             messages,
             rest: rest_of(replica, now).into_iter(),
         }
@@ -148,16 +145,15 @@ impl Snapshot {
 
     fn next_of_logs(&mut self) -> Option<SnapshotPart> {
         loop {
-            if let Some(log) = &mut self.log {
-                if let Some(before) = log.lost.take() {
-                    return Some(SnapshotPart::Lost { topic: log.topic.clone(), before });
-                }
-                if let Some(entry) = log.entries.next() {
-                    self.messages -= 1;
-                    return Some(SnapshotPart::Message { topic: log.topic.clone(), entry });
-                }
+            let log = self.logs.front_mut()?;
+            if let Some(before) = log.lost.take() {
+                return Some(SnapshotPart::Lost { topic: log.topic.clone(), before });
             }
-            self.log = Some(self.logs.next()?);
+            if let Some(entry) = log.entries.next() {
+                self.messages -= 1;
+                return Some(SnapshotPart::Message { topic: log.topic.clone(), entry });
+            }
+            self.logs.pop_front();
         }
     }
 }
@@ -233,6 +229,22 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         .chain(records)
         .chain([mark, end])
         .collect()
+}
+
+/// A snapshot that a peer is sending. Its parts may arrive in any order.
+#[derive(Debug)]
+pub(super) struct Arriving {
+    /// The snapshot's number with its sender. Parts of two snapshots do not mix, even if both have
+    /// the same state.
+    pub(super) number: u64,
+    pub(super) parts: BTreeMap<u32, SnapshotPart>,
+    /// The index of the last part, and what the sender knew, once the last part is here.
+    pub(super) end: Option<(u32, Position)>,
+    pub(super) bytes: usize,
+    /// When the newest part arrived.
+    pub(super) since: Instant,
+    /// True if the snapshot is too large. Nothing of it is kept then.
+    pub(super) is_refused: bool,
 }
 
 impl Arriving {

@@ -550,12 +550,9 @@ impl Subscriptions {
         name: &TopicName,
         mut settled: Option<Position>,
     ) -> Option<Position> {
-        for subscription in self.of(key, name) {
-            if let Some(held) = self.all.get(&subscription).and_then(|it| it.holds(key)) {
-                match &mut settled {
-                    Some(settled) => settled.meet(held),
-                    None => settled = Some(held.clone()),
-                }
+        for it in self.of(key, name).iter().filter_map(|it| self.all.get(it)) {
+            if let Some(held) = it.holds(key) {
+                settled.get_or_insert_with(|| held.clone()).meet(held);
             }
         }
         settled

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{message::TraceContext, proto::SessionState};
+use crate::proto::SessionState;
 
 pub use encoded::Encoded;
 pub use frame::{Frame, SnapshotPart};
@@ -131,11 +131,6 @@ impl<'a> Header<'a> {
     /// Reads an array that earlier versions do not write, if there is one.
     fn read_further<T: Deserialize<'a>>(&mut self) -> Option<T> {
         T::deserialize(&mut self.0).ok()
-    }
-
-    /// Reads the last array of a message's frame, if there is one.
-    fn read_trace(&mut self) -> Option<TraceContext> {
-        TraceContext::deserialize(&mut self.0).ok()
     }
 }
 

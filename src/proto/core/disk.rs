@@ -86,8 +86,7 @@ impl Core {
     pub fn handle_stored(&mut self, up_to: Recorded, now: Instant) {
         if let Some(recorder) = &mut self.recorder {
             recorder.handle_stored(up_to);
-            let durable = recorder.durable().journal;
-            self.handle_durable(durable, now);
+            self.handle_disk_changed(now);
         }
     }
 
@@ -95,18 +94,15 @@ impl Core {
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
         if let Some(recorder) = &mut self.recorder {
             recorder.handle_checkpointed(bytes);
-            let durable = recorder.durable().journal;
             self.durable.get_or_insert(Seq::FIRST); // A disk that had failed works again.
-            self.handle_durable(durable, now);
+            self.handle_disk_changed(now);
         }
     }
 
-    /// Handles that everything in this node's journal before `up_to` is on its disk.
-    ///
-    /// May be repeated and out of order. Changes nothing once the disk has failed.
-    pub fn handle_durable(&mut self, up_to: Seq, now: Instant) {
-        if let Some(durable) = &mut self.durable {
-            *durable = up_to.max(*durable);
+    /// Acts on a disk that has stored more, or has failed. A failed disk stays failed.
+    fn handle_disk_changed(&mut self, now: Instant) {
+        if let (Some(durable), Some(recorder)) = (&mut self.durable, &self.recorder) {
+            *durable = recorder.durable().journal.max(*durable);
         }
         self.news = true;
         self.look_at_disk();
@@ -120,9 +116,7 @@ impl Core {
         if let Some(recorder) = &mut self.recorder {
             recorder.suspend();
         }
-        self.news = true;
-        self.look_at_disk();
-        self.acknowledge_pushes(now);
+        self.handle_disk_changed(now);
     }
 
     /// Tries the disk again. It works once a checkpoint is stored, and nothing waits for it until then.

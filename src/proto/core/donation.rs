@@ -10,7 +10,7 @@ use super::{Core, Lane, links::up_to};
 use crate::{
     id::{NodeId, Seq},
     proto::{
-        Replica,
+        Position, Replica,
         peer::{Offer, Peer},
         snapshot::Snapshot,
         wire::Encoded,
@@ -79,6 +79,13 @@ impl Core {
 }
 
 impl Offer {
+    /// Returns whether a peer that has `have` knows everything in the snapshot.
+    pub(super) fn is_within(&self, have: &Position, replica: &Replica) -> bool {
+        self.view
+            .iter()
+            .all(|(origin, next)| have.get(origin) >= next || replica.is_retired(origin))
+    }
+
     /// Returns how long the receiver may take after the whole snapshot was sent.
     fn patience(&self) -> Duration {
         let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
@@ -100,10 +107,7 @@ impl Peer {
 
     /// Cancels the rest of a snapshot if the peer has reached the same position without it.
     pub(super) fn cancel_snapshot(&mut self, replica: &Replica) {
-        if let Some(offer) = self.offer.as_ref().filter(|_| self.snapshot.is_some()) {
-            let mut view = offer.view.clone();
-            replica.strip(&mut view);
-            self.snapshot.take_if(|_| self.have.includes(&view));
-        }
+        self.snapshot
+            .take_if(|_| self.offer.as_ref().is_some_and(|it| it.is_within(&self.have, replica)));
     }
 }

@@ -87,18 +87,6 @@ struct Exclusive {
     free_since: Option<Instant>,
 }
 
-impl Exclusives {
-    fn free_since(&self, key: SubscriptionKey) -> Option<Instant> {
-        self.all.get(&key)?.free_since
-    }
-
-    fn set_free_since(&mut self, key: SubscriptionKey, since: Option<Instant>) {
-        if let Some(exclusive) = self.all.get_mut(&key) {
-            exclusive.free_since = since;
-        }
-    }
-}
-
 impl Core {
     /// Begins to read topics for the application on one node of the cluster. Of all subscriptions with the same
     /// name and topics, one reads at a time. The application has handled a message once it reads on.
@@ -199,11 +187,10 @@ impl Core {
             Some((it.by.origin, it.since, rmp_serde::from_slice::<Turn>(value).ok()?))
         });
         let taken = known.as_ref().filter(|(.., turn)| turn.is_taken).map(|(node, ..)| *node);
-        let free_since = match taken.is_none_or(|node| self.has_gone(node)) {
-            true => Some(self.exclusives.free_since(key).unwrap_or(now)),
-            false => None,
-        };
-        self.exclusives.set_free_since(key, free_since);
+        let is_free = taken.is_none_or(|node| self.has_gone(node));
+        let Some(exclusive) = self.exclusives.all.get_mut(&key) else { return };
+        let free_since = is_free.then(|| exclusive.free_since.unwrap_or(now));
+        exclusive.free_since = free_since;
         match (known, free_since) {
             (Some((node, since, turn)), None) if node == self.id && is_first => {
                 self.go_on_reading(key, name, turn.handled, since, now);

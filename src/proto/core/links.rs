@@ -6,7 +6,7 @@ use super::{Core, Lane};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Budget, Op, Position,
+        Budget, Op, Position, Posted,
         peer::Peer,
         wire::{Encoded, Frame},
     },
@@ -45,9 +45,11 @@ impl Core {
     /// Handles the loss of the link to `peer`. Frames on their way may be lost, and are sent again later.
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.news = true;
-        self.give_posts_back(peer);
         if let Some(peer) = self.peers.get_mut(&peer) {
-            peer.handle_link_down();
+            // Only `have` outlives a link. Clients must repeat the posts that were forwarded on it.
+            let Peer { have, handed_on, .. } = std::mem::take(peer);
+            peer.have = have;
+            self.posts.posted.extend(handed_on.into_unanswered().map(|key| (key, Posted::Later)));
         }
     }
 
@@ -150,14 +152,8 @@ impl Core {
         self.live.iter().all(|node| self.peers.get(node).is_some_and(has_all))
     }
 
-    /// Returns whether every linked peer has stored everything that this node has.
-    pub fn is_handed_over(&self) -> bool {
-        let applied = self.replica.applied();
-        self.peers.values().all(|peer| !peer.linked || peer.have.includes(applied))
-    }
-
     /// Returns whether every linked peer has stored all of this node's journal, and what this node had of others at
-    /// `view`. While messages keep coming, no peer ever reports all that [this node has](Self::is_handed_over).
+    /// `view`. While messages keep coming, no peer ever reports all that this node has.
     pub fn has_handed_over(&self, view: &Position) -> bool {
         let own = self.replica.applied().get(self.id);
         let mut view = view.clone();
@@ -209,7 +205,7 @@ impl Core {
         let is_missing = !asked.is_empty();
         for (origin, lacked, peer) in asked {
             let (since, before) = *self.pulls.entry(origin).or_insert((now, lacked));
-            let is_direct = self.peers.get(&origin).is_some_and(|peer| peer.linked);
+            let is_direct = self.is_linked(origin);
             let waited = now.saturating_duration_since(since) >= PULL_AGAIN;
             if lacked > before {
                 self.pulls.insert(origin, (now, lacked)); // It is coming.

@@ -2,10 +2,7 @@
 //! others, or nodes no longer learn the same.
 
 use super::Core;
-use crate::{
-    id::NodeId,
-    proto::{Position, Tail},
-};
+use crate::{id::NodeId, proto::Position};
 
 /// The percentage of a limit from which it counts as nearly reached.
 const NEARLY: u64 = 80;
@@ -106,9 +103,7 @@ impl Core {
                 NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
             });
             let refused = state.offer.as_ref().filter(|offer| {
-                let mut view = offer.view.clone();
-                self.replica.strip(&mut view);
-                offer.refused >= REFUSED && !state.have.includes(&view)
+                offer.refused >= REFUSED && !offer.is_within(&state.have, &self.replica)
             });
             let refused = refused.map(|offer| {
                 let bytes = usize::try_from(offer.bytes).unwrap_or(usize::MAX).max(1);
@@ -119,19 +114,14 @@ impl Core {
             let tail = self.tails.get(&self.id).filter(|_| state.linked && !awaits);
             let unconfirmed = tail.map(|tail| {
                 let behind = tail.next().since(has).unwrap_or(0);
-                unconfirmed(tail, usize::try_from(behind).unwrap_or(usize::MAX))
+                let behind = usize::try_from(behind).unwrap_or(usize::MAX);
+                NearLimit::new(LimitKind::Unconfirmed, behind, tail.room())
             });
             let of_peer = [arriving, refused, unconfirmed].into_iter().flatten();
             of_peer.map(move |near| NearLimit { peer: Some(peer), ..near })
         });
         own.into_iter().chain(of_peers).filter(NearLimit::is_near).collect()
     }
-}
-
-/// Returns how much of a tail is unconfirmed by a peer that is `behind` by this many operations.
-fn unconfirmed(tail: &Tail, behind: usize) -> NearLimit {
-    // A tail of large operations holds fewer of them.
-    NearLimit::new(LimitKind::Unconfirmed, behind, tail.room())
 }
 
 #[cfg(test)]

@@ -17,9 +17,60 @@ use std::{collections::BTreeMap, time::Instant};
 
 use super::{Acknowledgement, AttachmentKey, Core, Lane, Push};
 use crate::{
-    id::NodeId,
-    proto::{CloseReason, Mark, Post, Posted, wire::Encoded},
+    id::{NodeId, PushKey, SessionId},
+    message::Message,
+    proto::{CloseReason, Mark, wire::Encoded},
 };
+
+/// A client's messages and confirmations in a separate request, because its connection only
+/// delivers.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Post {
+    /// The client's session.
+    pub session: SessionId,
+    /// The number of a series of marks, and the mark before which the client's application has
+    /// everything. See [`Core::set_series`].
+    pub confirmed: Option<(u64, Mark)>,
+    /// Messages that must not be lost, in the order in which the handler receives them.
+    pub pushes: Vec<(PushKey, Message)>,
+    /// True if the client is done: its session ends once the handler has received all pushes.
+    pub is_done: bool,
+}
+
+impl Post {
+    /// How many pushes of one post are accepted: as many as can be open. The client must post the
+    /// rest again.
+    pub const MAX_PUSHES: usize = 64;
+
+    /// Creates a post of a session that goes on. It keeps the first
+    /// [`MAX_PUSHES`](Self::MAX_PUSHES) pushes.
+    pub fn new(
+        session: SessionId,
+        confirmed: Option<(u64, Mark)>,
+        mut pushes: Vec<(PushKey, Message)>,
+    ) -> Self {
+        pushes.truncate(Self::MAX_PUSHES);
+        Self { session, confirmed, pushes, is_done: false }
+    }
+
+    /// Creates a post that ends `session`.
+    pub const fn done(session: SessionId) -> Self {
+        Self { session, confirmed: None, pushes: Vec::new(), is_done: true }
+    }
+}
+
+/// The result of a post.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Posted {
+    /// These pushes, the first of the post, are stored. The client must post the others again. The
+    /// confirmation was applied, or it was for a connection that is gone.
+    Stored(Vec<Acknowledgement>),
+    /// Nothing is known to be stored: no node has the session attached, or its owner accepts no
+    /// more posts or cannot be reached. The client must post all of it again, which is harmless.
+    Later,
+}
 
 /// The key of a post, on one node.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -101,14 +152,6 @@ impl Core {
         let key = PostKey(number);
         if self.peers.get_mut(&peer).is_some_and(|peer| peer.handed_on.remove(key)) {
             self.posts.posted.push((key, posted));
-        }
-    }
-
-    /// Answers the posts that were forwarded to a peer whose link is lost: their clients must post again.
-    pub(super) fn give_posts_back(&mut self, peer: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&peer) {
-            let lost = std::mem::take(&mut peer.handed_on).into_unanswered();
-            self.posts.posted.extend(lost.map(|key| (key, Posted::Later)));
         }
     }
 

@@ -140,8 +140,7 @@ impl Core {
             }
             let (key, message) = (key.clone(), message.clone());
             self.commit(Op::Accepted { session, key, message }, now);
-        }
-        if is_known {
+        } else {
             self.follow_acceptance(session, key, now);
         }
         let next = self.replica.applied().get(self.id);

@@ -26,8 +26,8 @@ use crate::{
     id::{MessageId, NodeId, SessionId},
     proto::{
         Op, Position,
-        peer::Arriving,
         replica::Restoring,
+        snapshot::Arriving,
         wire::{Encoded, SnapshotPart},
     },
 };

@@ -85,11 +85,6 @@ impl Takeovers {
         !self.sessions.is_empty() && self.sessions.get(&session).is_some_and(|it| it.asking)
     }
 
-    /// Returns whether a session's client must not be read from yet.
-    pub(super) fn holds(&self, session: SessionId) -> bool {
-        self.sessions.contains_key(&session)
-    }
-
     /// Returns when the next wait is over.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.dues.first().map(|&(due, _)| due)
@@ -166,7 +161,7 @@ impl Core {
     /// Returns whether a client must not be read from yet, as what it sent to its last node may still be on
     /// its way. Its attachment is [woken](super::Outputs::wakes) once it may be read from.
     pub fn is_taking_over(&self, session: SessionId) -> bool {
-        self.takeovers.holds(session)
+        self.takeovers.sessions.contains_key(&session)
     }
 
     /// Returns whether the last owner of a session is still to report how far the client has read.
@@ -365,15 +360,10 @@ impl Core {
         while let Some(&(due, session)) = self.takeovers.dues.first()
             && due <= now
         {
-            let is_asking = self.takeovers.holds_reading(session);
-            match self.takeovers.remove(session) {
-                Some(takeover) if is_asking => {
-                    let due = takeover.since + WAIT_FOR;
-                    self.takeovers.insert(session, Takeover { asking: false, due, ..takeover });
-                    self.wake_session(session);
-                }
-                Some(takeover) => self.end_takeover(session, takeover.from, now),
-                None => {}
+            if self.is_asking(session) {
+                self.end_asking(session);
+            } else if let Some(takeover) = self.takeovers.remove(session) {
+                self.end_takeover(session, takeover.from, now);
             }
         }
     }
@@ -414,11 +404,9 @@ impl Core {
     fn apply_put_off_of(&mut self, origin: NodeId, now: Instant) -> bool {
         let mut waiting = self.takeovers.put_off.remove(&origin).unwrap_or_default();
         let mut has_moved = false;
-        while let Some((id, op, encoded)) = waiting.pop_front() {
-            if self.must_wait(id, &op, now) {
-                waiting.push_front((id, op, encoded));
-                break;
-            }
+        while let Some((id, op, encoded)) =
+            waiting.pop_front_if(|(id, op, _)| !self.must_wait(*id, op, now))
+        {
             has_moved |= self.apply(id, op, encoded, now);
         }
         if !waiting.is_empty() {

@@ -547,7 +547,7 @@ fn a_node_that_is_about_to_leave_accepts_nothing_more() {
     assert_eq!(published, Err(Refused::Leaving));
     assert_eq!(core.send(session(), Message::from("m"), None, now), Err(Refused::Leaving));
     assert_eq!(core.join(session(), &topic(), now), Err(Refused::Leaving));
-    assert!(core.is_handed_over() && *core.replica().applied() == end);
+    assert!(core.has_handed_over(&end) && *core.replica().applied() == end);
 }
 
 /// Goal: a handler is notified of the end of a session that is closed when its owner has just died.

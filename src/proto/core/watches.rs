@@ -70,6 +70,12 @@ struct Settling {
 }
 
 impl Watches {
+    /// Returns the watches that wait until a message is settled.
+    fn settling_of(&self, id: MessageId) -> impl Iterator<Item = WatchKey> {
+        let keys = WatchKey { id, number: 0 }..=WatchKey { id, number: u64::MAX };
+        self.settling.range(keys).map(|(&key, _)| key)
+    }
+
     fn make(&mut self, id: MessageId) -> WatchKey {
         self.made += 1;
         WatchKey { id, number: self.made }
@@ -197,27 +203,18 @@ impl Core {
     /// Finishes the watches of messages that have ended.
     pub(super) fn look_at_ended(&mut self) {
         for (id, how) in self.replica.topics_mut().ledger.poll_news() {
-            let from = WatchKey { id, number: 0 };
-            let of_message = self.watches.settling.range(from..);
-            let of_message = of_message.take_while(|(key, _)| key.id == id);
-            let keys: Vec<_> = of_message.map(|(&key, _)| key).collect();
-            for key in keys {
-                self.end_settling(key);
-                self.watches.verdicts.push((key, Verdict::Settled(Some(how))));
+            for key in self.watches.settling_of(id).collect::<Vec<_>>() {
+                self.settle_watch(key, how);
             }
         }
     }
 
     /// Updates the watches of a message that was withdrawn from some sessions, or from all.
     pub(super) fn look_at_withdrawn(&mut self, id: MessageId) {
-        let from = WatchKey { id, number: 0 };
-        let of_message = self.watches.settling.range(from..).take_while(|(key, _)| key.id == id);
-        let keys: Vec<_> = of_message.map(|(&key, _)| key).collect();
         let Some((_, to)) = self.find(id) else { return };
-        for key in keys {
+        for key in self.watches.settling_of(id).collect::<Vec<_>>() {
             if self.is_withdrawn(id) {
-                self.end_settling(key);
-                self.watches.verdicts.push((key, Verdict::Settled(Some(WITHDRAWN))));
+                self.settle_watch(key, WITHDRAWN);
             } else if let Some(settling) = self.watches.settling.get_mut(&key) {
                 settling.to = to.clone();
                 self.look_for_laggard(key);
@@ -238,9 +235,8 @@ impl Core {
         };
         let (topic, before) = (*topic, *laggard);
         // If there is none behind it, the search starts again, as sessions may have joined meanwhile.
-        let next = [before, FIRST_SESSION];
-        let mut next = next.iter().filter_map(|&from| self.lacking(topic, to, key.id, from).next());
-        let next = next.next();
+        let first_from = |from| self.lacking(topic, to, key.id, from).next();
+        let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
         #[cfg(test)]
         {
             self.watches.looks += 1;
@@ -251,11 +247,7 @@ impl Core {
                 settling.laggard = session;
                 self.watches.laggards.insert((session, key));
             }
-            _ => {
-                self.end_settling(key);
-                let acknowledged = Verdict::Settled(Some(Ending::Acknowledged));
-                self.watches.verdicts.push((key, acknowledged));
-            }
+            _ => self.settle_watch(key, Ending::Acknowledged),
         }
     }
 
@@ -270,12 +262,15 @@ impl Core {
         }
     }
 
+    fn settle_watch(&mut self, key: WatchKey, how: Ending) {
+        self.end_settling(key);
+        self.watches.verdicts.push((key, Verdict::Settled(Some(how))));
+    }
+
     fn end_settling(&mut self, key: WatchKey) {
         if let Some(settling) = self.watches.settling.remove(&key) {
             self.watches.laggards.remove(&(settling.laggard, key));
-            let from = WatchKey { id: key.id, number: 0 };
-            let next = self.watches.settling.range(from..).next();
-            if next.is_none_or(|(next, _)| next.id != key.id) {
+            if self.watches.settling_of(key.id).next().is_none() {
                 self.replica.topics_mut().ledger.watched.remove(&key.id);
             }
         }

@@ -220,19 +220,17 @@ fn read_part(
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
-            match header.read_further() {
-                Some(keys) => match header.read_further::<(Position,)>() {
-                    Some((before,)) => match header.read_further::<(_, _, _, _, bool)>() {
-                        Some((name, number, by, age, is_set)) => {
-                            let value = is_set.then_some(payload);
-                            SnapshotPart::Record { name, number, by, age, value }
-                        }
-                        None => SnapshotPart::Passed { topic, before },
-                    },
-                    None => SnapshotPart::Keys { topic, keys },
-                },
-                None => SnapshotPart::Lost { topic, before },
-            }
+            // Each later kind of part appends an array, so that earlier versions read a loss of nothing.
+            let Some(keys) = header.read_further() else {
+                return Ok(SnapshotPart::Lost { topic, before });
+            };
+            let Some((before,)) = header.read_further() else {
+                return Ok(SnapshotPart::Keys { topic, keys });
+            };
+            let Some((name, number, by, age, is_set)) = header.read_further() else {
+                return Ok(SnapshotPart::Passed { topic, before });
+            };
+            SnapshotPart::Record { name, number, by, age, value: bool::then_some(is_set, payload) }
         }
         kind::SNAPSHOT_WITHDRAWN => {
             let (topic, id, from) = header.read()?;
@@ -280,7 +278,7 @@ fn read_pushes(
 /// Reads the message that fills the payload. Only its trace may be left in the header.
 fn read_last(header: &mut Header<'_>, payload: Bytes, text: bool) -> Result<Message, WireError> {
     let message = read_message(payload, text)?;
-    Ok(match header.read_trace() {
+    Ok(match header.read_further() {
         Some(trace) => message.traced(trace),
         None => message,
     })
