@@ -124,6 +124,19 @@ pub struct Budget {
     pub bytes: usize,
 }
 
+impl Budget {
+    /// Returns whether another message may be taken.
+    pub(super) fn has_room(self) -> bool {
+        self.messages > 0 && self.bytes > 0
+    }
+
+    /// Counts a message that is taken.
+    pub(super) fn spend(&mut self, entry: &Entry) {
+        self.messages = self.messages.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(entry.message().len());
+    }
+}
+
 /// The number of a mark, counted from one for each attachment.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Mark(u64);
@@ -160,8 +173,8 @@ pub(super) struct Attachment {
     readers: Vec<Reader>,
     /// The reader that comes first. It changes, so that a busy topic does not block the others.
     first: usize,
-    /// The mark under way, and the positions that it confirms.
-    marked: Option<(Mark, Vec<(TopicKey, Position)>)>,
+    /// The positions that `last_mark` confirms, while it is under way.
+    marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
     /// How many messages lie before the mark under way, and how many were given since then.
     marked_messages: u64,
@@ -314,7 +327,7 @@ impl Attachment {
                 continue;
             }
             self.skipped |= reader.read(self.session, topic(reader.topic), &mut left, batch);
-            if left.messages == 0 || left.bytes == 0 {
+            if !left.has_room() {
                 self.first = at + 1;
                 break;
             }
@@ -323,7 +336,7 @@ impl Attachment {
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
         batch.fleeting.extend(self.fleeting.take(&mut left).map(|it| it.entry));
-        batch.more |= left.messages == 0 || left.bytes == 0;
+        batch.more |= !left.has_room();
     }
 
     /// Creates a mark behind all given messages. Returns `None` if a mark is under way or there is
@@ -333,15 +346,10 @@ impl Attachment {
             return None;
         }
         self.last_mark = Mark(self.last_mark.0 + 1);
-        self.marked = Some((self.last_mark, self.sent()));
+        self.marked = Some(self.sent());
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         Some(self.last_mark)
-    }
-
-    /// Returns how many messages the mark under way confirms, or the last one.
-    pub(super) fn marked_messages(&self) -> u64 {
-        self.marked_messages
     }
 
     /// Returns the last mark that was created.
@@ -351,7 +359,7 @@ impl Attachment {
 
     /// Returns the position in `topic` that the mark under way confirms.
     pub(super) fn marked(&self, topic: TopicKey) -> Option<&Position> {
-        let (_, positions) = self.marked.as_ref()?;
+        let positions = self.marked.as_ref()?;
         positions.iter().find(|(key, _)| *key == topic).map(|(_, position)| position)
     }
 
@@ -360,21 +368,10 @@ impl Attachment {
         self.readers.iter().find(|reader| reader.topic == topic).map(|reader| &reader.sent)
     }
 
-    /// Returns what the client has after it confirmed `mark`. The list is empty if that mark is not
-    /// under way.
-    pub(super) fn confirm(&mut self, mark: Mark) -> Vec<(TopicKey, Position)> {
-        match self.marked.take_if(|(marked, _)| *marked == mark) {
-            Some((_, positions)) => positions,
-            None => Vec::new(),
-        }
-    }
-
-    /// Returns what the client has after it came back on another node.
-    pub(super) fn confirm_implied(&mut self) -> Vec<(TopicKey, Position)> {
-        match self.marked.take_if(|_| self.implied) {
-            Some((_, positions)) => positions,
-            None => Vec::new(),
-        }
+    /// Ends `mark`, if it is under way. Returns how many messages it confirms, and what the client has now.
+    pub(super) fn confirm(&mut self, mark: Mark) -> Option<(u64, Vec<(TopicKey, Position)>)> {
+        let positions = self.marked.take_if(|_| mark == self.last_mark)?;
+        Some((self.marked_messages, positions))
     }
 
     /// Returns what the client has without confirming it: it has confirmed everything that it was
@@ -425,8 +422,7 @@ impl Reader {
             self.sent.merge(topic.log.lost());
             batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
         }
-        while left.messages > 0
-            && left.bytes > 0
+        while left.has_room()
             && let Some((entry, next)) = topic.log.read(self.cursor)
         {
             let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.id()));
@@ -445,9 +441,8 @@ impl Reader {
                 batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
                 continue;
             }
-            if self.takes(session, entry) {
-                left.messages -= 1;
-                left.bytes = left.bytes.saturating_sub(entry.message().len());
+            if !self.sent.covers(entry.id()) && entry.to().include(session) {
+                left.spend(entry);
                 batch.entries.push(Arc::clone(entry));
             } else {
                 skipped = true;
@@ -455,9 +450,5 @@ impl Reader {
             self.sent.advance(entry.id().origin, entry.id().seq.next());
         }
         skipped
-    }
-
-    fn takes(&self, session: SessionId, entry: &Entry) -> bool {
-        !self.sent.covers(entry.id()) && entry.to().include(session)
     }
 }

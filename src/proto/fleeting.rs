@@ -72,9 +72,8 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
     /// Removes and returns the next messages, as far as `left` allows, which becomes less.
     pub(super) fn take(&mut self, left: &mut Budget) -> impl Iterator<Item = Fleeting> {
         let fits = |message: &&Fleeting| {
-            let is_room = left.messages > 0 && left.bytes > 0;
-            left.messages = left.messages.saturating_sub(1);
-            left.bytes = left.bytes.saturating_sub(message.entry.message().len());
+            let is_room = left.has_room();
+            left.spend(&message.entry);
             is_room
         };
         let taken = self.0.iter().take_while(fits).count();

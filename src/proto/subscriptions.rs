@@ -217,7 +217,7 @@ impl Subscription {
         let gaps = self.gaps.drain(..);
         let mut read: Vec<_> =
             gaps.map(|gap| Reading::Gap { gap, position: position.clone() }).collect();
-        while left.messages > 0 && left.bytes > 0 {
+        while left.has_room() {
             let Some((key, reader)) = self.round.pop_first() else {
                 self.given.merge(&self.goal);
                 if self.grown.is_empty() {
@@ -264,8 +264,7 @@ impl Subscription {
             let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
             read.push(Reading::Gap { gap, position: self.given.clone() });
         }
-        while left.messages > 0
-            && left.bytes > 0
+        while left.has_room()
             && reader.cursor < reader.end
             && let Some((entry, next)) = topic.log.read(reader.cursor)
         {
@@ -287,8 +286,7 @@ impl Subscription {
             // Each node delivers only one of the messages that were published with one key.
             let cause = entry.cause().filter(|cause| cause.published_key().is_none());
             if is_due && self.causes.remember(cause) {
-                left.messages -= 1;
-                left.bytes = left.bytes.saturating_sub(entry.message().len());
+                left.spend(entry);
                 let position = self.given.clone();
                 read.push(Reading::Message { entry: Arc::clone(entry), position });
             }

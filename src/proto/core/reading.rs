@@ -103,17 +103,22 @@ impl Core {
     ///
     /// A mark that is not under way, because a client made it up, changes nothing.
     pub fn acknowledge(&mut self, key: AttachmentKey, mark: Mark) {
-        let Some(attachment) = self.attachments.get_mut(key) else {
-            return;
-        };
-        let session = attachment.session;
-        let messages = attachment.marked_messages();
-        let (confirmed, skipped) = (attachment.confirm(mark), attachment.skip());
-        if !confirmed.is_empty() {
-            self.flight.confirm(session, (key.number(), mark.get()), messages);
+        self.confirm(key, mark);
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            let session = attachment.session;
+            let skipped = attachment.skip();
+            self.handle_acknowledged(session, skipped);
         }
-        self.handle_acknowledged(session, confirmed);
-        self.handle_acknowledged(session, skipped);
+    }
+
+    fn confirm(&mut self, key: AttachmentKey, mark: Mark) {
+        if let Some(attachment) = self.attachments.get_mut(key)
+            && let Some((messages, positions)) = attachment.confirm(mark)
+        {
+            let session = attachment.session;
+            self.flight.confirm(session, (key.number(), mark.get()), messages);
+            self.handle_acknowledged(session, positions);
+        }
     }
 
     /// Sets whether a client that comes back to any node has everything before the mark under way. This is so
@@ -135,13 +140,8 @@ impl Core {
     /// Acknowledges what a client has received, as its return to another node shows.
     pub(super) fn confirm_implied(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
-        if let Some(attachment) = self.attachments.get_mut(key) {
-            let (messages, mark) = (attachment.marked_messages(), attachment.last_mark());
-            let implied = attachment.confirm_implied();
-            if !implied.is_empty() {
-                self.flight.confirm(session, (key.number(), mark.get()), messages);
-            }
-            self.handle_acknowledged(session, implied);
+        if let Some(attachment) = self.attachments.get(key).filter(|it| it.implied) {
+            self.confirm(key, attachment.last_mark());
         }
     }
 
