@@ -268,6 +268,9 @@ impl Attachment {
     /// Stops reading `topic`.
     pub(super) fn unfollow(&mut self, topic: TopicKey) {
         self.readers.retain(|reader| reader.topic != topic);
+        if let Some(marked) = &mut self.marked {
+            marked.retain(|(key, _)| *key != topic); // Another topic may get this key.
+        }
     }
 
     /// Records that the client has reported how far it has read `topic`.
@@ -450,5 +453,28 @@ impl Reader {
             self.sent.advance(entry.id().origin, entry.id().seq.next());
         }
         skipped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{NodeId, Seq},
+        proto::Stamp,
+    };
+
+    #[test]
+    fn a_late_mark_confirms_nothing_in_a_topic_that_reuses_a_key() {
+        let stamp = Stamp::new(Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
+        let member = Membership::new(stamp, Position::new());
+        let mut attachment = Attachment::new(SessionId::from_bits(1), Epoch::default());
+        attachment.follow(TopicKey(0), &member);
+        attachment.follow(TopicKey(1), &member);
+        attachment.unmarked = true;
+        let mark = attachment.mark().unwrap();
+        attachment.unfollow(TopicKey(0));
+        attachment.follow(TopicKey(0), &member);
+        assert_eq!(attachment.confirm(mark), Some((0, vec![(TopicKey(1), Position::new())])));
     }
 }

@@ -19,6 +19,9 @@
 //! A session belongs to the node that claimed it last. Of two claims, the one with the higher [`Stamp`]
 //! wins on every node, in whatever order they arrive. A node that learns that it lost a session closes
 //! its attachment. A closed session never comes back: later operations on it are ignored.
+//!
+//! The serialized structs of this file are the wire and disk format. They cannot get further fields, because
+//! earlier versions refuse longer arrays. New data goes into a further array of the frame: see [`super::wire`].
 
 use std::{borrow::Cow, sync::Arc};
 

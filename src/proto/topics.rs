@@ -465,6 +465,10 @@ impl Topics {
 }
 
 /// A topic's index among those of its node. It means nothing on other nodes.
+///
+/// A sweep closes a topic that has neither members nor messages, and a later topic reuses its key. So state
+/// under a key must go with the membership or the message that keeps the topic open, or when the topic closes.
+/// Sets of topics that are only to be checked may keep a stale key, and use [`Topics::try_get`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TopicKey(pub(super) usize);
 
