@@ -113,6 +113,6 @@ pub use session::{
 };
 pub use snapshot::Snapshot;
 pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
-pub use testimony::{Kept, Seat, Step, Testimony, What};
+pub use testimony::{InTopic, Kept, Step, Testimony, What};
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{Topic, TopicKey, Topics};

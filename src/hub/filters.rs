@@ -26,8 +26,8 @@ use crate::{
 pub(crate) struct Filters {
     inner: RwLock<Arc<[Named]>>,
     /// True if there are filters, and if any of them filters deliveries. A node without them pays nothing.
-    are_some: AtomicBool,
-    are_asked: AtomicBool,
+    has_filters: AtomicBool,
+    filters_deliveries: AtomicBool,
 }
 
 /// A filter with its description and its topics.
@@ -47,9 +47,9 @@ impl Filters {
     /// Does the same for a caller that already holds the lock.
     fn put(&self, inner: &mut Arc<[Named]>, filters: impl IntoIterator<Item = Named>) {
         let filters: Arc<[Named]> = filters.into_iter().collect();
-        self.are_some.store(!filters.is_empty(), Ordering::Relaxed);
-        let are_asked = filters.iter().any(|it| it.info.deliveries);
-        self.are_asked.store(are_asked, Ordering::Relaxed);
+        self.has_filters.store(!filters.is_empty(), Ordering::Relaxed);
+        let filters_deliveries = filters.iter().any(|it| it.info.deliveries);
+        self.filters_deliveries.store(filters_deliveries, Ordering::Relaxed);
         *inner = filters;
     }
 
@@ -60,7 +60,7 @@ impl Filters {
         topic: &TopicName,
         message: Message,
     ) -> Result<Message, (String, Refusal)> {
-        if !self.are_some.load(Ordering::Relaxed) {
+        if !self.has_filters.load(Ordering::Relaxed) {
             return Ok(message);
         }
         let filters = self.current();
@@ -73,7 +73,7 @@ impl Filters {
 
     /// Returns whether no filter filters deliveries.
     pub(crate) fn let_all_pass(&self) -> bool {
-        !self.are_asked.load(Ordering::Relaxed)
+        !self.filters_deliveries.load(Ordering::Relaxed)
     }
 
     /// Returns whether a session gets a message.

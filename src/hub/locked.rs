@@ -48,9 +48,9 @@ use crate::{
 };
 pub(crate) use figures::Counted;
 use figures::Samples;
-use presence::{Board, View};
 pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
+use presence::{PresenceBoard, PresenceView};
 pub(crate) use sweeper::EXPIRED;
 pub(crate) use turns::WantedMark;
 
@@ -107,7 +107,7 @@ struct State {
     /// Notified when somebody comes or goes, for each audience in use.
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
     /// What clients are shown of who is present, by topic.
-    boards: BTreeMap<TopicName, Board>,
+    boards: BTreeMap<TopicName, PresenceBoard>,
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that wait for the [handlers](Hub::set_handlers). `None` once these are there.
@@ -135,7 +135,7 @@ struct Slot {
     /// When the client's credential expires.
     expires: Option<Instant>,
     /// What the client is shown of who is present, if it has asked.
-    view: Option<Box<View>>,
+    view: Option<Box<PresenceView>>,
 }
 
 /// The work that remains once the lock is released.

@@ -30,7 +30,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     };
     match all(repair_pem(&bytes).as_bytes()) {
         Ok(repaired) if !repaired.is_empty() => Ok(repaired),
-        _ => Err(PemError::of(&bytes, Wanted::Certificate, found)),
+        _ => Err(PemError::of(&bytes, PemKind::Certificate, found)),
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemErro
     let bytes = read(path)?;
     PrivateKeyDer::from_pem_slice(&decoded(&bytes)).or_else(|error| {
         let repaired = PrivateKeyDer::from_pem_slice(repair_pem(&bytes).as_bytes());
-        repaired.map_err(|_| PemError::of(&bytes, Wanted::PrivateKey, error))
+        repaired.map_err(|_| PemError::of(&bytes, PemKind::PrivateKey, error))
     })
 }
 
@@ -59,11 +59,11 @@ pub(crate) enum PemError {
 }
 
 impl PemError {
-    fn of(bytes: &[u8], wanted: Wanted, error: pem::Error) -> Self {
+    fn of(bytes: &[u8], wanted: PemKind, error: pem::Error) -> Self {
         let contents = Contents::of(bytes);
         match contents {
-            Some(Contents::Certificate) if wanted == Wanted::Certificate => Self::Pem(error),
-            Some(Contents::PrivateKey) if wanted == Wanted::PrivateKey => Self::Pem(error),
+            Some(Contents::Certificate) if wanted == PemKind::Certificate => Self::Pem(error),
+            Some(Contents::PrivateKey) if wanted == PemKind::PrivateKey => Self::Pem(error),
             Some(contents) => Self::Contents(wanted.sentence(contents)),
             None => Self::Contents(format!(
                 "it has no line `-----BEGIN {}-----`, so it is not {} as PEM",
@@ -76,12 +76,12 @@ impl PemError {
 
 /// The expected content of a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Wanted {
+enum PemKind {
     Certificate,
     PrivateKey,
 }
 
-impl Wanted {
+impl PemKind {
     const fn label(self) -> &'static str {
         match self {
             Self::Certificate => "CERTIFICATE",

@@ -34,13 +34,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Scribe {
     thread: Thread,
-    desk: Arc<Desk>,
+    status: Arc<StoreStatus>,
     recovered: Recovered,
 }
 
 /// The state that the node and the thread share.
 #[derive(Debug)]
-struct Desk {
+struct StoreStatus {
     state: watch::Sender<StoreState>,
     is_closing: AtomicBool,
     /// True once the thread has released the directory.
@@ -61,16 +61,16 @@ impl Scribe {
         recovered: Recovered,
         span: Span,
     ) -> io::Result<Self> {
-        let desk = Arc::new(Desk {
+        let status = Arc::new(StoreStatus {
             state: watch::Sender::new(StoreState::Working),
             is_closing: AtomicBool::new(false),
             has_ended: watch::Sender::new(false),
         });
-        let (weak, own_desk) = (Arc::downgrade(hub), Arc::clone(&desk));
+        let (weak, own_status) = (Arc::downgrade(hub), Arc::clone(&status));
         let thread = thread::Builder::new()
             .name("exosphere-store".into())
-            .spawn(move || span.in_scope(|| write(&weak, &own_desk, store)))?;
-        Ok(Self { thread: thread.thread().clone(), desk, recovered })
+            .spawn(move || span.in_scope(|| write(&weak, &own_status, store)))?;
+        Ok(Self { thread: thread.thread().clone(), status, recovered })
     }
 
     /// Wakes the thread, because there may be something to store.
@@ -85,14 +85,14 @@ impl Scribe {
 
     /// Returns the state of the store.
     pub(crate) fn state(&self) -> StoreState {
-        self.desk.state()
+        self.status.state()
     }
 
     /// Stores what waits, and releases the directory. Waits for `patience` at most.
     pub(super) async fn close(&self, patience: Duration) {
-        self.desk.is_closing.store(true, Ordering::Release);
+        self.status.is_closing.store(true, Ordering::Release);
         self.wake();
-        let mut has_ended = self.desk.has_ended.subscribe();
+        let mut has_ended = self.status.has_ended.subscribe();
         let closed = has_ended.wait_for(|has_ended| *has_ended);
         if tokio::time::timeout(patience, closed).await.is_err() {
             warn!("shutdown: the store did not finish writing within {patience:?}");
@@ -101,15 +101,15 @@ impl Scribe {
 }
 
 /// Writes until the node has ended or the store is closed.
-fn write(hub: &Weak<Hub>, desk: &Desk, mut store: impl Store) {
+fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: impl Store) {
     let written = AssertUnwindSafe(|| {
         let mut pause = FIRST_PAUSE;
-        while let Err(error) = write_all(hub, desk, &mut store) {
-            if desk.state() == StoreState::Working {
+        while let Err(error) = write_all(hub, status, &mut store) {
+            if status.state() == StoreState::Working {
                 pause = FIRST_PAUSE;
             }
-            fail(hub, desk, &error, pause);
-            if !rest(hub, desk, pause) {
+            fail(hub, status, &error, pause);
+            if !back_off(hub, status, pause) {
                 return;
             }
             pause = (2 * pause).min(LONGEST_PAUSE);
@@ -122,16 +122,16 @@ fn write(hub: &Weak<Hub>, desk: &Desk, mut store: impl Store) {
         if let Some(hub) = hub.upgrade() {
             hub.tasks().fail("store", reason.clone());
         }
-        desk.fail(hub, reason);
-    } else if desk.state() == StoreState::Working {
-        desk.state.send_replace(StoreState::Closed);
+        status.fail(hub, reason);
+    } else if status.state() == StoreState::Working {
+        status.state.send_replace(StoreState::Closed);
     }
-    desk.has_ended.send_replace(true);
+    status.has_ended.send_replace(true);
 }
 
 /// Reports that the disk has failed. Warns only if the reason is not that of the last failure.
-fn fail(hub: &Weak<Hub>, desk: &Desk, error: &io::Error, pause: Duration) {
-    let (reason, before) = (error.to_string(), desk.state());
+fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duration) {
+    let (reason, before) = (error.to_string(), status.state());
     match before {
         StoreState::Failed { reason: before } if before == reason => {
             debug!(%error, ?pause, "the store still fails");
@@ -142,14 +142,14 @@ fn fail(hub: &Weak<Hub>, desk: &Desk, error: &io::Error, pause: Duration) {
              Free some space, or allow more open files (ulimit -n, LimitNOFILE=)"
         ),
     }
-    desk.fail(hub, reason);
+    status.fail(hub, reason);
 }
 
 /// Waits until the disk is to be tried again. Returns false if the node ends before that.
-fn rest(hub: &Weak<Hub>, desk: &Desk, pause: Duration) -> bool {
+fn back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool {
     let until = clock::now() + pause;
     loop {
-        if desk.is_closing.load(Ordering::Acquire) || hub.strong_count() == 0 {
+        if status.is_closing.load(Ordering::Acquire) || hub.strong_count() == 0 {
             return false;
         }
         let left = until.saturating_duration_since(clock::now());
@@ -161,8 +161,8 @@ fn rest(hub: &Weak<Hub>, desk: &Desk, pause: Duration) -> bool {
 }
 
 /// Writes until the node ends or the store is closed. Returns an error if the disk fails.
-fn write_all(hub: &Weak<Hub>, desk: &Desk, store: &mut impl Store) -> io::Result<()> {
-    if desk.state() != StoreState::Working {
+fn write_all(hub: &Weak<Hub>, status: &StoreStatus, store: &mut impl Store) -> io::Result<()> {
+    if status.state() != StoreState::Working {
         store.restart()?;
         if let Some(hub) = hub.upgrade() {
             hub.with(|core, _| core.retry_disk());
@@ -171,8 +171,8 @@ fn write_all(hub: &Weak<Hub>, desk: &Desk, store: &mut impl Store) -> io::Result
     let mut is_checkpointing = false;
     loop {
         let Some(hub) = hub.upgrade() else { return Ok(()) };
-        let is_busy = turn(&hub, desk, store, &mut is_checkpointing)?;
-        if !is_busy && desk.is_closing.load(Ordering::Acquire) {
+        let is_busy = write_batch(&hub, status, store, &mut is_checkpointing)?;
+        if !is_busy && status.is_closing.load(Ordering::Acquire) {
             return Ok(());
         }
         drop(hub); // A sleeping thread must not keep the hub alive.
@@ -183,9 +183,9 @@ fn write_all(hub: &Weak<Hub>, desk: &Desk, store: &mut impl Store) -> io::Result
 }
 
 /// Stores all that waits, and a part of a checkpoint. Returns whether there was anything to do.
-fn turn(
+fn write_batch(
     hub: &Hub,
-    desk: &Desk,
+    status: &StoreStatus,
     store: &mut impl Store,
     is_checkpointing: &mut bool,
 ) -> io::Result<bool> {
@@ -203,15 +203,15 @@ fn turn(
         *is_checkpointing = false;
         // The core is updated first, because callers may rely on a working store as soon as it is reported.
         hub.with(|core, now| core.handle_checkpointed(bytes, now));
-        if desk.state() != StoreState::Working {
+        if status.state() != StoreState::Working {
             info!(bytes, "the store works again: everything that this node knows is on the disk");
-            desk.state.send_replace(StoreState::Working);
+            status.state.send_replace(StoreState::Working);
         }
     }
     Ok(is_busy)
 }
 
-impl Desk {
+impl StoreStatus {
     fn state(&self) -> StoreState {
         self.state.borrow().clone()
     }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     async fn wait_until(hub: &Hub, is_so: impl FnMut(&StoreState) -> bool) {
-        let mut state = hub.scribe().unwrap().desk.state.subscribe();
+        let mut state = hub.scribe().unwrap().status.state.subscribe();
         state.wait_for(is_so).await.unwrap();
     }
 
@@ -311,7 +311,7 @@ mod tests {
             let second = publish(&hub);
             assert!(!is_durable(&hub, second).await, "{fault:?}");
             assert!(!is_durable(&hub, first).await, "no longer reported as stored after {fault:?}");
-            let mut state = hub.scribe().unwrap().desk.state.subscribe();
+            let mut state = hub.scribe().unwrap().status.state.subscribe();
             let failed = state.wait_for(|state| *state != StoreState::Working).await.unwrap();
             assert!(matches!(*failed, StoreState::Failed { .. }), "{failed:?}");
         }
@@ -322,7 +322,7 @@ mod tests {
         let hub = hub(&FaultyFiles::default());
         let id = publish(&hub);
         assert!(is_durable(&hub, id).await);
-        let mut state = hub.scribe().unwrap().desk.state.subscribe();
+        let mut state = hub.scribe().unwrap().status.state.subscribe();
         drop(hub);
         state.wait_for(|state| *state == StoreState::Closed).await.unwrap();
     }

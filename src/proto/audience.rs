@@ -65,7 +65,7 @@ impl Person {
 
 /// One session as the replica has it now, as far as an audience is concerned.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct SeenSession {
     pub(super) session: SessionId,
     pub(super) identity: Identity,
     pub(super) attributes: Attributes,
@@ -151,7 +151,7 @@ impl Attendance {
 
 /// The principals that one caller watches in an audience.
 #[derive(Debug)]
-struct Watch {
+struct PeopleWatch {
     audience: AudienceKey,
     people: BTreeSet<Principal>,
     /// Those that may have come or gone since the caller last looked.
@@ -165,9 +165,9 @@ pub(super) struct Audiences {
     /// The audiences by topic. `None` is the whole cluster.
     topics: BTreeMap<Option<TopicName>, AudienceKey>,
     audiences: BTreeMap<AudienceKey, Audience>,
-    /// When who leaves. Without an identity, the audience itself is forgotten.
+    /// The times at which people leave. Without an identity, the audience itself is forgotten.
     dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
-    watches: BTreeMap<AudienceKey, Watch>,
+    watches: BTreeMap<AudienceKey, PeopleWatch>,
     /// Who is watched in which audience, and by which watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
     pub(super) changed: BTreeSet<AudienceKey>,
@@ -222,7 +222,7 @@ impl Audiences {
     ) -> AudienceKey {
         let key = self.fresh_key();
         self.watchers.extend(people.iter().map(|principal| (audience, principal.clone(), key)));
-        self.watches.insert(key, Watch { audience, changed: people.clone(), people });
+        self.watches.insert(key, PeopleWatch { audience, changed: people.clone(), people });
         key
     }
 
@@ -259,9 +259,15 @@ impl Audiences {
 
     /// Updates an audience after a change of one session. `is_member` is true if the session belongs to the
     /// audience.
-    pub(super) fn update(&mut self, key: AudienceKey, seen: &Seen, is_member: bool, now: Instant) {
+    pub(super) fn update(
+        &mut self,
+        key: AudienceKey,
+        seen: &SeenSession,
+        is_member: bool,
+        now: Instant,
+    ) {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Seen { session, identity, .. } = seen;
+        let SeenSession { session, identity, .. } = seen;
         match (audience.people.entry(identity.clone()), is_member && seen.is_attached) {
             (Entry::Vacant(none), true) => {
                 let (sessions, attributes) = (vec![*session], seen.attributes.clone());
@@ -366,13 +372,13 @@ mod tests {
         Instant::now()
     }
 
-    fn seen(session: u128, name: Option<&str>, is_attached: bool, now: Instant) -> Seen {
+    fn seen(session: u128, name: Option<&str>, is_attached: bool, now: Instant) -> SeenSession {
         let session = SessionId::from_bits(session);
         let identity = name.map_or(Identity::Session(session), |name| {
             Identity::Principal(Principal::new(name).unwrap())
         });
         let attributes = Attributes::default();
-        Seen { session, identity, attributes, is_attached, leaves_at: now + GRACE }
+        SeenSession { session, identity, attributes, is_attached, leaves_at: now + GRACE }
     }
 
     #[test]

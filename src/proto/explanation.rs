@@ -4,7 +4,7 @@ mod sentence;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DropCause, Ending, Kept, Seat, Step, Testimony, What};
+use super::{DropCause, Ending, InTopic, Kept, Step, Testimony, What};
 use crate::id::{MessageId, NodeId, SessionId, TopicName};
 
 /// The outcome of a message for a session.
@@ -97,8 +97,8 @@ impl Explanation {
         unanswered: Vec<NodeId>,
     ) -> Self {
         let owner = testimonies.iter().find(|it| it.owner == Some(it.node));
-        let found = Found { message, all: testimonies, unanswered: &unanswered, owner };
-        let (outcome, sentence) = found.decide();
+        let evidence = Evidence { message, all: testimonies, unanswered: &unanswered, owner };
+        let (outcome, sentence) = evidence.decide();
         let mut steps: Vec<_> = testimonies.iter().flat_map(|it| it.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
         let keeps = |it: &&Testimony| it.kept == Kept::Still;
@@ -110,7 +110,7 @@ impl Explanation {
 }
 
 /// The testimonies, and the one that matters most.
-struct Found<'a> {
+struct Evidence<'a> {
     message: MessageId,
     all: &'a [Testimony],
     unanswered: &'a [NodeId],
@@ -122,11 +122,11 @@ type Decision = (Outcome, String);
 
 const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
 
-impl Found<'_> {
+impl Evidence<'_> {
     /// Answers the questions in an order in which each answer makes the later questions needless.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
-            return self.told(Outcome::Acknowledged);
+            return self.certain(Outcome::Acknowledged);
         }
         if self.has_step(What::Withheld) {
             return (Outcome::NotAddressed, sentence::FILTERED.to_owned());
@@ -139,24 +139,26 @@ impl Found<'_> {
         }
         // The node that delivered it knew of a join that others may not know, or of no leave.
         let is_given = self.has_step(What::Given);
-        let seat = if is_given { Seat::In } else { self.seat() };
-        let was_elsewhere = matches!(seat, Seat::Never | Seat::Behind | Seat::Left);
+        let in_topic = if is_given { InTopic::In } else { self.in_topic() };
+        let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
         let is_not_for_it = self.all.iter().any(|it| it.is_for == Some(false));
         let is_taken_back =
             self.all.iter().any(|it| it.is_withdrawn || it.kept == Kept::Ended(WITHDRAWN));
-        match seat {
+        match in_topic {
             // A message that was given to the session was for it at that time.
             _ if is_given && (is_taken_back || is_not_for_it) => self.withdrawn(is_given),
             _ if is_taken_back && !was_elsewhere => self.withdrawn(is_given),
-            _ if is_not_for_it && !is_taken_back => self.told(Outcome::NotAddressed),
-            Seat::Never | Seat::Behind | Seat::Left if self.is_contradicted() => self.unseated(),
-            Seat::Never => self.told(Outcome::NeverJoined),
-            Seat::Behind => self.told(Outcome::JoinedLater),
-            Seat::Left if self.came_back() => self.unseated(),
-            Seat::Left => self.told(Outcome::LeftBefore),
+            _ if is_not_for_it && !is_taken_back => self.certain(Outcome::NotAddressed),
+            InTopic::Never | InTopic::Behind | InTopic::Left if self.is_contradicted() => {
+                self.unknown_membership()
+            }
+            InTopic::Never => self.certain(Outcome::NeverJoined),
+            InTopic::Behind => self.certain(Outcome::JoinedLater),
+            InTopic::Left if self.came_back() => self.unknown_membership(),
+            InTopic::Left => self.certain(Outcome::LeftBefore),
             _ if self.is_over() => self.over(),
-            Seat::In => self.owed(),
-            Seat::Unknown => self.unseated(),
+            InTopic::In => self.owed(),
+            InTopic::Unknown => self.unknown_membership(),
         }
     }
 
@@ -171,17 +173,17 @@ impl Found<'_> {
     /// Returns whether any node reports that the session was in the topic, whatever others
     /// remember.
     fn is_contradicted(&self) -> bool {
-        self.all.iter().any(|it| it.seat == Seat::In)
+        self.all.iter().any(|it| it.in_topic == InTopic::In)
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
     fn unheard(&self) -> Decision {
         let origin = self.all.iter().find(|it| it.node == self.message.origin);
-        let is_lost = |it: &&Testimony| it.is_lost && it.seat == Seat::In;
+        let is_lost = |it: &&Testimony| it.is_lost && it.in_topic == InTopic::In;
         let is_gone = self.all.iter().all(|it| !it.origin_lives);
         let knows_origin = |it: &Testimony| it.knows_origin;
         if self.all.iter().filter(is_lost).any(|it| !it.is_past) {
-            self.told(Outcome::Gap)
+            self.certain(Outcome::Gap)
         } else if self.all.iter().any(|it| is_lost(&it)) {
             self.unknown(sentence::HAD_OR_TOLD)
         } else if self.all.iter().any(|it| it.kept == Kept::Forgotten) {
@@ -198,11 +200,12 @@ impl Found<'_> {
     }
 
     /// Returns the session's membership. The owner's testimony counts first.
-    fn seat(&self) -> Seat {
-        let told = self.owner.map(|owner| owner.seat).filter(|seat| *seat != Seat::Unknown);
-        let best = [Seat::In, Seat::Left, Seat::Behind, Seat::Never];
-        let first = |seat: &Seat| self.all.iter().any(|it| it.seat == *seat);
-        told.or_else(|| best.into_iter().find(first)).unwrap_or(Seat::Unknown)
+    fn in_topic(&self) -> InTopic {
+        let told =
+            self.owner.map(|owner| owner.in_topic).filter(|in_topic| *in_topic != InTopic::Unknown);
+        let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
+        let first = |in_topic: &InTopic| self.all.iter().any(|it| it.in_topic == *in_topic);
+        told.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
     }
 
     /// Decides the outcome of a message that was taken back from the session.
@@ -210,7 +213,7 @@ impl Found<'_> {
         let is_past = self.all.iter().any(|it| it.is_past);
         match is_given {
             true => (Outcome::Withdrawn, sentence::TAKEN_BACK_LATE.to_owned()),
-            false if !is_past || self.remembers_given() => self.told(Outcome::Withdrawn),
+            false if !is_past || self.remembers_given() => self.certain(Outcome::Withdrawn),
             false => self.unknown(sentence::HAD_OR_TAKEN_BACK),
         }
     }
@@ -218,7 +221,7 @@ impl Found<'_> {
     /// Decides the outcome for a session that has ended.
     fn over(&self) -> Decision {
         match self.remembers_given() {
-            true => self.told(Outcome::Closed),
+            true => self.certain(Outcome::Closed),
             false => self.unknown(sentence::HAD_OR_OVER),
         }
     }
@@ -250,24 +253,24 @@ impl Found<'_> {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
-            (true, _) if is_certain => self.told(Outcome::Acknowledged),
+            (true, _) if is_certain => self.certain(Outcome::Acknowledged),
             // A node that is gone may have notified it: a message reported as gone counts as received.
             (true, None) if self.all.iter().any(|it| it.is_lost) || self.misses_an_owner() => {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, None) if !self.joined_anew() && self.is_vouched_for() => {
-                self.told(Outcome::Acknowledged)
+                self.certain(Outcome::Acknowledged)
             }
             (true, None) => self.unknown(sentence::HAD_OR_JOINED),
             (true, Some(_)) => self.unknown(sentence::HAD_OR_TOLD),
             (false, _) if owner.is_some_and(|it| it.is_given && it.kept == Kept::Still) => {
-                self.told(Outcome::Delivered)
+                self.certain(Outcome::Delivered)
             }
-            (false, _) if owner.is_some_and(|it| it.is_lost) => self.told(Outcome::Gap),
-            (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.told(loss),
+            (false, _) if owner.is_some_and(|it| it.is_lost) => self.certain(Outcome::Gap),
+            (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
             (false, _) if is_kept => self.on_its_way(),
             // A node dropped it as received by all, without knowing this session or all that it lacks.
-            (false, _) if owner.is_some() => self.told(Outcome::Gap),
+            (false, _) if owner.is_some() => self.certain(Outcome::Gap),
             (false, _) => self.unknown(sentence::OWNER_UNKNOWN),
         }
     }
@@ -299,7 +302,7 @@ impl Found<'_> {
     /// Returns whether a node had the message while it knew the session, or the session never moved
     /// since. Otherwise a node that did not know the session may have dropped the message.
     fn is_vouched_for(&self) -> bool {
-        let knew_both = |it: &Testimony| is_heard(it) && it.seat == Seat::In;
+        let knew_both = |it: &Testimony| is_heard(it) && it.in_topic == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
@@ -325,11 +328,11 @@ impl Found<'_> {
     /// notified it knows why.
     fn gone(&self, told: &Testimony) -> Decision {
         let loss = loss_of(told).or_else(|| self.all.iter().find_map(loss_of));
-        self.told(loss.unwrap_or(Outcome::Gap))
+        self.certain(loss.unwrap_or(Outcome::Gap))
     }
 
     /// Decides the outcome when the session's membership is not known.
-    fn unseated(&self) -> Decision {
+    fn unknown_membership(&self) -> Decision {
         let is_known = self.all.iter().any(|it| it.owner.is_some() || it.closed.is_some());
         match is_known {
             false => self.unknown(sentence::NO_SESSION),
@@ -342,7 +345,7 @@ impl Found<'_> {
         self.all.iter().any(|it| has(it, what))
     }
 
-    fn told(&self, outcome: Outcome) -> Decision {
+    fn certain(&self, outcome: Outcome) -> Decision {
         (outcome, sentence::of(outcome).to_owned())
     }
 

@@ -43,13 +43,13 @@ impl Default for FlightLimits {
 
 /// An event of a session, with its time.
 #[derive(Debug)]
-pub(super) struct Event {
+pub(super) struct TimedEvent {
     pub(super) session: SessionId,
     pub(super) at: Instant,
     pub(super) happened: Happened,
 }
 
-const _: () = assert!(size_of::<Event>() <= 64);
+const _: () = assert!(size_of::<TimedEvent>() <= 64);
 
 /// Counters of the messages that sessions were given.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -78,7 +78,7 @@ pub(super) struct Flight {
     /// The time of the current event, and that of the first one.
     now: Option<Instant>,
     began: Option<Instant>,
-    sessions: VecDeque<Event>,
+    sessions: VecDeque<TimedEvent>,
     deliveries: VecDeque<Delivery>,
     /// The time since when all joins, leaves and gaps are remembered. `None` if none was ever missed.
     since: Option<Instant>,
@@ -112,7 +112,7 @@ impl Flight {
             self.counted.gaps += 1;
         }
         let Some(at) = self.now else { return };
-        let event = Event { session, at, happened };
+        let event = TimedEvent { session, at, happened };
         if let Some(forgotten) = push_within(&mut self.sessions, self.limits.sessions, event) {
             self.since = Some(forgotten.at);
         }
@@ -131,7 +131,7 @@ impl Flight {
         }
         let at = self.micros();
         for id in messages {
-            self.deliver(Delivery::new(Kind::Given, session, id, mark, at));
+            self.deliver(Delivery::new(DeliveryKind::Given, session, id, mark, at));
         }
     }
 
@@ -146,7 +146,7 @@ impl Flight {
         }
         let at = self.micros();
         for id in messages {
-            self.deliver(Delivery::new(Kind::Withheld, session, id, (0, 0), at));
+            self.deliver(Delivery::new(DeliveryKind::Withheld, session, id, (0, 0), at));
         }
     }
 
@@ -158,7 +158,7 @@ impl Flight {
         }
         let at = self.micros();
         let nothing = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
-        self.deliver(Delivery::new(Kind::Confirmed, session, nothing, mark, at));
+        self.deliver(Delivery::new(DeliveryKind::Confirmed, session, nothing, mark, at));
     }
 
     /// Counts a connected client that was too slow for what is kept.
@@ -171,7 +171,7 @@ impl Flight {
         if let Some((forgotten, began)) = forgotten.zip(self.began) {
             let at = Some(began + Duration::from_micros(forgotten.at_micros));
             self.forgotten = at;
-            if forgotten.is(Kind::Withheld) {
+            if forgotten.is(DeliveryKind::Withheld) {
                 self.forgotten_withheld = at;
             }
         }
@@ -204,7 +204,7 @@ impl Flight {
     }
 
     /// Returns the events of a session, the oldest first.
-    pub(super) fn of(&self, session: SessionId) -> impl Iterator<Item = &Event> {
+    pub(super) fn of(&self, session: SessionId) -> impl Iterator<Item = &TimedEvent> {
         self.sessions.iter().filter(move |event| event.session == session)
     }
 
@@ -215,7 +215,7 @@ impl Flight {
         Some(Delivered {
             given: instant(it.at_micros)?,
             confirmed: confirmed.and_then(instant),
-            is_withheld: it.is(Kind::Withheld),
+            is_withheld: it.is(DeliveryKind::Withheld),
         })
     }
 
@@ -267,7 +267,7 @@ struct Delivery {
 const MARK_BITS: u32 = 30;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Kind {
+enum DeliveryKind {
     Given,
     Confirmed,
     Withheld,
@@ -277,7 +277,7 @@ const _: () = assert!(size_of::<Delivery>() <= 48);
 
 impl Delivery {
     fn new(
-        kind: Kind,
+        kind: DeliveryKind,
         session: SessionId,
         message: MessageId,
         (attachment, mark): (u64, u64),
@@ -291,7 +291,7 @@ impl Delivery {
         self.tagged & ((1 << MARK_BITS) - 1)
     }
 
-    fn is(&self, kind: Kind) -> bool {
+    fn is(&self, kind: DeliveryKind) -> bool {
         self.tagged >> MARK_BITS == kind as u32
     }
 
@@ -305,7 +305,7 @@ impl Delivery {
     ) -> Option<(&'a Self, Option<u64>)> {
         let mut confirmations = Vec::new();
         for it in from_last.filter(|it| it.session == session) {
-            if it.is(Kind::Confirmed) {
+            if it.is(DeliveryKind::Confirmed) {
                 confirmations.push(it);
             } else if it.message == message {
                 let confirmed = confirmations.iter().rev().find(|later: &&&Self| {

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, news::News};
+use super::{Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, news::EventQueue};
 use crate::id::{MessageId, NodeId, TopicName};
 
 /// How many ended messages are remembered. At the limit, the one that ended first is forgotten.
@@ -23,7 +23,7 @@ const MAX_NAMED: usize = 4;
 
 /// The ledger's entry for one message.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
+pub(super) struct LedgerLine {
     /// The topic that it was published to.
     pub(super) topic: TopicName,
     /// How the message ended, if it has.
@@ -46,16 +46,16 @@ pub(super) struct Ledger {
     pub(super) total: Accounting,
     /// The memory that all kept messages take together, in bytes.
     pub(super) bytes: usize,
-    lines: BTreeMap<MessageId, Line>,
+    lines: BTreeMap<MessageId, LedgerLine>,
     ended: VecDeque<MessageId>,
     /// The messages whose end somebody waits for.
     pub(super) watched: BTreeSet<MessageId>,
-    /// The watched messages that have ended, until [`poll_news`](Self::poll_news) takes them.
+    /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
     news: Vec<(MessageId, Ending)>,
     /// The time of the last event.
     now: Option<Instant>,
     /// The events for applications that follow this node.
-    pub(super) events: News,
+    pub(super) events: EventQueue,
 }
 
 impl Ledger {
@@ -70,7 +70,7 @@ impl Ledger {
             watched: BTreeSet::new(),
             news: Vec::new(),
             now: None,
-            events: News::default(),
+            events: EventQueue::default(),
         }
     }
 
@@ -83,7 +83,7 @@ impl Ledger {
     pub(super) fn open(&mut self, topic: &TopicName, id: MessageId, now: Instant) {
         self.set_now(now);
         let (topic, ending, ended, to) = (topic.clone(), None, None, None);
-        self.lines.insert(id, Line { topic, ending, stored: now, ended, to });
+        self.lines.insert(id, LedgerLine { topic, ending, stored: now, ended, to });
     }
 
     /// Counts a message that enters a log.
@@ -155,7 +155,7 @@ impl Ledger {
     }
 
     /// Takes the watched messages that have ended.
-    pub(super) fn poll_news(&mut self) -> Vec<(MessageId, Ending)> {
+    pub(super) fn take_watched_ends(&mut self) -> Vec<(MessageId, Ending)> {
         std::mem::take(&mut self.news)
     }
 
@@ -165,7 +165,7 @@ impl Ledger {
     }
 
     /// Returns the entry of a message, if it is remembered.
-    pub(super) fn line(&self, id: MessageId) -> Option<&Line> {
+    pub(super) fn line(&self, id: MessageId) -> Option<&LedgerLine> {
         self.lines.get(&id)
     }
 

@@ -116,11 +116,11 @@ pub struct Licensing {
     /// When the node began to look for others, or to join.
     since: Instant,
     over_since: Option<Instant>,
-    others: BTreeMap<NodeId, Other>,
+    others: BTreeMap<NodeId, OtherNode>,
 }
 
 #[derive(Debug)]
-struct Other {
+struct OtherNode {
     claim: Claim,
     place: Option<Seniority>,
     /// When the node disappeared, if it is gone.
@@ -129,7 +129,7 @@ struct Other {
     over_since: Option<Instant>,
 }
 
-impl Other {
+impl OtherNode {
     fn is_live(&self) -> bool {
         self.gone_since.is_none()
     }
@@ -238,7 +238,7 @@ impl Licensing {
         }
         let (claim, place) = (claim.clone(), claim.place(node));
         let over_since = self.others.get(&node).and_then(|other| other.over_since);
-        self.others.insert(node, Other { claim, place, gone_since: None, over_since });
+        self.others.insert(node, OtherNode { claim, place, gone_since: None, over_since });
     }
 
     fn join(&mut self, now: Instant) {
@@ -288,7 +288,7 @@ impl Licensing {
     fn held(&self) -> BTreeSet<NodeId> {
         let told = self.others.values().filter(|other| other.is_live());
         let told = told.flat_map(|other| &other.claim.held);
-        let is_live = |node: &NodeId| self.others.get(node).is_some_and(Other::is_live);
+        let is_live = |node: &NodeId| self.others.get(node).is_some_and(OtherNode::is_live);
         let all = self.claim.held.iter().chain(told);
         all.filter(|node| **node != self.own && !is_live(node)).copied().collect()
     }
@@ -316,7 +316,7 @@ impl Licensing {
     /// Keeps the places of nodes that are gone, and lists them in this node's claim.
     fn hold(&mut self, now: Instant) {
         let is_lost =
-            |other: &Other| !other.is_live() && other.place.is_some() && !other.is_refused(now);
+            |other: &OtherNode| !other.is_live() && other.place.is_some() && !other.is_refused(now);
         let lost = self.others.iter().filter(|(_, other)| is_lost(other));
         self.claim.held = lost.map(|(&node, _)| node).take(Claim::MAX_HELD).collect();
     }

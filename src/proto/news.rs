@@ -17,7 +17,7 @@ const GATHER_FOR: Duration = Duration::from_secs(1);
 
 /// The events that wait to be reported, if any application follows this node.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct EventQueue {
     is_followed: bool,
     waiting: Vec<NodeEvent>,
     missed: u64,
@@ -26,7 +26,7 @@ pub(super) struct News {
     told: Option<Instant>,
 }
 
-impl News {
+impl EventQueue {
     /// Sets whether any application follows this node. Waiting events are forgotten if none does.
     pub(super) fn set_followed(&mut self, is_followed: bool) {
         if !is_followed {
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn drops_of_one_second_are_reported_together() {
-        let (mut news, begin) = (News::default(), start());
+        let (mut news, begin) = (EventQueue::default(), start());
         news.drop_one(&topic(0), Ending::Expired);
         assert!(!news.has_drops(), "no application follows");
         news.set_followed(true);
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn events_beyond_the_limit_are_counted() {
-        let mut news = News::default();
+        let mut news = EventQueue::default();
         news.set_followed(true);
         let opened = || NodeEvent::TopicOpened(topic(0));
         (0..MAX_WAITING + 7).for_each(|_| news.tell(opened));

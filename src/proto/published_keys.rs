@@ -20,7 +20,7 @@ const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// What is known of a key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct KnownKey {
     since: Instant,
     id: MessageId,
     /// True if this node had the message.
@@ -30,7 +30,7 @@ pub(super) struct Known {
 /// The keys of the last published messages, by topic.
 #[derive(Debug, Default)]
 pub(super) struct PublishedKeys {
-    known: BTreeMap<(TopicName, PushKey), Known>,
+    known: BTreeMap<(TopicName, PushKey), KnownKey>,
     order: VecDeque<(TopicName, PushKey)>,
 }
 
@@ -58,7 +58,7 @@ impl PublishedKeys {
         key: &PushKey,
         id: MessageId,
         now: Instant,
-    ) -> &mut Known {
+    ) -> &mut KnownKey {
         self.forget_old(now);
         let place = (topic.clone(), key.clone());
         if !self.known.contains_key(&place) {
@@ -68,7 +68,7 @@ impl PublishedKeys {
             self.forget_first();
         }
         let known = self.known.entry(place);
-        known.or_insert(Known { since: now, id, was_here: false })
+        known.or_insert(KnownKey { since: now, id, was_here: false })
     }
 
     /// Returns the message that was published with a key.

@@ -84,7 +84,7 @@ pub(super) struct Recorder {
     is_broken: bool,
     /// True if the disk has failed and is not tried at the moment.
     is_suspended: bool,
-    checkpoint: Option<UnderWay>,
+    checkpoint: Option<OpenCheckpoint>,
     /// How many bytes were handed out since the last checkpoint was taken.
     recorded_bytes: u64,
     /// The size of the last stored checkpoint, in bytes.
@@ -99,7 +99,7 @@ pub(super) struct Recorder {
 
 /// A checkpoint that is being stored.
 #[derive(Clone, Copy, Debug)]
-struct UnderWay {
+struct OpenCheckpoint {
     /// True if the records before the checkpoint have a gap, which it closes.
     mends: bool,
     /// The point that is durable once the checkpoint is stored.
@@ -186,7 +186,7 @@ impl Recorder {
         let up_to = if self.is_broken { Recorded::default() } else { now };
         let checkpoint = is_checkpoint_due.then(|| {
             let mends = std::mem::take(&mut self.is_broken);
-            self.checkpoint = Some(UnderWay { mends, up_to: now });
+            self.checkpoint = Some(OpenCheckpoint { mends, up_to: now });
             self.recorded_bytes = 0;
             self.topics.clear();
             checkpoint()
@@ -201,14 +201,14 @@ impl Recorder {
             return;
         }
         match &mut self.checkpoint {
-            Some(UnderWay { mends: true, up_to: then }) => *then = up_to.max(*then),
+            Some(OpenCheckpoint { mends: true, up_to: then }) => *then = up_to.max(*then),
             _ => self.durable = up_to.max(self.durable),
         }
     }
 
     /// Notes that the checkpoint is on the disk, with its size in bytes.
     pub(super) fn handle_checkpointed(&mut self, bytes: u64) {
-        if let Some(UnderWay { up_to, .. }) = self.checkpoint.take() {
+        if let Some(OpenCheckpoint { up_to, .. }) = self.checkpoint.take() {
             self.durable = up_to.max(self.durable);
             self.checkpoint_bytes = bytes;
         }

@@ -143,7 +143,7 @@ const MAX_DEPARTED: usize = 16;
 
 /// A session, and the topics that it has joined.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct KnownSession {
     pub(super) session: Session,
     pub(super) topics: Vec<TopicKey>,
     /// The topics that the session has departed from, and when it left them.
@@ -153,7 +153,7 @@ pub(super) struct Known {
     pub(super) attributes: Attributes,
 }
 
-impl Known {
+impl KnownSession {
     fn new(session: Session) -> Self {
         let (topics, departed) = (Vec::new(), VecDeque::new());
         let (inbox, attributes) = (Inbox::default(), Attributes::default());
@@ -187,7 +187,7 @@ pub struct Replica {
     applied: Position,
     known: Position,
     /// Snapshots that are being sent share these entries. An entry that changes in the meantime is copied.
-    sessions: BTreeMap<SessionId, Arc<Known>>,
+    sessions: BTreeMap<SessionId, Arc<KnownSession>>,
     owners: BTreeMap<NodeId, usize>,
     /// The highest number of an attribute that this node has heard of.
     last_attribute: u64,
@@ -418,7 +418,7 @@ impl Replica {
     }
 
     /// Returns everything that is known of each session, by id, to be shared.
-    pub(super) fn shared(&self) -> impl Iterator<Item = &Arc<Known>> {
+    pub(super) fn shared(&self) -> impl Iterator<Item = &Arc<KnownSession>> {
         self.sessions.values()
     }
 
@@ -562,7 +562,7 @@ impl Replica {
     }
 
     /// Returns a session, to be changed.
-    fn known_mut(&mut self, session: SessionId) -> Option<&mut Known> {
+    fn known_mut(&mut self, session: SessionId) -> Option<&mut KnownSession> {
         self.sessions.get_mut(&session).map(Arc::make_mut)
     }
 

@@ -28,7 +28,7 @@ use std::{
 
 use super::{
     Entry, Membership, Position, Replica,
-    replica::Known,
+    replica::KnownSession,
     wire::{Encoded, SnapshotPart},
 };
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
@@ -41,7 +41,7 @@ pub struct Snapshot {
     index: u32,
     /// The next parts: the rest of a session.
     next: VecDeque<SnapshotPart>,
-    sessions: vec::IntoIter<Arc<Known>>,
+    sessions: vec::IntoIter<Arc<KnownSession>>,
     /// For each topic, by its key, the members whose sessions are still to come.
     members: Vec<Option<Members>>,
     closed: vec::IntoIter<SnapshotPart>,
@@ -123,7 +123,7 @@ impl Snapshot {
         part.or_else(|| self.next_of_logs()).or_else(|| self.rest.next())
     }
 
-    fn begin_session(&mut self, known: &Known) {
+    fn begin_session(&mut self, known: &KnownSession) {
         let session = known.session.id;
         let memberships = known.topics.iter().filter_map(|key| {
             // Sessions and members are both sorted by session, and a session lists exactly the

@@ -94,7 +94,7 @@ impl Reading {
 
 /// A topic that a subscription reads in the current round.
 #[derive(Debug)]
-struct Reader {
+struct RoundReader {
     cursor: Cursor,
     /// Where the round ends.
     end: Cursor,
@@ -107,11 +107,11 @@ struct Subscription {
     topics: Selection,
     given: Position,
     goal: Position,
-    round: BTreeMap<TopicKey, Reader>,
+    round: BTreeMap<TopicKey, RoundReader>,
     /// The topics that have grown since the round began.
     grown: BTreeSet<TopicKey>,
     /// For each topic that exists, the place up to which it was read.
-    places: BTreeMap<TopicKey, Cursor>,
+    cursors: BTreeMap<TopicKey, Cursor>,
     /// The gaps to report before anything else.
     gaps: VecDeque<Gap>,
     /// The topics of which other nodes have dropped messages, up to a position. Some may be older than this
@@ -122,13 +122,13 @@ struct Subscription {
     is_from_now: bool,
     /// True if the subscriber waits to be woken.
     is_waiting: bool,
-    /// Whose turn it is, if only one node reads at a time.
-    turn: Option<Turn>,
+    /// Set if only one node of the cluster reads at a time.
+    exclusive: Option<Exclusivity>,
 }
 
-/// What only an exclusive subscription has.
+/// The state of an exclusive subscription.
 #[derive(Debug)]
-struct Turn {
+struct Exclusivity {
     /// Everything before this was handled, on this node or on another.
     handled: Position,
     /// True if it is this subscription that reads.
@@ -145,19 +145,19 @@ impl Subscription {
             goal: applied.clone(),
             round: BTreeMap::new(),
             grown: BTreeSet::new(),
-            places: BTreeMap::new(),
+            cursors: BTreeMap::new(),
             gaps: VecDeque::new(),
             missing: Vec::new(),
             causes: RecentCauses::default(),
             is_from_now: *start == StartAt::Now,
             is_waiting: false,
-            turn: None,
+            exclusive: None,
         };
         let from = match start {
             StartAt::Now => {
                 let open = topics.selected(&this.topics).into_iter();
                 let ends = open.map(|(key, topic)| (key, topic.log.end()));
-                this.places = ends.collect();
+                this.cursors = ends.collect();
                 return this;
             }
             StartAt::Oldest => None,
@@ -176,7 +176,7 @@ impl Subscription {
             let mut given = this.given.clone();
             given.merge(&topic.log.gone.passed());
             let (cursor, end) = (Cursor::default(), topic.log.end());
-            this.round.insert(key, Reader { cursor, end, given });
+            this.round.insert(key, RoundReader { cursor, end, given });
         }
         if let (Selection::Topic(_), Some(reader)) = (&this.topics, this.round.values().next()) {
             this.given = reader.given.clone();
@@ -185,20 +185,20 @@ impl Subscription {
     }
 
     fn read(&mut self, topics: &Topics, applied: &Position, mut left: Budget) -> Vec<Reading> {
-        if let Some(Turn { handled, is_ours, .. }) = &mut self.turn {
+        if let Some(Exclusivity { handled, is_ours, .. }) = &mut self.exclusive {
             if !*is_ours {
                 self.is_waiting = true;
                 return Vec::new();
             }
-            // Whoever reads on has handled what came before. So nothing is read in advance.
+            // Asking for the next message confirms the previous one. So nothing is read in advance.
             handled.clone_from(&self.given);
             left.messages = left.messages.min(1);
         }
         let read = self.read_on(topics, applied, left);
         if read.is_empty()
-            && let Some(turn) = &mut self.turn
+            && let Some(exclusive) = &mut self.exclusive
         {
-            turn.handled.clone_from(&self.given); // What was passed over is not for subscribers.
+            exclusive.handled.clone_from(&self.given); // What was passed over is not for subscribers.
         }
         read
     }
@@ -239,16 +239,16 @@ impl Subscription {
         self.goal.merge(applied);
         for key in std::mem::take(&mut self.grown) {
             if let Some(topic) = topics.try_get(key) {
-                let cursor = self.places.get(&key).copied().unwrap_or_default();
+                let cursor = self.cursors.get(&key).copied().unwrap_or_default();
                 let (end, given) = (topic.log.end(), self.given.clone());
-                self.round.insert(key, Reader { cursor, end, given });
+                self.round.insert(key, RoundReader { cursor, end, given });
             }
         }
     }
 
     fn read_topic(
         &mut self,
-        (key, mut reader): (TopicKey, Reader),
+        (key, mut reader): (TopicKey, RoundReader),
         topic: &Topic,
         left: &mut Budget,
         read: &mut Vec<Reading>,
@@ -293,7 +293,7 @@ impl Subscription {
         }
         let is_over = reader.cursor >= reader.end || topic.log.read(reader.cursor).is_none();
         match is_over {
-            true => drop(self.places.insert(key, reader.cursor.max(reader.end))),
+            true => drop(self.cursors.insert(key, reader.cursor.max(reader.end))),
             false => drop(self.round.insert(key, reader)),
         }
     }
@@ -301,7 +301,7 @@ impl Subscription {
     /// Returns the position before which the subscription has everything of a topic. Returns `None` if it
     /// has everything that there is.
     fn holds(&self, topic: TopicKey) -> Option<&Position> {
-        let handled = self.turn.as_ref().map(|turn| &turn.handled);
+        let handled = self.exclusive.as_ref().map(|exclusive| &exclusive.handled);
         handled.or_else(|| self.lacks(topic))
     }
 
@@ -317,7 +317,7 @@ impl Subscription {
         let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
         self.round.remove(&key);
         self.grown.remove(&key);
-        self.places.remove(&key);
+        self.cursors.remove(&key);
         let is_news = from.is_some();
         self.gaps.extend(from.map(|from| {
             let mut to = from.clone();
@@ -330,7 +330,7 @@ impl Subscription {
     fn forget(&mut self, origin: NodeId) {
         self.given.forget(origin);
         self.goal.forget(origin);
-        self.turn.iter_mut().for_each(|turn| turn.handled.forget(origin));
+        self.exclusive.iter_mut().for_each(|exclusive| exclusive.handled.forget(origin));
         self.round.values_mut().for_each(|reader| reader.given.forget(origin));
     }
 }
@@ -429,8 +429,8 @@ impl Subscriptions {
     /// Makes an exclusive subscription wait for its turn. Everything before `handled` was handled.
     pub(super) fn suspend(&mut self, key: SubscriptionKey, handled: Position) {
         if let Some(it) = self.all.get_mut(&key) {
-            let is_first = it.turn.is_none();
-            it.turn = Some(Turn { handled, is_ours: false, is_first });
+            let is_first = it.exclusive.is_none();
+            it.exclusive = Some(Exclusivity { handled, is_ours: false, is_first });
         }
     }
 
@@ -454,14 +454,17 @@ impl Subscriptions {
         let Some(it) = self.all.get_mut(&key) else { return Position::new() };
         let was_waiting = it.is_waiting;
         let is_there = |from: &Position| {
-            it.turn.as_ref().is_some_and(|turn| turn.is_first && turn.handled == *from)
+            it.exclusive
+                .as_ref()
+                .is_some_and(|exclusive| exclusive.is_first && exclusive.handled == *from)
         };
         if let Some(from) = from.filter(|from| !is_there(from)) {
             let selection = it.topics.clone();
             *it = Subscription::new(selection, &StartAt::Position(from), topics, applied);
         }
         let handled = it.given.clone();
-        it.turn = Some(Turn { handled: handled.clone(), is_ours: true, is_first: false });
+        it.exclusive =
+            Some(Exclusivity { handled: handled.clone(), is_ours: true, is_first: false });
         it.is_waiting = was_waiting;
         self.wake(key);
         handled
@@ -469,20 +472,20 @@ impl Subscriptions {
 
     /// Returns up to where everything was handled, if it is this exclusive subscription that reads.
     pub(super) fn reading_from(&self, key: SubscriptionKey) -> Option<&Position> {
-        let turn = self.all.get(&key)?.turn.as_ref()?;
-        turn.is_ours.then_some(&turn.handled)
+        let exclusive = self.all.get(&key)?.exclusive.as_ref()?;
+        exclusive.is_ours.then_some(&exclusive.handled)
     }
 
     /// Returns up to where an exclusive subscription needs nothing, whether it reads or not.
     pub(super) fn handled(&self, key: SubscriptionKey) -> Option<&Position> {
-        Some(&self.all.get(&key)?.turn.as_ref()?.handled)
+        Some(&self.all.get(&key)?.exclusive.as_ref()?.handled)
     }
 
     /// Gives an exclusive subscription nothing more. Returns `None` if it does not read now.
     pub(super) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
         let it = self.all.get_mut(&key)?;
-        let turn = it.turn.as_mut().filter(|turn| turn.is_ours)?;
-        turn.handled.clone_from(&it.given);
+        let exclusive = it.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
+        exclusive.handled.clone_from(&it.given);
         it.is_waiting = true;
         Some(Vec::new())
     }
@@ -530,7 +533,7 @@ impl Subscriptions {
         for it in self.all.values_mut().filter(|it| it.is_from_now) {
             it.given.merge(known);
             it.goal.merge(known);
-            it.turn.iter_mut().for_each(|turn| _ = turn.handled.merge(known));
+            it.exclusive.iter_mut().for_each(|exclusive| _ = exclusive.handled.merge(known));
         }
     }
 
@@ -572,14 +575,16 @@ impl Subscriptions {
         }
         let reads = |subscription: &&SubscriptionKey| {
             let it = self.all.get(subscription);
-            it.is_some_and(|it| it.places.contains_key(&key) || it.topics.includes(name))
+            it.is_some_and(|it| it.cursors.contains_key(&key) || it.topics.includes(name))
         };
         let named = self.named.get(name).into_iter().flatten();
         named.chain(self.patterns.iter().filter(reads)).copied().collect()
     }
 
     fn wake(&mut self, key: SubscriptionKey) {
-        let reads = |it: &&mut Subscription| it.turn.as_ref().is_none_or(|turn| turn.is_ours);
+        let reads = |it: &&mut Subscription| {
+            it.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_ours)
+        };
         let it = self.all.get_mut(&key).filter(reads);
         if it.is_some_and(|it| std::mem::take(&mut it.is_waiting)) {
             self.wakes.push(key);

@@ -40,7 +40,8 @@ pub struct Testimony {
     /// Why the session is over, if it is known to be.
     pub closed: Option<CloseReason>,
     /// The session's membership in the topic when the message was published.
-    pub seat: Seat,
+    #[serde(rename = "seat")]
+    pub in_topic: InTopic,
     /// True if the session is in the topic and past the message. Then its client has the message,
     /// it was notified of a gap, or the session joined after the message.
     pub is_past: bool,
@@ -83,7 +84,7 @@ pub enum Kept {
 /// A session's membership in a topic at the moment when a message was published there.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
-pub enum Seat {
+pub enum InTopic {
     /// The session was in the topic.
     In,
     /// The session joined after the message.

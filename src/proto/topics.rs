@@ -165,7 +165,7 @@ impl Topics {
         }
     }
 
-    /// Makes a topic rest no longer.
+    /// Removes a topic from `resting`, and its messages from the sums.
     fn rouse(&mut self, key: TopicKey) {
         if let Some((stored, published)) = self.resting.remove(&key) {
             self.rested = (self.rested.0 - stored, self.rested.1 - published);

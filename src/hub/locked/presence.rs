@@ -256,14 +256,14 @@ impl Watching {
 
 /// What the clients of a topic are shown of who is present.
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct PresenceBoard {
     latest: Option<Arc<str>>,
     viewers: BTreeSet<AttachmentKey>,
 }
 
 /// What one client is shown.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct PresenceView {
     topic: Option<TopicName>,
     /// The frame that the client is to receive next.
     pub(super) news: Option<Arc<str>>,
@@ -272,8 +272,8 @@ pub(super) struct View {
 }
 
 impl Hub {
-    /// Shows a client who is present in a topic, from now on. Returns true if nobody
-    /// [tells](Self::tell_presence) that yet, so that the caller must.
+    /// Shows a client who is present in a topic, from now on. Returns true for the first such client. The
+    /// caller must then start a task that calls [`tell_presence`](Self::tell_presence).
     pub(crate) fn show_presence(&self, key: AttachmentKey, topic: &TopicName) -> bool {
         let (is_first, waker) = self.locked(|state| {
             let Some(slot) = state.slots.get_mut(&key) else { return (false, None) };
@@ -281,7 +281,8 @@ impl Hub {
             let board = state.boards.entry(topic.clone()).or_default();
             board.viewers.insert(key);
             let news = board.latest.clone();
-            slot.view = Some(Box::new(View { topic: Some(topic.clone()), news, gone: None }));
+            slot.view =
+                Some(Box::new(PresenceView { topic: Some(topic.clone()), news, gone: None }));
             (is_first, slot.waker.take())
         });
         waker.into_iter().for_each(Waker::wake);
@@ -305,7 +306,7 @@ impl Hub {
     }
 
     /// Shows all clients of a topic who asked for it the latest frame, if there is a new one. Returns false
-    /// if there is no such client any more. Another one then needs another caller.
+    /// if there is no such client any more. The calling task must then end.
     pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
         let wakers = self.locked(|State { boards, slots, .. }| {
             let board = boards.get_mut(topic)?;

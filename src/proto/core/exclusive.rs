@@ -26,8 +26,8 @@ use crate::{
 };
 
 /// How long each node waits for the one before it to take over, and for how many it waits at most.
-const TURN: Duration = Duration::from_millis(100);
-const MAX_TURNS: u32 = 5;
+const WAIT_PER_RANK: Duration = Duration::from_millis(100);
+const MAX_RANK: u32 = 5;
 
 /// How long a node waits to hear of everything that its peers know, before it reads for the first time.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -40,14 +40,14 @@ const RENEW_EVERY: Duration = Duration::from_secs(86_400);
 
 /// The value of a record.
 #[derive(Debug, Deserialize, Serialize)]
-struct Turn {
+struct ReaderRecord {
     /// Everything before this was handled.
     handled: Position,
     /// False if the node that set the record no longer reads.
     is_taken: bool,
 }
 
-impl Turn {
+impl ReaderRecord {
     fn encode(&self) -> Bytes {
         rmp_serde::to_vec(self).expect("writing to memory does not fail").into()
     }
@@ -75,7 +75,7 @@ pub(super) struct Exclusives {
     all: BTreeMap<SubscriptionKey, Exclusive>,
     /// The same by the names of their records. Of two with one name, the older one reads.
     named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
-    /// Those that have ended while they were reading, and how far they were.
+    /// The subscriptions that ended while they were reading, each with its last position.
     ended: Vec<(Arc<str>, Position)>,
 }
 
@@ -121,7 +121,7 @@ impl Core {
         after: &str,
     ) -> impl Iterator<Item = ExclusiveReader<'_>> {
         self.replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
-            let turn: Turn = rmp_serde::from_slice(value).ok()?;
+            let turn: ReaderRecord = rmp_serde::from_slice(value).ok()?;
             let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
             let node = Some(record.by.origin).filter(|&it| turn.is_taken && !self.has_gone(it));
             Some(ExclusiveReader { key, topics, name, node, since: record.since })
@@ -162,7 +162,7 @@ impl Core {
         }
         let named = self.exclusives.named.get(name).into_iter().flatten().copied();
         for (at, key) in named.collect::<Vec<_>>().into_iter().enumerate() {
-            self.look_at_turn(key, name, at == 0, now);
+            self.choose_reader(key, name, at == 0, now);
         }
     }
 
@@ -175,7 +175,7 @@ impl Core {
         }
     }
 
-    fn look_at_turn(
+    fn choose_reader(
         &mut self,
         key: SubscriptionKey,
         name: &Arc<str>,
@@ -184,7 +184,7 @@ impl Core {
     ) {
         let record = self.replica.records().get(name);
         let known = record.and_then(|(it, value)| {
-            Some((it.by.origin, it.since, rmp_serde::from_slice::<Turn>(value).ok()?))
+            Some((it.by.origin, it.since, rmp_serde::from_slice::<ReaderRecord>(value).ok()?))
         });
         let taken = known.as_ref().filter(|(.., turn)| turn.is_taken).map(|(node, ..)| *node);
         let is_free = taken.is_none_or(|node| self.has_gone(node));
@@ -200,15 +200,15 @@ impl Core {
                 let waited = now.saturating_duration_since(free_since);
                 let is_informed =
                     known.is_some() || self.is_caught_up() || waited >= CAUGHT_UP_WITHIN;
-                if is_informed && waited >= TURN * self.rank(name).min(MAX_TURNS) {
+                if is_informed && waited >= WAIT_PER_RANK * self.rank(name).min(MAX_RANK) {
                     let handled = self.resume_reading(key, known.map(|(.., turn)| turn.handled));
-                    let turn = Turn { handled, is_taken: true };
+                    let turn = ReaderRecord { handled, is_taken: true };
                     self.set_record(name, Some(turn.encode()), now);
                 } else if is_informed
                     && known.is_none()
                     && let Some(start) = self.subscriptions.handled(key).cloned()
                 {
-                    // Whoever reads first must not begin behind this.
+                    // The first reader, on any node, must not begin later than this subscription.
                     self.set_handled(name, start, false, now);
                 }
             }
@@ -216,7 +216,7 @@ impl Core {
         }
     }
 
-    /// Lets a subscription read that is to do so. Tells other nodes from time to time how far it is.
+    /// Runs the subscription that the record names as the reader, and updates its position there regularly.
     fn go_on_reading(
         &mut self,
         key: SubscriptionKey,
@@ -252,7 +252,7 @@ impl Core {
 
     /// Tells other nodes how far this one is, and whether it goes on.
     fn set_handled(&mut self, name: &Arc<str>, handled: Position, is_taken: bool, now: Instant) {
-        self.update_record(name, Some(Turn { handled, is_taken }.encode()), now);
+        self.update_record(name, Some(ReaderRecord { handled, is_taken }.encode()), now);
     }
 
     /// Returns whether a node is known to be gone, or was never heard of.

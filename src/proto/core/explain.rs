@@ -6,14 +6,14 @@ use super::{Core, Happened};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        CloseReason, DropCause, Ending, Kept, Membership, NodeEvent, Op, Presence, Seat, Session,
-        Step, Testimony, TopicKey, What,
+        CloseReason, DropCause, Ending, InTopic, Kept, Membership, NodeEvent, Op, Presence,
+        Session, Step, Testimony, TopicKey, What,
     },
 };
 
 /// The message, the session and the topic that a question is about.
 #[derive(Clone, Copy)]
-struct Asked<'a> {
+struct Query<'a> {
     message: MessageId,
     session: SessionId,
     topic: Option<&'a TopicName>,
@@ -38,9 +38,9 @@ impl Core {
         let line = topics.ledger.line(message);
         let topic = line.map(|line| &line.topic).or(topic);
         let key = topic.and_then(|topic| topics.find(topic));
-        let asked = Asked { message, session, topic, key };
+        let query = Query { message, session, topic, key };
         let known = self.replica.session(session);
-        let member = self.member(asked);
+        let member = self.member(query);
         let kept = match line.map(|line| line.ending) {
             Some(Some(ending)) => Kept::Ended(ending),
             Some(None) => Kept::Still,
@@ -59,7 +59,7 @@ impl Core {
             stored_ms: line.map(|line| calendar(line.stored)),
             origin_lives: is_alive(message.origin),
             stored_on: self.live.iter().filter(|peer| has(*peer)).copied().collect(),
-            is_for: self.is_for(asked),
+            is_for: self.is_for(query),
             knows_origin: self.has_heard_of(message.origin),
             is_withdrawn: topic
                 .is_some_and(|topic| self.replica.is_withdrawn_from(topic, message, session)),
@@ -69,15 +69,15 @@ impl Core {
                 Presence::Attached => None,
             }),
             closed: self.replica.closed(session).map(|closed| closed.reason),
-            seat: self.seat(asked),
+            in_topic: self.in_topic(query),
             is_past: member.is_some_and(|member| member.acknowledged.covers(message)),
-            is_given: self.is_given(asked),
+            is_given: self.is_given(query),
             is_lost: kept == Kept::Forgotten && lost.is_some_and(|lost| lost.covers(message)),
             is_complete: line.is_some_and(|line| self.flight.covers(line.stored)),
             complete_ms: self.flight.since().map(&calendar),
             remembers_given: line.is_some_and(|line| self.flight.covers_given(line.stored)),
             remembers_withheld: self.flight.covers_withheld(line.map(|line| line.stored)),
-            steps: self.steps(asked, calendar),
+            steps: self.steps(query, calendar),
         }
     }
 
@@ -90,12 +90,12 @@ impl Core {
             || self.replica.is_retired(node)
     }
 
-    fn member(&self, asked: Asked<'_>) -> Option<&Membership> {
-        self.replica.membership(asked.session, asked.topic?)
+    fn member(&self, query: Query<'_>) -> Option<&Membership> {
+        self.replica.membership(query.session, query.topic?)
     }
 
     /// Returns whether a message is addressed to a session, provided that the session is in the topic.
-    fn is_for(&self, Asked { message, session, topic, .. }: Asked<'_>) -> Option<bool> {
+    fn is_for(&self, Query { message, session, topic, .. }: Query<'_>) -> Option<bool> {
         if topic.and_then(TopicName::private_session).is_some_and(|private| private != session) {
             return Some(false);
         }
@@ -107,77 +107,82 @@ impl Core {
     }
 
     /// Returns whether a session was in the topic when a message was published there.
-    fn seat(&self, asked: Asked<'_>) -> Seat {
-        let Some(topic) = asked.topic else {
-            return Seat::Unknown;
+    fn in_topic(&self, query: Query<'_>) -> InTopic {
+        let Some(topic) = query.topic else {
+            return InTopic::Unknown;
         };
-        if topic.private_session() == Some(asked.session) {
-            return Seat::In;
+        if topic.private_session() == Some(query.session) {
+            return InTopic::In;
         }
-        let line = self.replica.topics().ledger.line(asked.message);
+        let line = self.replica.topics().ledger.line(query.message);
         // A join that is known only from a later owner of the session may have happened at any time.
-        let is_vague = |happened: &Happened| matches!(happened, Happened::Joined { topic, from: None } if Some(topic) == asked.topic);
+        let is_vague = |happened: &Happened| matches!(happened, Happened::Joined { topic, from: None } if Some(topic) == query.topic);
         let is_complete = line.is_some_and(|line| self.flight.covers(line.stored))
-            && !self.flight.of(asked.session).any(|event| is_vague(&event.happened));
-        match self.seat_told(asked, is_complete) {
-            Seat::Unknown => {}
+            && !self.flight.of(query.session).any(|event| is_vague(&event.happened));
+        match self.in_topic_by_events(query, is_complete) {
+            InTopic::Unknown => {}
             told => return told,
         }
-        match self.member(asked) {
-            Some(Membership { until: Some(until), .. }) if !until.covers(asked.message) => {
-                Seat::Left
+        match self.member(query) {
+            Some(Membership { until: Some(until), .. }) if !until.covers(query.message) => {
+                InTopic::Left
             }
             // It joined before all remembered events, and so before the message.
-            Some(_) if is_complete => Seat::In,
-            Some(member) if !member.acknowledged.covers(asked.message) => Seat::In,
-            Some(_) => Seat::Unknown,
-            None => self.seat_of_departed(asked, topic, is_complete),
+            Some(_) if is_complete => InTopic::In,
+            Some(member) if !member.acknowledged.covers(query.message) => InTopic::In,
+            Some(_) => InTopic::Unknown,
+            None => self.in_topic_by_departure(query, topic, is_complete),
         }
     }
 
     /// Answers the same from the remembered joins and leaves.
-    fn seat_told(&self, asked: Asked<'_>, is_complete: bool) -> Seat {
-        let (mut seat, mut is_in, mut is_new) = (Seat::Unknown, None, false);
-        for event in self.flight.of(asked.session) {
+    fn in_topic_by_events(&self, query: Query<'_>, is_complete: bool) -> InTopic {
+        let (mut in_topic, mut is_in, mut is_new) = (InTopic::Unknown, None, false);
+        for event in self.flight.of(query.session) {
             match &event.happened {
                 Happened::Step(What::Attached { resumed: false, .. }) => is_new = true,
-                Happened::Joined { topic, from } if Some(topic) == asked.topic => {
-                    is_in = from.as_ref().map(|from| !from.covers(asked.message));
+                Happened::Joined { topic, from } if Some(topic) == query.topic => {
+                    is_in = from.as_ref().map(|from| !from.covers(query.message));
                     match is_in {
-                        Some(true) => seat = Seat::In,
+                        Some(true) => in_topic = InTopic::In,
                         // This holds only if the session cannot have joined and left before.
-                        Some(false) if seat == Seat::Unknown && (is_complete || is_new) => {
-                            seat = Seat::Behind;
+                        Some(false) if in_topic == InTopic::Unknown && (is_complete || is_new) => {
+                            in_topic = InTopic::Behind;
                         }
                         _ => {}
                     }
                 }
-                Happened::Left { topic, until } if Some(topic) == asked.topic => {
+                Happened::Left { topic, until } if Some(topic) == query.topic => {
                     // A session that leaves without a remembered join has joined before all remembered
                     // events.
                     let was_in = is_in.take().unwrap_or(is_complete);
-                    match (was_in, until.covers(asked.message)) {
-                        (true, true) => return Seat::In,
-                        (true, false) => seat = Seat::Left,
+                    match (was_in, until.covers(query.message)) {
+                        (true, true) => return InTopic::In,
+                        (true, false) => in_topic = InTopic::Left,
                         (false, _) => {}
                     }
                 }
                 _ => {}
             }
         }
-        seat
+        in_topic
     }
 
     /// Answers the same for a session that is not in the topic and has no remembered join or leave there.
-    fn seat_of_departed(&self, asked: Asked<'_>, topic: &TopicName, is_complete: bool) -> Seat {
-        match self.replica.departed(asked.session, topic) {
-            Some(_) if is_complete => Seat::Left,
-            Some(left) if left.node == asked.message.origin && left.seq < asked.message.seq => {
-                Seat::Left
+    fn in_topic_by_departure(
+        &self,
+        query: Query<'_>,
+        topic: &TopicName,
+        is_complete: bool,
+    ) -> InTopic {
+        match self.replica.departed(query.session, topic) {
+            Some(_) if is_complete => InTopic::Left,
+            Some(left) if left.node == query.message.origin && left.seq < query.message.seq => {
+                InTopic::Left
             }
-            Some(_) => Seat::Unknown,
-            None if is_complete && self.knows_all_of(asked.session) => Seat::Never,
-            None => Seat::Unknown,
+            Some(_) => InTopic::Unknown,
+            None if is_complete && self.knows_all_of(query.session) => InTopic::Never,
+            None => InTopic::Unknown,
         }
     }
 
@@ -191,29 +196,29 @@ impl Core {
     }
 
     /// Returns whether a session's connection was given a message, or something after it.
-    fn is_given(&self, Asked { message, session, key, .. }: Asked<'_>) -> bool {
+    fn is_given(&self, Query { message, session, key, .. }: Query<'_>) -> bool {
         let given =
             self.attachment(session).zip(key).and_then(|(attachment, key)| attachment.given(key));
         given.is_some_and(|given| given.covers(message))
     }
 
     /// Returns the remembered events on the way of a message to a session.
-    fn steps(&self, asked: Asked<'_>, calendar: impl Fn(Instant) -> u64) -> Vec<Step> {
+    fn steps(&self, query: Query<'_>, calendar: impl Fn(Instant) -> u64) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut tell = |at, what| steps.push((at, what));
-        if let Some(line) = self.replica.topics().ledger.line(asked.message) {
-            let is_own = asked.message.origin == self.id;
+        if let Some(line) = self.replica.topics().ledger.line(query.message) {
+            let is_own = query.message.origin == self.id;
             tell(line.stored, if is_own { What::Accepted } else { What::Stored });
             if let (Some(at), Some(ending)) = (line.ended, line.ending) {
                 tell(at, What::Ended(ending));
             }
         }
-        for event in self.flight.of(asked.session) {
-            if let Some(what) = what(&event.happened, asked) {
+        for event in self.flight.of(query.session) {
+            if let Some(what) = what(&event.happened, query) {
                 tell(event.at, what);
             }
         }
-        if let Some(delivered) = self.flight.delivered(asked.session, asked.message) {
+        if let Some(delivered) = self.flight.delivered(query.session, query.message) {
             tell(delivered.given, if delivered.is_withheld { What::Withheld } else { What::Given });
             let confirmed = delivered.confirmed.filter(|_| !delivered.is_withheld);
             confirmed.into_iter().for_each(|at| tell(at, What::Confirmed));
@@ -298,17 +303,17 @@ impl Core {
 }
 
 /// Returns what an event of a session means for a message, if it concerns that message.
-fn what(happened: &Happened, Asked { message, topic: asked, .. }: Asked<'_>) -> Option<What> {
+fn what(happened: &Happened, Query { message, topic: wanted, .. }: Query<'_>) -> Option<What> {
     match happened {
         Happened::Step(what) => Some(*what),
         Happened::Adopted { from } => Some(What::Adopted { from: *from }),
-        Happened::Joined { topic, from } if Some(topic) == asked => {
+        Happened::Joined { topic, from } if Some(topic) == wanted => {
             Some(What::Joined { behind: from.as_ref().map(|from| from.covers(message)) })
         }
-        Happened::Left { topic, until } if Some(topic) == asked => {
+        Happened::Left { topic, until } if Some(topic) == wanted => {
             Some(What::Left { before: !until.covers(message) })
         }
-        Happened::Gap(gap) if Some(&gap.topic) == asked => {
+        Happened::Gap(gap) if Some(&gap.topic) == wanted => {
             Some(What::Gap { over: gap.to.covers(message) && !gap.from.covers(message) })
         }
         Happened::Gap(_) | Happened::Joined { .. } | Happened::Left { .. } => None,

@@ -208,7 +208,7 @@ impl Core {
             let is_direct = self.is_linked(origin);
             let waited = now.saturating_duration_since(since) >= PULL_AGAIN;
             if lacked > before {
-                self.pulls.insert(origin, (now, lacked)); // It is coming.
+                self.pulls.insert(origin, (now, lacked)); // The missing operations are arriving.
             } else if waited || (since == now && !is_direct) {
                 self.pulls.insert(origin, (now, lacked));
                 self.push_control(peer, Encoded::pull(origin, lacked));

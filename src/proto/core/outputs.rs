@@ -11,7 +11,7 @@ use crate::{
     message::Message,
     proto::{
         AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, Session, SubscriptionKey,
-        news::News,
+        news::EventQueue,
     },
 };
 
@@ -46,7 +46,7 @@ pub struct Outputs<'a> {
     pub has_news: &'a mut bool,
     /// True if the last owners of more sessions were [asked](Core::asked).
     pub has_asked: &'a mut bool,
-    node_events: &'a mut News,
+    node_events: &'a mut EventQueue,
 }
 
 impl Outputs<'_> {

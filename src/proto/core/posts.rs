@@ -87,7 +87,7 @@ enum Poster {
 
 /// A post with pushes that are not stored yet.
 #[derive(Debug)]
-struct Taken {
+struct OpenPost {
     poster: Poster,
     stored: Vec<Acknowledgement>,
     /// The number of pushes that are not stored yet, plus one while the post is being accepted.
@@ -98,7 +98,7 @@ struct Taken {
 #[derive(Debug, Default)]
 pub(super) struct Posts {
     made: u64,
-    taken: BTreeMap<PostKey, Taken>,
+    taken: BTreeMap<PostKey, OpenPost>,
     pub(super) posted: Vec<(PostKey, Posted)>,
 }
 
@@ -188,7 +188,7 @@ impl Core {
             self.confirm_posted(attachment, series, mark);
         }
         let key = self.posts.make();
-        self.posts.taken.insert(key, Taken { poster, stored: Vec::new(), left: 1 });
+        self.posts.taken.insert(key, OpenPost { poster, stored: Vec::new(), left: 1 });
         let mut is_taken = post.pushes.is_empty();
         for (name, message) in &post.pushes {
             self.begin_one(key);
@@ -227,7 +227,7 @@ impl Core {
         };
         taken.left -= 1;
         if taken.left == 0
-            && let Some(Taken { poster, stored, .. }) = self.posts.taken.remove(&key)
+            && let Some(OpenPost { poster, stored, .. }) = self.posts.taken.remove(&key)
         {
             self.answer_post(poster, Posted::Stored(stored));
         }

@@ -11,7 +11,7 @@ use crate::{
     proto::{
         Audience, AudienceKey, Change, Detachment, Op, Person, Presence, Replica, Session, Topic,
         TopicKey,
-        audience::{Identity, Seen},
+        audience::{Identity, SeenSession},
     },
 };
 
@@ -147,14 +147,14 @@ impl Core {
     }
 }
 
-fn see(replica: &Replica, session: &Session, grace: Duration, now: Instant) -> Seen {
+fn see(replica: &Replica, session: &Session, grace: Duration, now: Instant) -> SeenSession {
     let identity = match &session.holder.principal {
         Some(principal) => Identity::Principal(principal.clone()),
         None => Identity::Session(session.id),
     };
     // It took seconds to detect the death. A client that could come back has done so by then.
     let is_dead = session.presence == Presence::Detached(Detachment::NodeDied);
-    Seen {
+    SeenSession {
         session: session.id,
         identity,
         attributes: replica.attributes(session.id).cloned().unwrap_or_default(),

@@ -54,7 +54,7 @@ pub(super) struct Watches {
     /// The number of nodes that must have stored each message.
     storing: BTreeMap<WatchKey, usize>,
     /// The messages of this node that are on their way to its disk.
-    drying: BTreeSet<WatchKey>,
+    awaiting_disk: BTreeSet<WatchKey>,
     pub(super) verdicts: Vec<(WatchKey, Verdict)>,
     /// How often a laggard was searched for.
     #[cfg(test)]
@@ -118,7 +118,7 @@ impl Core {
     pub fn watch_durable(&mut self, id: MessageId) -> WatchKey {
         let key = self.watches.make(id);
         if id.origin == self.id {
-            self.watches.drying.insert(key);
+            self.watches.awaiting_disk.insert(key);
             self.look_at_disk();
         } else {
             self.watches.verdicts.push((key, Verdict::NotOnDisk));
@@ -129,7 +129,7 @@ impl Core {
     /// Removes a watch, and its result if that was not fetched yet.
     pub fn unwatch(&mut self, key: WatchKey) {
         self.watches.storing.remove(&key);
-        self.watches.drying.remove(&key);
+        self.watches.awaiting_disk.remove(&key);
         self.end_settling(key);
         self.watches.verdicts.retain(|(over, _)| *over != key);
     }
@@ -189,20 +189,20 @@ impl Core {
 
     /// Checks the watches that wait for the disk, after it has stored more or has failed.
     pub(super) fn look_at_disk(&mut self) {
-        while let Some(&key) = self.watches.drying.first() {
+        while let Some(&key) = self.watches.awaiting_disk.first() {
             let verdict = match self.is_on_disk(key.id) {
                 true => Verdict::OnDisk,
                 false if self.durable.is_some() => return, // The later ones are not there either.
                 false => Verdict::NotOnDisk,
             };
-            self.watches.drying.remove(&key);
+            self.watches.awaiting_disk.remove(&key);
             self.watches.verdicts.push((key, verdict));
         }
     }
 
     /// Finishes the watches of messages that have ended.
     pub(super) fn look_at_ended(&mut self) {
-        for (id, how) in self.replica.topics_mut().ledger.poll_news() {
+        for (id, how) in self.replica.topics_mut().ledger.take_watched_ends() {
             for key in self.watches.settling_of(id).collect::<Vec<_>>() {
                 self.settle_watch(key, how);
             }

@@ -2,7 +2,7 @@
 
 use std::{collections::btree_map::Entry, sync::Arc, time::Instant};
 
-use super::{Change, Known, MAX_EARLY, Replica, Tombstone};
+use super::{Change, KnownSession, MAX_EARLY, Replica, Tombstone};
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
@@ -163,7 +163,7 @@ impl Replica {
         let id = session.id;
         let is_new = !self.sessions.contains_key(&id);
         let known = self.sessions.entry(id);
-        let known = known.or_insert_with(|| Arc::new(Known::new(session.clone())));
+        let known = known.or_insert_with(|| Arc::new(KnownSession::new(session.clone())));
         let known = Arc::make_mut(known);
         let (ready, before) = (known.session.ready || session.ready, known.session.claim);
         if session.claim == before && session.presence != Presence::Attached {
@@ -266,7 +266,7 @@ impl Replica {
         let Some(known) = self.sessions.remove(&id) else {
             return;
         };
-        let Known { session, topics, .. } = Arc::unwrap_or_clone(known);
+        let KnownSession { session, topics, .. } = Arc::unwrap_or_clone(known);
         for &key in &topics {
             self.topics.get_mut(key).dismiss(id);
         }

@@ -79,7 +79,7 @@ impl Encoded {
     pub fn fleeting(message: &Fleeting) -> Self {
         let Fleeting { from, entry } = message;
         let header = array(&(entry.topic(), entry.to(), from));
-        Self::letter(kind::FLEETING, 0, &header, entry.message())
+        Self::with_message(kind::FLEETING, 0, &header, entry.message())
     }
 
     /// Encodes the frame that announces that this node leaves.
@@ -93,7 +93,7 @@ impl Encoded {
         match op {
             Op::Accepted { session, key, message } => {
                 let header = [array(&place), array(&(session, key))].concat();
-                Self::letter(kind::ACCEPTED, flag::OPERATION, &header, message)
+                Self::with_message(kind::ACCEPTED, flag::OPERATION, &header, message)
             }
             Op::AttributeSet { session, name, number, value } => {
                 Self::operation(kind::ATTRIBUTE_SET, place, &(session, name, number, value))
@@ -111,7 +111,7 @@ impl Encoded {
             }
             Op::Published { topic, to, message, cause } => {
                 let header = [array(&place), array(&(topic, to, cause))].concat();
-                Self::letter(kind::PUBLISHED, flag::OPERATION, &header, message)
+                Self::with_message(kind::PUBLISHED, flag::OPERATION, &header, message)
             }
             Op::RecordSet { name, number, value } => {
                 let header = [array(&place), array(&(name, number, value.is_some()))].concat();
@@ -185,12 +185,12 @@ impl Encoded {
             }
             SnapshotPart::Push { session, push } => {
                 let fields = array(&(session, &push.key, push.id, &push.effects));
-                Self::letter(kind::SNAPSHOT_PUSH, 0, &[place, fields].concat(), &push.message)
+                Self::with_message(kind::SNAPSHOT_PUSH, 0, &[place, fields].concat(), &push.message)
             }
             SnapshotPart::Message { topic, entry } => {
                 let fields = array(&(topic, entry.id(), entry.to(), entry.cause()));
                 let header = [place, fields].concat();
-                Self::letter(kind::SNAPSHOT_MESSAGE, 0, &header, entry.message())
+                Self::with_message(kind::SNAPSHOT_MESSAGE, 0, &header, entry.message())
             }
         }
     }
@@ -243,7 +243,7 @@ impl Encoded {
     }
 
     /// Encodes a frame whose payload is a message.
-    fn letter(kind: u8, flags: u8, header: &[u8], message: &Message) -> Self {
+    fn with_message(kind: u8, flags: u8, header: &[u8], message: &Message) -> Self {
         let text = if message.is_text() { flag::TEXT } else { 0 };
         let mut header = Cow::Borrowed(header);
         if let Some(trace) = message.trace() {
