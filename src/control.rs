@@ -14,7 +14,6 @@ mod admin;
 mod api;
 mod events;
 mod guard;
-mod metrics;
 mod page;
 mod patience;
 mod problem;

@@ -60,8 +60,6 @@ use crate::{
 #[cfg(feature = "control")]
 pub(crate) use inspect::now_ms;
 #[cfg(feature = "control")]
-pub(crate) use metrics::Latency;
-#[cfg(feature = "control")]
 pub(crate) use question::Question;
 #[cfg(feature = "control")]
 pub(crate) use steering::Change;

@@ -2,7 +2,8 @@
 
 use std::{future::Future, sync::Arc};
 
-use axum::{Router, middleware};
+use axum::{Router, extract::State, middleware, response::IntoResponse, routing::get};
+use http::header;
 use tokio::{sync::broadcast::error::RecvError, time::MissedTickBehavior};
 use tracing::Span;
 use utoipa::OpenApi;
@@ -12,7 +13,7 @@ use super::{
     Control, admin, api,
     events::{self, Events, license_event, node_event},
     guard::{self, Operator, Token},
-    metrics, page, patience,
+    page, patience,
     problem::{self, Problem},
     service::Base,
     tracker::{self, Tracker},
@@ -78,7 +79,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
         .merge(description)
         .merge(admin)
         .merge(page::routes())
-        .merge(metrics::routes())
+        .route("/metrics", get(metrics))
         .route_service(events::PATH, events.clone())
         .route_service(events::ATMOSPHERE_PATH, events)
         .fallback(async || Problem::missing("path"))
@@ -94,6 +95,11 @@ pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
         .layer(middleware::from_fn(admin::name_errors))
         .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(desk)
+}
+
+/// Returns the metrics of this node, with the content type that Prometheus defines.
+async fn metrics(State(desk): State<Desk>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], desk.node().metrics())
 }
 
 impl Desk {

@@ -153,7 +153,7 @@ impl Node {
         }
     }
 
-    pub(super) fn link_reports(&self) -> Vec<LinkReport> {
+    fn link_reports(&self) -> Vec<LinkReport> {
         let links = self.inner.mesh.links().into_iter().map(|link| {
             let lag = self.inner.hub.with(|core, _| core.lag_of(link.peer));
             LinkReport {

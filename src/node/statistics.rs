@@ -30,7 +30,7 @@ impl Node {
     /// Returns how many clients are connected, for each transport that is in use.
     pub(super) fn open_connections(&self) -> BTreeMap<String, u64> {
         let open = self.inner.hub.counters().open().filter(|(_, open)| *open > 0);
-        open.map(|(transport, open)| (name_of(transport).to_owned(), open)).collect()
+        open.map(|(transport, open)| (transport_name(transport).to_owned(), open)).collect()
     }
 
     /// Returns the totals of this node's statistics.
@@ -52,7 +52,7 @@ impl Node {
 
 fn report(it: &Statistics) -> StatisticsReport {
     let connections = it.connections.iter().map(|of| ConnectionCount {
-        transport: name_of(of.transport).to_owned(),
+        transport: transport_name(of.transport).to_owned(),
         open: of.open,
         total: of.total,
     });
@@ -83,7 +83,8 @@ fn report(it: &Statistics) -> StatisticsReport {
     }
 }
 
-fn name_of(transport: Option<Transport>) -> &'static str {
+/// Returns the name of a transport. `None` stands for WebSockets without a session.
+pub(super) fn transport_name(transport: Option<Transport>) -> &'static str {
     transport.map_or("websocket_bare", Transport::name)
 }
 
