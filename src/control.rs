@@ -124,13 +124,6 @@ impl Control {
             None => Ok(()),
         }
     }
-
-    fn check_address(&self, addr: SocketAddr) -> Result<(), ControlError> {
-        if !addr.ip().to_canonical().is_loopback() && self.tls.is_none() {
-            return Err(ControlError::Exposed { addr });
-        }
-        Ok(())
-    }
 }
 
 impl Node {
@@ -150,8 +143,7 @@ impl Node {
         addr: impl ToSocketAddrs,
         control: Control,
     ) -> Result<(), ControlError> {
-        let addrs: Vec<_> = addr.to_socket_addrs().map_err(ControlError::Bind)?.collect();
-        let listener = std::net::TcpListener::bind(&*addrs).map_err(ControlError::Bind)?;
+        let listener = std::net::TcpListener::bind(addr).map_err(ControlError::Bind)?;
         self.serve_control_listener(listener, control).await
     }
 
@@ -171,13 +163,16 @@ impl Node {
         mut control: Control,
     ) -> Result<(), ControlError> {
         control.check()?;
-        control.check_address(listener.local_addr().map_err(ControlError::Bind)?)?;
+        let addr = listener.local_addr().map_err(ControlError::Bind)?;
+        if !addr.ip().to_canonical().is_loopback() && control.tls.is_none() {
+            return Err(ControlError::Exposed { addr });
+        }
         let tls = control.tls.take().map(|files| Tls::watch(files, self.client_tasks()));
         let tls = tls.transpose().map_err(ControlError::Tls)?;
         let service = AppService::new(server::router(self, control, &Base::default()));
-        let slots = Slots::new(MAX_CONNECTIONS);
+        let slots = Slots::new(MAX_CONNECTIONS).kept_like(self.slots());
         let limits = HttpLimits { streams: 0, ..HttpLimits::default() };
-        self.serve_on(listener, service, tls.as_deref(), &slots, limits).await?;
+        self.serve_to("operators", listener, service, tls.as_deref(), &slots, limits).await?;
         Ok(())
     }
 

@@ -1,17 +1,12 @@
 //! [`Node`]: one member of a cluster, which an application starts, embeds and shuts down.
 
-mod app;
 #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only Tower Control writes to it"))]
 mod audit;
 mod bridges;
 mod builder;
-#[cfg(feature = "control")]
-mod control;
 mod drain;
 mod events;
 mod explain;
-#[cfg(feature = "grpc")]
-mod grpc;
 mod inspect;
 mod limits;
 mod listen;
@@ -26,20 +21,14 @@ mod statistics;
 mod steering;
 
 use std::{
-    convert::Infallible,
-    error::Error as StdError,
-    fmt, io,
-    net::{SocketAddr, ToSocketAddrs},
+    fmt,
+    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
-use http::{Request, Response};
-use hyper::{body::Incoming, service::Service};
 use parking_lot::Mutex;
-use thiserror::Error;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 use crate::{
     app::{
@@ -53,27 +42,19 @@ use crate::{
     id::{InvalidTopicName, MessageId, NodeId, TopicName},
     license::License,
     proto::{Accounting, Close, CloseCode},
-    server::{HttpLimits, Server, Slots, Tls, TlsError, TlsFiles, service::NodeService},
+    server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
 };
 
 #[cfg(feature = "control")]
-pub(crate) use inspect::now_ms;
-#[cfg(feature = "control")]
-pub(crate) use question::Question;
-#[cfg(feature = "control")]
-pub(crate) use steering::Change;
+pub(crate) use self::{inspect::now_ms, question::Question, steering::Change};
 
-use self::inspect::Turns;
-use self::listen::Address;
-use self::opening::too_many;
-use self::steering::Hooks;
-use audit::AuditLog;
+use self::{audit::AuditLog, inspect::Turns, steering::Hooks};
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;
 pub use limits::{InvalidLimit, Limits};
-pub use listen::{IntoListener, NodeServer};
+pub use listen::{IntoListener, NodeServer, ServeError};
 pub use start_error::StartError;
 
 /// How long a shutdown waits for each of its steps.
@@ -246,72 +227,15 @@ impl Node {
         NodeService::http(Arc::clone(&self.inner.server))
     }
 
-    /// Serves [`service`](Self::service), and nothing else, on `addr`, until the node has been shut down.
+    /// Returns this node's routes as a gRPC service, to be mounted in a server of your own.
     ///
-    /// If `addr` is a host name, the node looks it up and listens on the first of its addresses that is
-    /// available. To serve more than this, over TLS, or until a signal, use [`listen`](Self::listen).
-    ///
-    /// # Errors
-    ///
-    /// [`ServeError`] if the node cannot listen on `addr`: then the node goes on. Also if the node
-    /// [has ended](Self::ended) by itself. If it has [failed](ServeError::Failed), start the process again,
-    /// or end `main` with the error and leave the restart to a supervisor.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future stops accepting; connections that are open stay open.
-    pub async fn serve(&self, addr: impl ToSocketAddrs) -> Result<(), ServeError> {
-        self.listen(Address(addr))?.await
-    }
-
-    /// Serves clients as [`serve`](Self::serve) does, but over TLS. The same as
-    /// `node.listen(addr)?.tls(files).await`: see [`listen`](Self::listen).
-    ///
-    /// # Errors
-    ///
-    /// [`ServeError`] if the node cannot listen on `addr` or cannot use the certificate. The node goes on.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future stops accepting; connections that are open stay open.
-    pub async fn serve_tls(
-        &self,
-        addr: impl ToSocketAddrs,
-        files: TlsFiles,
-    ) -> Result<(), ServeError> {
-        self.listen(Address(addr))?.tls(files).await
-    }
-
-    /// Serves clients on a socket that already listens. The same as `node.listen(listener)?.await`: see
-    /// [`listen`](Self::listen).
-    ///
-    /// # Errors
-    ///
-    /// [`ServeError`] if the socket cannot be used. The node goes on.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future stops accepting; connections that are open stay open.
-    pub async fn serve_listener(&self, listener: std::net::TcpListener) -> Result<(), ServeError> {
-        self.listen(listener)?.await
-    }
-
-    /// Serves clients over TLS on a socket that already listens. The same as
-    /// `node.listen(listener)?.tls(files).await`: see [`listen`](Self::listen).
-    ///
-    /// # Errors
-    ///
-    /// [`ServeError`] if the socket or the certificate cannot be used. The node goes on.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future stops accepting; connections that are open stay open.
-    pub async fn serve_listener_tls(
-        &self,
-        listener: std::net::TcpListener,
-        files: TlsFiles,
-    ) -> Result<(), ServeError> {
-        self.listen(listener)?.tls(files).await
+    /// The service implements both `tower`'s and `hyper`'s `Service`, for paths that begin with
+    /// `/org.atmosphere.grpc.AtmosphereService/`, `/grpc.health.v1.Health/`,
+    /// `/grpc.reflection.v1.ServerReflection/` and the predecessor of the last. Your server must allow
+    /// HTTP/2.
+    #[cfg(feature = "grpc")]
+    pub fn grpc_service(&self) -> NodeService {
+        NodeService::grpc(Arc::clone(&self.inner.grpc))
     }
 
     /// Waits until the node has ended, by itself or by [`shutdown`](Self::shutdown).
@@ -362,33 +286,27 @@ impl Node {
     }
 }
 
+/// The parts of a node that Tower Control needs and applications do not.
+#[cfg(feature = "control")]
 impl Node {
-    /// Serves a service on a socket that already listens. `slots` limits how many clients can connect.
-    async fn serve_to<S, B>(
-        &self,
-        whom: &str,
-        listener: tokio::net::TcpListener,
-        service: S,
-        tls: Option<&Tls>,
-        slots: &Slots,
-        limits: HttpLimits,
-    ) -> Result<(), ServeError>
-    where
-        S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-        S: Clone + Send + 'static,
-        S::Future: Send + 'static,
-        B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
-        B: Send + Unpin + 'static,
-    {
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        let addr = listener.local_addr().map_err(ServeError::Bind)?;
-        let serving = async {
-            info!("serving {whom} on {scheme}://{addr}");
-            crate::server::serve(listener, service, tls, slots, &self.inner.clients, limits).await;
-        };
-        logging::guard(serving).await;
-        // If this returned earlier, `main` could end and cut the shutdown short.
-        self.ended().await
+    /// Returns the tasks that serve clients, which end before the others do.
+    pub(crate) fn client_tasks(&self) -> &Tasks {
+        &self.inner.clients
+    }
+
+    /// Returns the log of what operators did on this node.
+    pub(crate) fn audit_log(&self) -> &AuditLog {
+        &self.inner.audit
+    }
+
+    /// Returns the cluster's name.
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.inner.mesh.cluster()
+    }
+
+    /// Returns the limit of connections of clients.
+    pub(crate) fn slots(&self) -> &Slots {
+        &self.inner.slots
     }
 }
 
@@ -396,63 +314,4 @@ impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("id", &self.id()).field("addr", &self.addr()).finish()
     }
-}
-
-/// Why the node does not serve clients, or no longer serves them.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ServeError {
-    /// The node cannot listen on the address. The node goes on. Use another address, or wait until the
-    /// address is free.
-    #[error("cannot listen for clients{}", address_in(.0))]
-    Bind(#[source] io::Error),
-    /// An essential task of the node has failed, which is a bug, and the node has stopped at once. Its
-    /// clients and sessions go to other nodes. Start the process again, or let a supervisor such as systemd
-    /// or Kubernetes do so.
-    #[error("the node has failed and stopped: {task}: {reason}; restart the process")]
-    Failed {
-        /// The name of the task: `core`, `mesh`, `gossip` or another.
-        task: String,
-        /// The message of the panic, or how else the task ended.
-        reason: String,
-    },
-    /// The cluster had more active nodes than the licence allows, for longer than it allows, and this node
-    /// has ended. Its clients go to other nodes. To run this node, stop another one, or install a licence
-    /// for more.
-    #[error("{}", too_many(*.max, *.active))]
-    MaxLicenses {
-        /// How many nodes may be active.
-        max: u32,
-        /// How many nodes are active that came before this one.
-        active: u32,
-    },
-    /// The node cannot use the certificate. The node goes on. Use other files.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-}
-
-/// Converts a listening socket for the runtime.
-fn adopt(listener: std::net::TcpListener) -> Result<tokio::net::TcpListener, ServeError> {
-    listener.set_nonblocking(true).map_err(ServeError::Bind)?;
-    tokio::net::TcpListener::from_std(listener).map_err(ServeError::Bind)
-}
-
-/// The system's error for an address that the node cannot listen on.
-#[derive(Debug, Error)]
-#[error("{cause}")]
-struct NotBound {
-    addr: SocketAddr,
-    cause: io::Error,
-}
-
-impl From<NotBound> for io::Error {
-    fn from(error: NotBound) -> Self {
-        Self::new(error.cause.kind(), error)
-    }
-}
-
-/// Returns " on" and the address that an error is about, or nothing if the address is not known.
-fn address_in(error: &io::Error) -> String {
-    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<NotBound>());
-    error.map(|error| format!(" on {}", error.addr)).unwrap_or_default()
 }

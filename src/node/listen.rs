@@ -1,11 +1,10 @@
-//! Serving clients on an address or a socket: [`Node::listen`], and the server that it returns.
+//! Serving clients on an address or a socket: [`Node::listen`], its shorthands, and the server that it
+//! returns.
 
 use std::{
     convert::Infallible,
     error::Error as StdError,
-    fmt,
-    future::{Future, IntoFuture},
-    io,
+    fmt, io,
     net::{
         IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, TcpListener,
         ToSocketAddrs,
@@ -16,13 +15,16 @@ use std::{
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use thiserror::Error;
+use tower_service::Service;
+use tracing::info;
 
-use super::{Node, NotBound, ServeError, adopt};
+use super::{Node, opening::too_many};
 use crate::{
     hub::logging,
     proto::Pace,
     server::{
-        HttpLimits, Tls, TlsFiles, let_wait, listen,
+        HttpLimits, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
         service::{AppService, RequestBody, Served},
     },
 };
@@ -74,6 +76,201 @@ impl Node {
             pace: Pace::default(),
         })
     }
+
+    /// Serves [`service`](Self::service), and nothing else, on `addr`, until the node has been shut down.
+    ///
+    /// If `addr` is a host name, the node looks it up and listens on the first of its addresses that is
+    /// available. To serve more than this, over TLS, or until a signal, use [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the node cannot listen on `addr`: then the node goes on. Also if the node
+    /// [has ended](Self::ended) by itself. If it has [failed](ServeError::Failed), start the process again,
+    /// or end `main` with the error and leave the restart to a supervisor.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve(&self, addr: impl ToSocketAddrs) -> Result<(), ServeError> {
+        self.listen(Address(addr))?.await
+    }
+
+    /// Serves clients as [`serve`](Self::serve) does, but over TLS. The same as
+    /// `node.listen(addr)?.tls(files).await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the node cannot listen on `addr` or cannot use the certificate. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_tls(
+        &self,
+        addr: impl ToSocketAddrs,
+        files: TlsFiles,
+    ) -> Result<(), ServeError> {
+        self.listen(Address(addr))?.tls(files).await
+    }
+
+    /// Serves clients on a socket that already listens. The same as `node.listen(listener)?.await`: see
+    /// [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the socket cannot be used. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_listener(&self, listener: TcpListener) -> Result<(), ServeError> {
+        self.listen(listener)?.await
+    }
+
+    /// Serves clients over TLS on a socket that already listens. The same as
+    /// `node.listen(listener)?.tls(files).await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the socket or the certificate cannot be used. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_listener_tls(
+        &self,
+        listener: TcpListener,
+        files: TlsFiles,
+    ) -> Result<(), ServeError> {
+        self.listen(listener)?.tls(files).await
+    }
+
+    /// Serves your own service on a socket that already listens, until the node has been shut down. The same
+    /// as `node.listen(listener)?.app(app).await`: see [`listen`](Self::listen) and
+    /// [`app`](NodeServer::app).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the socket cannot be used. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_app<S, B>(&self, listener: TcpListener, app: S) -> Result<(), ServeError>
+    where
+        S: Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
+        S: Clone + Send + 'static,
+        S::Future: Send,
+        B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
+        B: Send + 'static,
+    {
+        self.listen(listener)?.app(app).await
+    }
+
+    /// Serves your own service as [`serve_app`](Self::serve_app) does, but over TLS. The same as
+    /// `node.listen(listener)?.app(app).tls(files).await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the socket or the certificate cannot be used. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_app_tls<S, B>(
+        &self,
+        listener: TcpListener,
+        app: S,
+        files: TlsFiles,
+    ) -> Result<(), ServeError>
+    where
+        S: Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
+        S: Clone + Send + 'static,
+        S::Future: Send,
+        B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
+        B: Send + 'static,
+    {
+        self.listen(listener)?.app(app).tls(files).await
+    }
+
+    /// Serves a service on a socket that already listens. `slots` limits how many clients can connect.
+    pub(crate) async fn serve_to<S, B>(
+        &self,
+        whom: &str,
+        listener: TcpListener,
+        service: S,
+        tls: Option<&Tls>,
+        slots: &Slots,
+        limits: HttpLimits,
+    ) -> Result<(), ServeError>
+    where
+        S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
+        S: Clone + Send + 'static,
+        S::Future: Send + 'static,
+        B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
+        B: Send + Unpin + 'static,
+    {
+        listener.set_nonblocking(true).map_err(ServeError::Bind)?;
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(ServeError::Bind)?;
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let addr = listener.local_addr().map_err(ServeError::Bind)?;
+        let serving = async {
+            info!("serving {whom} on {scheme}://{addr}");
+            crate::server::serve(listener, service, tls, slots, &self.inner.clients, limits).await;
+        };
+        logging::guard(serving).await;
+        // If this returned earlier, `main` could end and cut the shutdown short.
+        self.ended().await
+    }
+}
+
+#[cfg(feature = "grpc")]
+impl Node {
+    /// Serves [`grpc_service`](Self::grpc_service), and nothing else, on `addr`, until the node has been
+    /// shut down. The same as `node.listen(addr)?.grpc().await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the node cannot listen on `addr`. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_grpc(&self, addr: impl ToSocketAddrs) -> Result<(), ServeError> {
+        self.listen(Address(addr))?.grpc().await
+    }
+
+    /// Serves gRPC clients as [`serve_grpc`](Self::serve_grpc) does, but over TLS. The same as
+    /// `node.listen(addr)?.grpc().tls(files).await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the node cannot listen on `addr` or cannot use the certificate. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_grpc_tls(
+        &self,
+        addr: impl ToSocketAddrs,
+        files: TlsFiles,
+    ) -> Result<(), ServeError> {
+        self.listen(Address(addr))?.grpc().tls(files).await
+    }
+
+    /// Serves gRPC clients as [`serve_grpc`](Self::serve_grpc) does, on a socket that already listens. The
+    /// same as `node.listen(listener)?.grpc().await`: see [`listen`](Self::listen).
+    ///
+    /// # Errors
+    ///
+    /// [`ServeError`] if the socket cannot be used. The node goes on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops accepting; connections that are open stay open.
+    pub async fn serve_grpc_listener(&self, listener: TcpListener) -> Result<(), ServeError> {
+        self.listen(listener)?.grpc().await
+    }
 }
 
 /// A server that [listens](Node::listen) for the clients of a node. Await it to serve them, until the node
@@ -102,7 +299,7 @@ pub struct NodeServer {
 type Serving = Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send>>;
 
 /// Serves an application until the node has ended.
-type Serve = Box<dyn FnOnce(Node, tokio::net::TcpListener, Option<Arc<Tls>>) -> Serving + Send>;
+type Serve = Box<dyn FnOnce(Node, TcpListener, Option<Arc<Tls>>) -> Serving + Send>;
 
 impl NodeServer {
     /// Returns the address on which the server listens. If port 0 was asked for, this has the actual port.
@@ -118,7 +315,7 @@ impl NodeServer {
     /// requests may take.
     pub fn app<S, B>(mut self, app: S) -> Self
     where
-        S: tower_service::Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
+        S: Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
         S: Clone + Send + 'static,
         S::Future: Send,
         B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
@@ -171,7 +368,6 @@ impl IntoFuture for NodeServer {
     fn into_future(self) -> Self::IntoFuture {
         let Self { node, listener, serve, tls, signal, pace, .. } = self;
         Box::pin(async move {
-            let listener = adopt(listener)?;
             let tls = tls.map(|files| Tls::watch(files, &node.inner.clients)).transpose()?;
             let mut serving = serve(node.clone(), listener, tls);
             if let Some(signal) = signal {
@@ -240,7 +436,7 @@ impl IntoListener for tokio::net::TcpListener {
 
 /// An address of any type. [`IntoListener`] cannot be implemented for all such types directly, because a
 /// later version of the standard library might make a socket one of them.
-pub(super) struct Address<A>(pub(super) A);
+struct Address<A>(A);
 
 impl<A: ToSocketAddrs> IntoListener for Address<A> {
     /// Listens on the first of the addresses that is available.
@@ -270,3 +466,56 @@ macro_rules! addresses {
 addresses!(&str, String, &String, (&str, u16), (String, u16));
 addresses!(SocketAddr, SocketAddrV4, SocketAddrV6, &[SocketAddr]);
 addresses!((IpAddr, u16), (Ipv4Addr, u16), (Ipv6Addr, u16));
+
+/// Why the node does not serve clients, or no longer serves them.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ServeError {
+    /// The node cannot listen on the address. The node goes on. Use another address, or wait until the
+    /// address is free.
+    #[error("cannot listen for clients{}", address_in(.0))]
+    Bind(#[source] io::Error),
+    /// An essential task of the node has failed, which is a bug, and the node has stopped at once. Its
+    /// clients and sessions go to other nodes. Start the process again, or let a supervisor such as systemd
+    /// or Kubernetes do so.
+    #[error("the node has failed and stopped: {task}: {reason}; restart the process")]
+    Failed {
+        /// The name of the task: `core`, `mesh`, `gossip` or another.
+        task: String,
+        /// The message of the panic, or how else the task ended.
+        reason: String,
+    },
+    /// The cluster had more active nodes than the licence allows, for longer than it allows, and this node
+    /// has ended. Its clients go to other nodes. To run this node, stop another one, or install a licence
+    /// for more.
+    #[error("{}", too_many(*.max, *.active))]
+    MaxLicenses {
+        /// How many nodes may be active.
+        max: u32,
+        /// How many nodes are active that came before this one.
+        active: u32,
+    },
+    /// The node cannot use the certificate. The node goes on. Use other files.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// The system's error for an address that the node cannot listen on.
+#[derive(Debug, Error)]
+#[error("{cause}")]
+struct NotBound {
+    addr: SocketAddr,
+    cause: io::Error,
+}
+
+impl From<NotBound> for io::Error {
+    fn from(error: NotBound) -> Self {
+        Self::new(error.cause.kind(), error)
+    }
+}
+
+/// Returns " on" and the address that an error is about, or nothing if the address is not known.
+fn address_in(error: &io::Error) -> String {
+    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<NotBound>());
+    error.map(|error| format!(" on {}", error.addr)).unwrap_or_default()
+}
