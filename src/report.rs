@@ -9,6 +9,8 @@ mod node;
 mod session;
 mod statistics;
 
+use std::num::NonZeroUsize;
+
 use serde::{Deserialize, Serialize};
 
 pub use bridge::BridgeReport;
@@ -88,4 +90,16 @@ pub struct Page<T> {
     /// The ids of the nodes that were asked for some of the items and did not answer within a second. What
     /// only they know is missing.
     pub unanswered: Vec<String>,
+}
+
+impl<T> Page<T> {
+    /// Returns the first `limit` items of a list. Each comes with the key from which the next page continues.
+    pub(crate) fn first(
+        mut list: impl Iterator<Item = (impl ToString, T)>,
+        limit: NonZeroUsize,
+    ) -> Self {
+        let (keys, items): (Vec<_>, _) = list.by_ref().take(limit.get()).unzip();
+        let next = list.next().and_then(|_| keys.last()).map(ToString::to_string);
+        Self { items, next, total: None, unanswered: Vec::new() }
+    }
 }

@@ -1,8 +1,12 @@
 //! Explanations: why a session got a message or did not, and what became of a message.
 
-use super::{Node, inspect::calendar, question::Question};
+use super::{
+    Node,
+    inspect::calendar,
+    question::{Question, split},
+};
 use crate::{
-    id::{MessageId, NodeId, SessionId, TopicName},
+    id::{MessageId, SessionId, TopicName},
     proto::{Core, Explanation, Fate, Testimony},
     report::{ExplanationReport, FateReport, MessageDetails, end_of},
 };
@@ -47,14 +51,14 @@ impl Node {
     ) -> ExplanationReport {
         let ask = |topic| Question::Testify { message, session, topic };
         let own = self.testify(message, session, None).await;
-        let (mut told, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
+        let (mut testimonies, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
         // Some nodes do not know the message. Ask again with its topic, which another node has named.
-        let topic = told.iter().find_map(|it: &Testimony| it.topic.clone());
-        if topic.is_some() && told.iter().any(|it| it.topic.is_none()) {
-            (told, unanswered) = split(self.ask_all(&ask(topic)).await);
+        let topic = testimonies.iter().find_map(|it: &Testimony| it.topic.clone());
+        if topic.is_some() && testimonies.iter().any(|it| it.topic.is_none()) {
+            (testimonies, unanswered) = split(self.ask_all(&ask(topic)).await);
         }
-        let explanation = Explanation::of(message, session, &told, unanswered);
-        ExplanationReport::of(&explanation, &told)
+        let explanation = Explanation::of(message, session, &testimonies, unanswered);
+        ExplanationReport::of(&explanation, &testimonies)
     }
 
     /// Returns what became of a message, from what all nodes know and answer within a second. Returns
@@ -64,12 +68,12 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn message_details(&self, message: MessageId) -> Option<MessageDetails> {
-        let (nodes, unanswered) = split(self.ask_all(&Question::Fate(message)).await);
+        let (nodes, unanswered) = self.gather(&Question::Fate(message)).await;
         let mut details = MessageDetails {
             id: message.to_string(),
             origin: message.origin.to_string(),
             topic: nodes.iter().find_map(|it: &FateReport| it.topic.clone()),
-            unanswered: unanswered.iter().map(NodeId::to_string).collect(),
+            unanswered,
             ..MessageDetails::default()
         };
         for node in nodes.iter().filter(|it| it.fate == KEPT) {
@@ -121,15 +125,3 @@ impl Node {
 
 /// The fate of a message that a node still keeps.
 const KEPT: &str = "kept";
-
-/// Returns the answers, and the ids of the nodes that did not answer.
-fn split<T, E>(answers: Vec<(NodeId, Result<T, E>)>) -> (Vec<T>, Vec<NodeId>) {
-    let (mut told, mut unanswered) = (Vec::new(), Vec::new());
-    for (node, answer) in answers {
-        match answer {
-            Ok(it) => told.push(it),
-            Err(_) => unanswered.push(node),
-        }
-    }
-    (told, unanswered)
-}

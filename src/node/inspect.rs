@@ -24,6 +24,16 @@ use crate::{
     store::StoreState,
 };
 
+/// How many topics or sessions are searched before the node goes on with its work.
+const SLICE: usize = 256;
+
+/// How many of a topic's newest messages are checked for those that a session has yet to get, in a list.
+const PENDING_WITHIN: usize = 128;
+
+/// How many pairs of a message and a session are compared while the node does nothing else: 100 messages
+/// and 1,000 sessions take about a millisecond.
+const MAX_COMPARED: usize = 100_000;
+
 impl Node {
     /// Returns this node's report on itself.
     pub fn report(&self) -> NodeReport {

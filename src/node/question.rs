@@ -102,9 +102,18 @@ impl Node {
         answers
     }
 
+    /// Asks all nodes. Returns the answers, and the ids of the nodes that did not answer, for a report.
+    pub(crate) async fn gather<T: DeserializeOwned>(
+        &self,
+        question: &Question,
+    ) -> (Vec<T>, Vec<String>) {
+        let (answers, unanswered) = split(self.ask_all(question).await);
+        (answers, unanswered.iter().map(NodeId::to_string).collect())
+    }
+
     /// Answers the questions of peers from now on.
     pub(super) fn answer_peers(&self) {
-        self.inner.mesh.set_answerer(Arc::new(Desk(Arc::downgrade(&self.inner))));
+        self.inner.mesh.set_answerer(Arc::new(PeerAnswerer(Arc::downgrade(&self.inner))));
         #[cfg(feature = "socketio")]
         self.reach_peers();
     }
@@ -114,7 +123,7 @@ impl Node {
             Question::Node => value(&self.report()),
             Question::Connections(sessions) => value(&self.connections(&sessions)),
             Question::Request(session) => value(&self.request(&session)),
-            Question::Change(change) => done(self.make(change)),
+            Question::Change(change) => value(&self.apply_change(change)?),
             Question::CountStatistics(on) => {
                 self.count_statistics(on);
                 value(&())
@@ -125,8 +134,8 @@ impl Node {
             }
             Question::Audit => value(&self.inner.audit.entries()),
             Question::Bridges => self.tell_bridges(),
-            Question::LogFilter(filter) => done(self.set_log_filter(&filter)),
-            Question::Reload => done(self.reload()),
+            Question::LogFilter(filter) => value(&self.set_log_filter(&filter)?),
+            Question::Reload => value(&self.reload()?),
             Question::Drain { per_second } => {
                 self.drain_later(per_second);
                 value(&())
@@ -137,8 +146,16 @@ impl Node {
     }
 }
 
-fn done(result: Result<(), String>) -> Answered {
-    result.and_then(|()| value(&()))
+/// Returns the answers, and the ids of the nodes that did not answer.
+pub(super) fn split<T, E>(answers: Vec<(NodeId, Result<T, E>)>) -> (Vec<T>, Vec<NodeId>) {
+    let (mut values, mut unanswered) = (Vec::new(), Vec::new());
+    for (node, answer) in answers {
+        match answer {
+            Ok(it) => values.push(it),
+            Err(_) => unanswered.push(node),
+        }
+    }
+    (values, unanswered)
 }
 
 pub(super) fn value(answer: &impl Serialize) -> Answered {
@@ -146,9 +163,9 @@ pub(super) fn value(answer: &impl Serialize) -> Answered {
 }
 
 /// Answers the questions of a node's peers, for as long as the node exists.
-struct Desk(Weak<Inner>);
+struct PeerAnswerer(Weak<Inner>);
 
-impl Answerer for Desk {
+impl Answerer for PeerAnswerer {
     fn answer(&self, _from: NodeId, question: Bytes) -> Answer<'_> {
         Box::pin(async move {
             let answered: Answered = match (self.0.upgrade(), serde_json::from_slice(&question)) {

@@ -172,7 +172,7 @@ pub(crate) enum Change {
 
 impl Node {
     /// Makes a change on this node.
-    pub(super) fn make(&self, change: Change) -> Result<(), String> {
+    pub(super) fn apply_change(&self, change: Change) -> Result<(), String> {
         match change {
             Change::RemoveFilter(name) => self.remove_filter(&name).map_err(text),
             Change::OrderFilters(names) => {

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, mem::take, time::Duration};
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::{
     sync::{Mutex, broadcast::error::RecvError},
@@ -17,9 +16,9 @@ use crate::{
         server::Desk,
     },
     message::Message,
-    node::{Node, Question, now_ms},
+    node::{Node, now_ms},
     proto::{Close, CloseCode, CloseReason, NodeEvent},
-    report::{AuditEntry, ConnectionReport},
+    report::AuditEntry,
 };
 
 /// How often to look for new messages and to send the events.
@@ -134,22 +133,15 @@ async fn publish(desk: &Desk, mut told: Vec<Value>) {
 
 /// Adds the transport to each event about a new connection, as the client's node reports it.
 async fn name_transports(node: &Node, told: &mut [Value]) {
-    let mut by_node = BTreeMap::<_, Vec<String>>::new();
-    for event in told.iter().filter(|event| event["type"] == CONNECTED) {
-        if let (Some(at), Some(id)) = (event["node"].as_str(), event["uuid"].as_str()) {
-            by_node.entry(at.to_owned()).or_default().push(id.to_owned());
-        }
-    }
-    let asked = by_node.into_iter().map(async |(at, sessions)| {
-        let question = Question::Connections(sessions);
-        let answer = node.ask::<Vec<(String, ConnectionReport)>>(at.parse().ok()?, &question).await;
-        answer.ok()
-    });
-    let answers = join_all(asked).await.into_iter().flatten().flatten();
-    let transports: BTreeMap<_, _> = answers.map(|(id, report)| (id, report.transport)).collect();
+    let session_of = |event: &Value| {
+        Some((event["node"].as_str()?.parse().ok()?, event["uuid"].as_str()?.to_owned()))
+    };
+    let sessions =
+        told.iter().filter(|it| it["type"] == CONNECTED).filter_map(session_of).collect();
+    let (connections, _) = node.connections_of(sessions).await;
     for event in told.iter_mut().filter(|event| event["type"] == CONNECTED) {
-        let transport = event["uuid"].as_str().and_then(|id| transports.get(id));
-        event["transport"] = json!(transport.map_or("undefined", String::as_str));
+        let connection = event["uuid"].as_str().and_then(|id| connections.get(id));
+        event["transport"] = json!(connection.map_or("undefined", |it| &it.transport));
     }
 }
 

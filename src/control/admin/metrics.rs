@@ -28,11 +28,8 @@ impl Figures {
         let usage = desk.node().report().usage;
         let mut figures =
             Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
-        for (_, answer) in desk.node().ask_all::<NodeReport>(&Question::Node).await {
-            if let Ok(report) = answer {
-                figures.add(&report);
-            }
-        }
+        let (reports, _) = desk.node().gather(&Question::Node).await;
+        reports.iter().for_each(|report| figures.add(report));
         figures
     }
 

@@ -26,7 +26,7 @@ async fn audit(
     State(desk): State<Desk>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<AuditEntry>>, Problem> {
-    let limit = paging.limit()?.get();
+    let limit = paging.limit()?;
     let before = match paging.after::<String>()? {
         Some(token) => Some(read(&token).ok_or_else(Paging::wrong)?),
         None => None,
@@ -34,23 +34,15 @@ async fn audit(
     let (mut items, unanswered) = desk.audit_entries().await;
     let total = unanswered.is_empty().then_some(items.len());
     items.retain(|entry| before.as_ref().is_none_or(|before| place(entry) < *before));
-    items.reverse();
-    let has_more = items.len() > limit;
-    items.truncate(limit);
-    let next = items.last().filter(|_| has_more).map(token);
-    Ok(Json(Page { items, next, total, unanswered }))
+    let items = items.into_iter().rev().map(|entry| (token(&entry), entry));
+    Ok(Json(Page { total, unanswered, ..Page::first(items, limit) }))
 }
 
 impl Desk {
     /// Returns the actions of operators on all nodes, oldest first, and the nodes that did not answer.
     pub(in crate::control) async fn audit_entries(&self) -> (Vec<AuditEntry>, Vec<String>) {
-        let (mut entries, mut unanswered) = (Vec::new(), Vec::new());
-        for (node, answer) in self.node().ask_all::<Vec<AuditEntry>>(&Question::Audit).await {
-            match answer {
-                Ok(answered) => entries.extend(answered),
-                Err(_) => unanswered.push(node.to_string()),
-            }
-        }
+        let (logs, unanswered) = self.node().gather::<Vec<AuditEntry>>(&Question::Audit).await;
+        let mut entries: Vec<_> = logs.into_iter().flatten().collect();
         entries.sort_by_cached_key(place);
         (entries, unanswered)
     }

@@ -25,29 +25,23 @@ struct Bridges {
 /// Lists the bridges to brokers.
 #[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", responses((status = 200, body = Bridges)))]
 async fn bridges(State(desk): State<Desk>) -> Json<Bridges> {
-    let (mut all, mut unanswered) = (BTreeMap::<String, BridgeReport>::new(), Vec::new());
-    for (node, answer) in desk.node().ask_all::<Vec<BridgeReport>>(&Question::Bridges).await {
-        match answer {
-            Ok(reports) => reports.into_iter().for_each(|report| add(&mut all, report)),
-            Err(_) => unanswered.push(node.to_string()),
-        }
-    }
+    let (reports, unanswered) = desk.node().gather::<Vec<BridgeReport>>(&Question::Bridges).await;
+    let mut all = BTreeMap::new();
+    reports.into_iter().flatten().for_each(|report| add(&mut all, report));
     Json(Bridges { items: all.into_values().collect(), unanswered })
 }
 
-/// Adds the report of one node to those of the others.
-fn add(all: &mut BTreeMap<String, BridgeReport>, report: BridgeReport) {
+/// Adds the counts of one node to those of the others. The state is that of the node that runs the bridge.
+fn add(all: &mut BTreeMap<String, BridgeReport>, mut report: BridgeReport) {
     let known = all.entry(report.name.clone()).or_default();
-    let BridgeReport { messages, refused, gaps, lost, .. } = *known;
-    let error = known.last_error.take();
     if report.node.is_some() || known.name.is_empty() {
-        *known = BridgeReport { messages: 0, refused: 0, gaps: 0, lost: 0, ..report.clone() };
+        std::mem::swap(known, &mut report);
     }
-    known.messages = messages + report.messages;
-    known.refused = refused + report.refused;
-    known.gaps = gaps + report.gaps;
-    known.lost = lost + report.lost;
-    known.last_error = known.last_error.take().or(error).or(report.last_error);
+    known.messages += report.messages;
+    known.refused += report.refused;
+    known.gaps += report.gaps;
+    known.lost += report.lost;
+    known.last_error = known.last_error.take().or(report.last_error);
 }
 
 #[cfg(test)]

@@ -46,15 +46,9 @@ struct Nodes {
 /// Returns the full report of every node.
 #[utoipa::path(get, path = "/api/v1/nodes", tag = "cluster", responses((status = 200, body = Nodes)))]
 async fn nodes(State(desk): State<Desk>) -> Json<Nodes> {
-    let (mut items, mut unanswered) = (Vec::new(), Vec::new());
-    for (node, answer) in desk.node().ask_all::<NodeReport>(&Question::Node).await {
-        match answer {
-            Ok(mut report) => {
-                report.member.this = node == desk.node().id();
-                items.push(report);
-            }
-            Err(_) => unanswered.push(node.to_string()),
-        }
+    let (mut items, unanswered) = desk.node().gather::<NodeReport>(&Question::Node).await;
+    for NodeReport { member, .. } in &mut items {
+        member.this = member.id == desk.node().id().to_string();
     }
     Json(Nodes { items, unanswered })
 }

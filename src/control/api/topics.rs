@@ -1,7 +1,5 @@
 //! Topics: their messages, their readers, and what operators do with them.
 
-use std::num::NonZeroUsize;
-
 use axum::{
     Extension, Json,
     extract::{Path, Query, State},
@@ -60,28 +58,14 @@ async fn topics(
 ) -> Result<Json<Page<TopicReport>>, Problem> {
     let after = paging.after.as_deref().map(named).transpose()?;
     let limit = paging.limit()?;
-    Ok(Json(match closed {
-        true => closed_topics(&desk, &prefix, after.as_ref(), limit),
-        false => desk.node().topic_reports(&prefix, after.as_ref(), limit).await,
-    }))
-}
-
-fn closed_topics(
-    desk: &Desk,
-    prefix: &str,
-    after: Option<&TopicName>,
-    limit: NonZeroUsize,
-) -> Page<TopicReport> {
-    let mut page = Page::default();
+    if !closed {
+        return Ok(Json(desk.node().topic_reports(&prefix, after.as_ref(), limit).await));
+    }
     let mut names = desk.node().closed_topics();
-    names.retain(|name| name.as_str().starts_with(prefix));
-    page.total = Some(names.len());
-    names.retain(|name| after.is_none_or(|after| name > after));
-    let part = names.iter().take(limit.get());
-    page.items = part.filter_map(|name| desk.node().topic_report(name)).collect();
-    let last = names.get(limit.get() - 1).filter(|_| names.len() > limit.get());
-    page.next = last.map(|name| name.as_str().to_owned());
-    page
+    names.retain(|name| name.as_str().starts_with(&prefix));
+    let rest = names.iter().filter(|&name| after.as_ref().is_none_or(|after| name > after));
+    let reports = rest.filter_map(|name| Some((name.as_str(), desk.node().topic_report(name)?)));
+    Ok(Json(Page { total: Some(names.len()), ..Page::first(reports, limit) }))
 }
 
 /// Returns the report of a topic.

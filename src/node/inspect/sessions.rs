@@ -7,13 +7,13 @@ use std::{
 
 use thiserror::Error;
 
-use super::since_epoch_ms;
+use super::{MAX_COMPARED, PENDING_WITHIN, SLICE, since_epoch_ms};
 use crate::{
-    connection::{ClientRequest, Connection, Transport},
+    connection::{Connection, Transport},
     id::{NodeId, SessionId, TopicName},
     node::{
         Node,
-        question::{MAX_ASKED_SESSIONS, Question},
+        question::{MAX_ASKED_SESSIONS, Question, split},
     },
     proto::{Core, Presence, Session},
     report::{
@@ -22,19 +22,11 @@ use crate::{
     },
 };
 
-/// How many sessions are searched before the node goes on with its work.
-const SLICE: usize = 256;
-
-/// How many messages are compared before the node goes on with its work: they take about a millisecond.
-const MAX_COMPARED: usize = 100_000;
-
 /// How many sessions are searched for one page, and how many if their nodes must be asked about them.
 const MAX_LOOKED_AT: usize = 200_000;
 const MAX_ASKED_ABOUT: usize = 20_000;
 
-/// How many of a topic's newest messages are checked for those that a session has yet to get: in a list,
-/// and for one session alone.
-const PENDING_WITHIN: usize = 128;
+/// Replaces [`PENDING_WITHIN`] in the details of one session.
 const PENDING_WITHIN_ALONE: usize = 1_024;
 
 impl Node {
@@ -55,19 +47,14 @@ impl Node {
         after: Option<SessionId>,
         limit: NonZeroUsize,
     ) -> Result<Page<SessionReport>, InvalidSessionFilter> {
-        let sought = Sought::new(filter)?;
+        let mut search = Search::new(filter, after)?;
         let limit = limit.get().min(MAX_ASKED_SESSIONS);
-        let mut search = Search { after, looked_at: 0, is_over: false };
         let (mut items, mut unanswered) = (Vec::new(), BTreeSet::new());
-        while items.len() < limit && search.goes_on(&sought) {
-            let found = self.find_sessions(&sought, &mut search, limit).await;
-            let (connections, silent) = self.connections_of(&found).await;
+        while items.len() < limit && search.goes_on() {
+            let found = self.find_sessions(&mut search, limit).await;
+            let (found, silent) = self.with_connections(found).await;
             unanswered.extend(silent);
-            let found = found.into_iter().map(|(_, report)| SessionReport {
-                connection: connections.get(&report.id).cloned(),
-                ..report
-            });
-            items.extend(found.filter(|report| sought.admits_connection(report)));
+            items.extend(found.into_iter().filter(|report| search.matches_connection(report)));
         }
         let next = match items.get(limit - 1).filter(|_| items.len() > limit) {
             Some(last) => Some(last.id.clone()),
@@ -76,20 +63,20 @@ impl Node {
         items.truncate(limit);
         let total = self.inner.hub.with(|core, _| core.replica().session_count());
         let unanswered = unanswered.into_iter().collect();
-        Ok(Page { items, next, total: sought.is_all.then_some(total), unanswered })
+        let total = (*filter == SessionFilter::default()).then_some(total);
+        Ok(Page { items, next, total, unanswered })
     }
 
     /// Returns the next sessions that match, without regard to their transport. There are at most `limit`,
     /// or more if the transport may exclude some of them later.
     async fn find_sessions(
         &self,
-        sought: &Sought<'_>,
-        search: &mut Search,
+        search: &mut Search<'_>,
         limit: usize,
     ) -> Vec<(NodeId, SessionReport)> {
-        let limit = if sought.asked.transport.is_some() { MAX_ASKED_SESSIONS } else { limit };
+        let limit = if search.filter.transport.is_some() { MAX_ASKED_SESSIONS } else { limit };
         let mut found = Vec::new();
-        while found.len() < limit && search.goes_on(sought) {
+        while found.len() < limit && search.goes_on() {
             let look = |core: &Core| {
                 let mut compared = 0;
                 for session in core.sessions_after(search.after).take(SLICE) {
@@ -98,7 +85,7 @@ impl Node {
                     }
                     search.looked_at += 1;
                     search.after = Some(session.id);
-                    if sought.admits(core, session) {
+                    if search.matches(core, session) {
                         found.push((session.claim.node, report(core, session)));
                         compared += to_compare(core, session.id);
                     }
@@ -117,8 +104,8 @@ impl Node {
     /// Dropping the future changes nothing.
     pub async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
         let (node, mut details) = self.look_at_session(id).await?;
-        let (mut connections, _) = self.connections_of(&[(node, details.session.clone())]).await;
-        details.session.connection = connections.remove(&details.session.id);
+        let (mut reports, _) = self.with_connections(vec![(node, details.session)]).await;
+        details.session = reports.pop()?;
         if details.session.connection.is_some() {
             let asked = Question::Request(details.session.id.clone());
             details.request = self.ask(node, &asked).await.ok().flatten();
@@ -139,8 +126,17 @@ impl Node {
             });
             reports.collect::<Vec<_>>()
         };
-        let found = self.in_turn(look).await;
-        let (mut connections, unanswered) = self.connections_of(&found).await;
+        self.with_connections(self.in_turn(look).await).await
+    }
+
+    /// Adds to each report how its client is connected. Also returns the nodes that did not answer.
+    async fn with_connections(
+        &self,
+        found: Vec<(NodeId, SessionReport)>,
+    ) -> (Vec<SessionReport>, Vec<String>) {
+        let attached = found.iter().filter(|(_, report)| report.detached.is_none());
+        let attached = attached.map(|(node, report)| (*node, report.id.clone())).collect();
+        let (mut connections, unanswered) = self.connections_of(attached).await;
         let reports = found.into_iter().map(|(_, report)| SessionReport {
             connection: connections.remove(&report.id),
             ..report
@@ -167,11 +163,14 @@ impl Node {
         let found = asked.filter_map(|id| {
             let session = id.parse().ok()?;
             let Connection { transport, evidence, .. } = self.inner.hub.connection_of(session)?;
-            let (transport, evidence) = (transport.name().to_owned(), evidence.name().to_owned());
-            let report = ConnectionReport { transport, evidence, ..ConnectionReport::default() };
-            let report = match self.inner.hub.request_of(session) {
-                Some(request) => asked_with(&request, report),
-                None => report,
+            let request = self.inner.hub.request_of(session);
+            let request = request.as_ref();
+            let report = ConnectionReport {
+                transport: transport.name().to_owned(),
+                evidence: evidence.name().to_owned(),
+                since_ms: request.map(|it| since_epoch_ms(it.since())),
+                address: request.and_then(|it| it.address()).map(|it| it.to_string()),
+                user_agent: request.and_then(|it| it.user_agent()).map(str::to_owned),
             };
             Some((id.clone(), report))
         });
@@ -189,51 +188,21 @@ impl Node {
     }
 
     /// Asks the nodes of sessions how these are connected. Also returns the nodes that did not answer.
-    async fn connections_of(
+    pub(crate) async fn connections_of(
         &self,
-        sessions: &[(NodeId, SessionReport)],
+        sessions: Vec<(NodeId, String)>,
     ) -> (BTreeMap<String, ConnectionReport>, Vec<String>) {
         let mut by_node = BTreeMap::<NodeId, Vec<String>>::new();
-        for (node, report) in sessions.iter().filter(|(_, report)| report.detached.is_none()) {
-            by_node.entry(*node).or_default().push(report.id.clone());
+        for (node, session) in sessions {
+            by_node.entry(node).or_default().push(session);
         }
         let asked = by_node.into_iter().map(async |(node, sessions)| {
             let question = Question::Connections(sessions);
             (node, self.ask::<Vec<(String, ConnectionReport)>>(node, &question).await)
         });
-        let (mut connections, mut unanswered) = (BTreeMap::new(), Vec::new());
-        for (node, answer) in futures_util::future::join_all(asked).await {
-            match answer {
-                Ok(answer) => connections.extend(answer),
-                Err(_) => unanswered.push(node.to_string()),
-            }
-        }
-        (connections, unanswered)
-    }
-}
-
-/// Adds the details of a client's request to a report on its connection.
-fn asked_with(request: &ClientRequest, report: ConnectionReport) -> ConnectionReport {
-    ConnectionReport {
-        since_ms: Some(since_epoch_ms(request.since())),
-        address: request.address().map(|address| address.to_string()),
-        user_agent: request.user_agent().map(str::to_owned),
-        ..report
-    }
-}
-
-/// How far the search for sessions has come.
-struct Search {
-    after: Option<SessionId>,
-    looked_at: usize,
-    is_over: bool,
-}
-
-impl Search {
-    fn goes_on(&self, sought: &Sought<'_>) -> bool {
-        let asks = sought.asked.transport.is_some();
-        let most = if asks { MAX_ASKED_ABOUT } else { MAX_LOOKED_AT };
-        !self.is_over && self.looked_at < most
+        let (answers, unanswered) = split(futures_util::future::join_all(asked).await);
+        let unanswered = unanswered.iter().map(NodeId::to_string).collect();
+        (answers.into_iter().flatten().collect(), unanswered)
     }
 }
 
@@ -304,21 +273,26 @@ fn details(core: &Core, session: &Session) -> SessionDetails {
     }
 }
 
-/// A [`SessionFilter`], checked and parsed once.
-pub(super) struct Sought<'a> {
-    pub(super) asked: &'a SessionFilter,
-    /// Whether the filter matches all sessions.
-    pub(super) is_all: bool,
+/// A search for the sessions that match a filter, and how far it has come.
+struct Search<'a> {
+    filter: &'a SessionFilter,
+    /// The topic and the node of the filter, parsed once.
     topic: Option<TopicName>,
     node: Option<NodeId>,
+    after: Option<SessionId>,
+    looked_at: usize,
+    is_over: bool,
 }
 
-impl<'a> Sought<'a> {
-    pub(super) fn new(asked: &'a SessionFilter) -> Result<Self, InvalidSessionFilter> {
+impl<'a> Search<'a> {
+    fn new(
+        filter: &'a SessionFilter,
+        after: Option<SessionId>,
+    ) -> Result<Self, InvalidSessionFilter> {
         let invalid = |name, why: String| InvalidSessionFilter { name, why };
-        let topic = asked.topic.as_deref().map(TopicName::parse).transpose();
+        let topic = filter.topic.as_deref().map(TopicName::parse).transpose();
         let topic = topic.map_err(|error| invalid("topic", error.to_string()))?;
-        let node = asked.node.as_deref().map(str::parse).transpose();
+        let node = filter.node.as_deref().map(str::parse).transpose();
         let node = node.map_err(|_| invalid("node", "it has 16 hexadecimal digits".to_owned()))?;
         let one_of = |name, value: Option<&str>, names: &[&str]| match value {
             Some(value) if !names.contains(&value) => {
@@ -326,15 +300,20 @@ impl<'a> Sought<'a> {
             }
             _ => Ok(()),
         };
-        one_of("state", asked.state.as_deref(), &["attached", "detached"])?;
+        one_of("state", filter.state.as_deref(), &["attached", "detached"])?;
         let transports = Transport::ALL.map(Transport::name);
-        one_of("transport", asked.transport.as_deref(), &transports)?;
-        Ok(Self { asked, is_all: *asked == SessionFilter::default(), topic, node })
+        one_of("transport", filter.transport.as_deref(), &transports)?;
+        Ok(Self { filter, topic, node, after, looked_at: 0, is_over: false })
+    }
+
+    fn goes_on(&self) -> bool {
+        let most = if self.filter.transport.is_some() { MAX_ASKED_ABOUT } else { MAX_LOOKED_AT };
+        !self.is_over && self.looked_at < most
     }
 
     /// Returns whether a session matches, without regard to its transport.
-    pub(super) fn admits(&self, core: &Core, session: &Session) -> bool {
-        let SessionFilter { path, state, transport, principal, prefix, .. } = self.asked;
+    fn matches(&self, core: &Core, session: &Session) -> bool {
+        let SessionFilter { path, state, transport, principal, prefix, .. } = self.filter;
         let is_in = |topic: &TopicName| {
             let key = core.replica().topics().find(topic);
             key.is_some_and(|key| core.replica().topics_of(session.id).contains(&key))
@@ -353,9 +332,9 @@ impl<'a> Sought<'a> {
     }
 
     /// Returns whether a session's transport matches.
-    pub(super) fn admits_connection(&self, report: &SessionReport) -> bool {
+    fn matches_connection(&self, report: &SessionReport) -> bool {
         let transport = report.connection.as_ref().map(|connection| &connection.transport);
-        self.asked.transport.as_ref().is_none_or(|asked| transport == Some(asked))
+        self.filter.transport.as_ref().is_none_or(|asked| transport == Some(asked))
     }
 }
 

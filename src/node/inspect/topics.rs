@@ -4,26 +4,16 @@ use std::{num::NonZeroUsize, ops::Bound, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use super::{calendar, millis, now_ms};
+use super::{MAX_COMPARED, PENDING_WITHIN, SLICE, calendar, millis, now_ms, sessions::state_of};
 use crate::{
     id::{MessageId, SessionId, TopicName},
     node::Node,
-    proto::{Core, Entry, Presence, Recipients, Topic},
+    proto::{Core, Entry, Recipients, Topic},
     report::{
         AccountingReport, MessageEntry, Page, ReaderReport, ScheduleReport, SubscriptionReport,
         TopicReport,
     },
 };
-
-/// How many topics are searched before the node goes on with its work.
-const SLICE: usize = 256;
-
-/// How many of a topic's newest messages are checked for those that a reader has yet to get.
-const PENDING_WITHIN: usize = 128;
-
-/// How many pairs of a message and a session are compared while the node does nothing else: 100 messages
-/// and 1,000 sessions take about a millisecond.
-const MAX_COMPARED: usize = 100_000;
 
 /// How much of a message's content is shown, in bytes.
 const MAX_SHOWN_BYTES: usize = 4 << 10;
@@ -101,7 +91,7 @@ impl Node {
                 };
                 (it.key, report)
             });
-            Page { total: Some(core.scheduled()), ..page(reports, limit) }
+            Page { total: Some(core.scheduled()), ..Page::first(reports, limit) }
         })
     }
 
@@ -123,7 +113,7 @@ impl Node {
                 };
                 (it.key, report)
             });
-            page(reports, limit)
+            Page::first(reports, limit)
         })
     }
 
@@ -175,14 +165,11 @@ impl Node {
         };
         let (entries, total) = self.in_turn(look).await?;
         let shown_bytes = MAX_SHOWN_BYTES.min(MAX_PAGE_BYTES / limit);
-        let is_over = entries.len() <= limit.get();
-        let items = entries.into_iter().take(limit.get()).map(|(entry, stored, waiting)| {
+        let entries = entries.into_iter().map(|(entry, stored, waiting)| {
             let stored_ms = stored.map(&calendar);
-            MessageEntry { stored_ms, waiting, ..message_entry(&entry, shown_bytes) }
+            (entry.id(), MessageEntry { stored_ms, waiting, ..message_entry(&entry, shown_bytes) })
         });
-        let items: Vec<_> = items.collect();
-        let next = items.last().filter(|_| !is_over).map(|last| last.id.clone());
-        Some(Page { items, next, total: Some(total), unanswered: Vec::new() })
+        Some(Page { total: Some(total), ..Page::first(entries, limit) })
     }
 
     /// Returns the sessions that read a topic and come after `after`, ordered by id, or `None` if there is
@@ -197,43 +184,26 @@ impl Node {
         after: Option<SessionId>,
         limit: NonZeroUsize,
     ) -> Option<Page<ReaderReport>> {
-        use std::ops::Bound::{Excluded, Unbounded};
         let look = |core: &Core| {
             let topics = core.replica().topics();
             let key = topics.find(name)?;
             let members = &topics.get(key).members;
-            let from = after.map_or(Unbounded, Excluded);
-            let part = members.range((from, Unbounded)).take(limit.get() + 1);
-            let mut items: Vec<_> = part
-                .map(|(&id, member)| {
-                    let session = core.replica().session(id);
-                    let is_attached =
-                        |it: &crate::proto::Session| it.presence == Presence::Attached;
-                    let state =
-                        if session.is_some_and(is_attached) { "attached" } else { "detached" };
-                    ReaderReport {
-                        session: id.to_string(),
-                        node: session.map(|it| it.claim.node.to_string()).unwrap_or_default(),
-                        state: state.to_owned(),
-                        position: member.acknowledged.token(),
-                        pending: core.pending_in(key, id, PENDING_WITHIN),
-                    }
-                })
-                .collect();
-            let has_more = items.len() > limit.get();
-            items.truncate(limit.get());
-            let next = items.last().filter(|_| has_more).map(|last| last.session.clone());
-            Some(Page { items, next, total: Some(members.len()), unanswered: Vec::new() })
+            let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+            let readers = members.range((from, Bound::Unbounded)).map(|(&id, member)| {
+                let session = core.replica().session(id);
+                let report = ReaderReport {
+                    session: id.to_string(),
+                    node: session.map(|it| it.claim.node.to_string()).unwrap_or_default(),
+                    state: session.map_or("detached", state_of).to_owned(),
+                    position: member.acknowledged.token(),
+                    pending: core.pending_in(key, id, PENDING_WITHIN),
+                };
+                (id, report)
+            });
+            Some(Page { total: Some(members.len()), ..Page::first(readers, limit) })
         };
         self.in_turn(look).await
     }
-}
-
-/// Returns the first items of a list in which each has a key.
-fn page<'a, T>(mut list: impl Iterator<Item = (&'a str, T)>, limit: NonZeroUsize) -> Page<T> {
-    let (keys, items): (Vec<_>, _) = list.by_ref().take(limit.get()).unzip();
-    let next = list.next().and_then(|_| keys.last()).map(|&key| key.to_owned());
-    Page { items, next, total: None, unanswered: Vec::new() }
 }
 
 fn topic_report(core: &Core, topic: &Topic) -> TopicReport {
@@ -257,13 +227,8 @@ fn closed(name: &TopicName) -> TopicReport {
 fn message_entry(entry: &Entry, shown_bytes: usize) -> MessageEntry {
     let (message, id) = (entry.message(), entry.id());
     let bytes = message.as_bytes();
-    let mut shown = bytes.len().min(shown_bytes);
-    let text = message.as_text().map(|text| {
-        while !text.is_char_boundary(shown) {
-            shown -= 1;
-        }
-        text[..shown].to_owned()
-    });
+    let text = message.as_text().map(|it| it[..it.floor_char_boundary(shown_bytes)].to_owned());
+    let shown = text.as_ref().map_or(bytes.len(), String::len).min(shown_bytes);
     let (to, named) = match entry.to() {
         Recipients::Everyone => ("everyone", [].as_slice()),
         Recipients::Except(named) => ("except", &named[..]),
