@@ -2,6 +2,7 @@
 
 #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only Tower Control writes to it"))]
 mod audit;
+#[cfg(any(feature = "nats", feature = "redis"))]
 mod bridges;
 mod builder;
 mod drain;
@@ -49,7 +50,7 @@ use crate::{
 #[cfg(feature = "control")]
 pub(crate) use self::{inspect::now_ms, question::Question, steering::Change};
 
-use self::{audit::AuditLog, inspect::Turns, steering::Hooks};
+use self::{audit::AuditLog, inspect::InspectionThrottle, steering::Hooks};
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;
@@ -79,7 +80,7 @@ struct Inner {
     slots: Slots,
     /// What operators did.
     audit: AuditLog,
-    turns: Turns,
+    inspections: InspectionThrottle,
     hooks: Hooks,
     /// When the node was started.
     since: Instant,

@@ -3,7 +3,6 @@
 //! Ids, names and addresses are text here. Times are milliseconds since the Unix epoch. Durations are in
 //! milliseconds unless their name says otherwise. Later versions only add fields.
 
-mod bridge;
 mod message;
 mod node;
 mod session;
@@ -13,15 +12,14 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
-pub use bridge::BridgeReport;
 pub use message::{
     AccountingReport, DroppedReport, FateReport, MessageDetails, MessageEntry, ReaderReport,
     ScheduleReport, SubscriptionReport, TopicReport,
 };
 pub use node::{
-    ClusterReport, FilterReport, JournalReport, LicenseReport, LimitsPatch, LimitsReport,
-    LinkReport, MemberReport, NodeReport, RouteReport, ServerReport, TotalsReport, UsageReport,
-    WarningReport, WebSocketReport,
+    BridgeReport, ClusterReport, FilterReport, JournalReport, LicenseReport, LimitsPatch,
+    LimitsReport, LinkReport, MemberReport, NodeReport, RouteReport, ServerReport, TotalsReport,
+    UsageReport, WarningReport, WebSocketReport,
 };
 pub(crate) use session::end_of;
 pub use session::{

@@ -28,12 +28,12 @@ const MAX_WAITING: usize = 256;
 /// longer.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
-    kept: Mutex<Kept>,
+    kept: Mutex<AuditEntries>,
     news: broadcast::Sender<AuditEntry>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct AuditEntries {
     done: VecDeque<AuditEntry>,
     refused: VecDeque<AuditEntry>,
     written: u64,

@@ -4,31 +4,24 @@
 //! one that is still alive waits until that one has stopped. A bridge from a broker that keeps nothing stays on its
 //! node for as long as that is active.
 
-#[cfg(any(feature = "nats", feature = "redis"))]
 mod choice;
 
-#[cfg(any(feature = "nats", feature = "redis"))]
 use std::sync::{Arc, OnceLock};
 
-#[cfg(any(feature = "nats", feature = "redis"))]
-use super::{Builder, StartError};
 use super::{
-    Node,
+    Builder, Node, StartError,
     question::{Answered, value},
 };
-#[cfg(any(feature = "nats", feature = "redis"))]
 use crate::bridge::{Bridge, BridgeTask, Clients, InvalidBridge, Plan};
 use crate::report::BridgeReport;
 
 /// The bridges of a node, before and after its start.
-#[cfg(any(feature = "nats", feature = "redis"))]
 #[derive(Default)]
 pub(super) struct Bridges {
     plans: parking_lot::Mutex<Vec<Plan>>,
     tasks: OnceLock<Vec<Arc<BridgeTask>>>,
 }
 
-#[cfg(any(feature = "nats", feature = "redis"))]
 impl Builder {
     /// Adds a bridge between topics and a stream of a broker. May be called several times. Give all nodes the
     /// same bridges.
@@ -55,22 +48,14 @@ impl Builder {
 impl Node {
     /// Returns the state of this node's [bridges](Builder::bridge), in the order in which they were added. Those
     /// that another node runs are on `standby`.
-    #[cfg(any(feature = "nats", feature = "redis"))]
     pub fn bridges(&self) -> Vec<BridgeReport> {
         let tasks = self.inner.hooks.bridges.tasks.get().into_iter().flatten();
         tasks.map(|task| task.report()).collect()
     }
 
-    /// Returns nothing: bridges need a feature.
-    #[cfg(not(any(feature = "nats", feature = "redis")))]
-    pub(crate) fn bridges(&self) -> Vec<BridgeReport> {
-        Vec::new()
-    }
-
     /// Answers a node that asks for the bridges. Others ask only once if there are none, so there is no answer
     /// before the bridges have started.
-    pub(super) fn tell_bridges(&self) -> Answered {
-        #[cfg(any(feature = "nats", feature = "redis"))]
+    pub(super) fn answer_bridges(&self) -> Answered {
         if self.inner.hooks.bridges.tasks.get().is_none() {
             return Err("the node is starting".to_owned());
         }
@@ -80,33 +65,29 @@ impl Node {
     /// Starts the bridges. What is published from now on is sent.
     ///
     /// Waits until this node knows how far others have sent: they may be stopped as soon as it has started.
-    #[allow(clippy::unused_async, reason = "without a feature, there is nothing to wait for")]
     pub(super) async fn start_bridges(&self) {
-        #[cfg(any(feature = "nats", feature = "redis"))]
-        {
-            let (bridges, hub) = (&self.inner.hooks.bridges, &self.inner.hub);
-            let plans = std::mem::take(&mut *bridges.plans.lock()).into_iter();
-            let clients = Clients {
-                #[cfg(all(feature = "redis", feature = "socketio"))]
-                cluster: self.cluster(),
-                #[cfg(all(feature = "redis", feature = "socketio"))]
-                started: self.socket_io_started(),
-            };
-            let cluster = self.inner.mesh.cluster();
-            let new = |plan| Arc::new(BridgeTask::new(plan, cluster, hub, clients.clone()));
-            let tasks = bridges.tasks.get_or_init(|| plans.map(new).collect());
-            for task in tasks {
-                let task = Arc::clone(task);
-                hub.tasks()
-                    .essential("bridges")
-                    .spawn(tracing::Span::current(), async move { task.run().await });
-            }
-            if !tasks.is_empty() {
-                let (tell, informed) = tokio::sync::oneshot::channel();
-                let choosing = choice::run(self.clone(), tasks.clone(), tell);
-                hub.tasks().essential("bridges").spawn(tracing::Span::current(), choosing);
-                let _ = informed.await; // It fails if the node has ended.
-            }
+        let (bridges, hub) = (&self.inner.hooks.bridges, &self.inner.hub);
+        let plans = std::mem::take(&mut *bridges.plans.lock()).into_iter();
+        let clients = Clients {
+            #[cfg(all(feature = "redis", feature = "socketio"))]
+            cluster: self.cluster(),
+            #[cfg(all(feature = "redis", feature = "socketio"))]
+            started: self.socket_io_started(),
+        };
+        let cluster = self.inner.mesh.cluster();
+        let new = |plan| Arc::new(BridgeTask::new(plan, cluster, hub, clients.clone()));
+        let tasks = bridges.tasks.get_or_init(|| plans.map(new).collect());
+        for task in tasks {
+            let task = Arc::clone(task);
+            hub.tasks()
+                .essential("bridges")
+                .spawn(tracing::Span::current(), async move { task.run().await });
+        }
+        if !tasks.is_empty() {
+            let (tell, informed) = tokio::sync::oneshot::channel();
+            let choosing = choice::run(self.clone(), tasks.clone(), tell);
+            hub.tasks().essential("bridges").spawn(tracing::Span::current(), choosing);
+            let _ = informed.await; // It fails if the node has ended.
         }
     }
 }

@@ -20,7 +20,7 @@ pub use address::IntoAddress;
 use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
-    opening::{Opened, StopOnDrop, begin},
+    opening::{LoadedStore, StopOnDrop, begin},
 };
 use crate::{
     app::{
@@ -448,7 +448,8 @@ impl Builder {
         if let Some(mistake) = self.mistake {
             return Err(mistake);
         }
-        self.limits.begin()?;
+        self.limits.check()?;
+        self.limits.raise_open_files();
         let key = NodeKey::generate();
         let id = key.id();
         let span = info_span!("node", id = %id.short());
@@ -456,9 +457,9 @@ impl Builder {
         let stop = StopOnDrop::new(tasks.clone());
         let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
         hub.filters().set(self.filters);
-        swappable::keep(&hub, self.retention);
+        swappable::apply_retention(&hub, self.retention);
         let store = match self.store {
-            Some(path) => Some(Opened::open(path, &self.mesh.cluster, &hub, &span).await?),
+            Some(path) => Some(LoadedStore::open(path, &self.mesh.cluster, &hub, &span).await?),
             None => None,
         };
         let mesh = Mesh::start(self.mesh, key, Arc::clone(&hub)).instrument(span.clone()).await?;
@@ -482,22 +483,20 @@ impl Builder {
         let (own_span, shared) = (span.clone(), Arc::clone(&hub));
         let server =
             Server::new(shared, front, clients.clone(), self.admission, reception, own_span);
-        let server = Arc::new(server);
-        let (slots, ended) = (Slots::new(self.limits.connections), CancellationToken::new());
         let inner = Inner {
             hub,
             mesh,
-            server,
+            server: Arc::new(server),
             routes,
             #[cfg(feature = "grpc")]
             grpc,
-            slots,
+            slots: Slots::new(self.limits.connections),
             audit: super::AuditLog::default(),
-            turns: super::Turns::default(),
+            inspections: super::InspectionThrottle::default(),
             hooks: self.hooks,
             since: clock::now(),
             clients,
-            ended,
+            ended: CancellationToken::new(),
             denied: OnceLock::new(),
             limits: Mutex::default(),
         };

@@ -13,11 +13,11 @@ use crate::{
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
-const NEWS_PATIENCE: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a drain takes at least while clients are connected. Each proxy learns from an answer that it
 /// must not reuse a connection, and needs this long to get one.
-const LEAST: Duration = Duration::from_secs(1);
+const MIN_DRAIN: Duration = Duration::from_secs(1);
 
 /// How often a drain checks whether clients are still connected.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -57,7 +57,7 @@ impl Node {
         let mut roster = mesh.roster();
         let all_told = |roster: &Roster| roster.members().iter().all(|it| it.this || it.has_told());
         // A node that has just joined may not have announced yet where clients reach it.
-        let _ = timeout(NEWS_PATIENCE, roster.wait_for(all_told)).await;
+        let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_told)).await;
         hub.turn_away(farewell(&roster.borrow(), 0));
         slots.leave();
         #[cfg(feature = "grpc")]
@@ -78,7 +78,7 @@ impl Node {
         if timeout(SHUTDOWN_STEP, hub.until_empty()).await.is_err() {
             warn!("drain timed out: some clients are still connected");
         }
-        while slots.taken() > 0 && clock::now() - began < LEAST {
+        while slots.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(LOOK_EVERY).await;
         }
         self.shutdown().await;
@@ -94,7 +94,7 @@ impl Node {
     }
 }
 
-/// Returns the close for the client with this turn. It names the nodes with a public URL in turn.
+/// Returns the close that sends client `number` away. Nodes with a public URL are named round-robin.
 fn farewell(roster: &Roster, number: usize) -> Close {
     let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
     let hosts = roster.members().iter().filter(is_host).filter_map(|member| member.url());
@@ -106,7 +106,7 @@ fn farewell(roster: &Roster, number: usize) -> Close {
 }
 
 /// How long a node that has failed waits for its connections and its store to be closed.
-const PATIENCE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waits in a task for the node to fail, and then stops it.
 ///
@@ -136,9 +136,9 @@ impl Node {
             task,
             reason, "the node has failed and stopped; a supervisor should restart the process"
         );
-        let closed = async { tokio::join!(mesh.closed(), hub.close_store(PATIENCE)) };
+        let closed = async { tokio::join!(mesh.closed(), hub.close_store(CLOSE_TIMEOUT)) };
         let closed = AssertUnwindSafe(closed).catch_unwind();
-        let _ = tokio::time::timeout(PATIENCE, closed).await; // The end of the process closes the rest.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await; // The end of the process closes the rest.
         ended.cancel();
     }
 }

@@ -97,13 +97,13 @@ impl Node {
         topic: Option<&TopicName>,
     ) -> Testimony {
         let calendar = calendar();
-        self.in_turn(|core| core.testify(message, session, topic, calendar)).await
+        self.inspect(|core| core.testify(message, session, topic, calendar)).await
     }
 
     /// Returns what became of a message on this node.
     pub(super) async fn fate_report(&self, message: MessageId) -> FateReport {
         let report = FateReport { node: self.id().to_string(), ..FateReport::default() };
-        match self.in_turn(|core| core.fate(message)).await {
+        match self.inspect(|core| core.fate(message)).await {
             Fate::Pending(pending) => FateReport {
                 fate: KEPT.to_owned(),
                 topic: Some(pending.topic.to_string()),

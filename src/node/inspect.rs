@@ -37,6 +37,7 @@ const MAX_COMPARED: usize = 100_000;
 impl Node {
     /// Returns this node's report on itself.
     pub fn report(&self) -> NodeReport {
+        let own_limits = self.limits();
         let mut report = NodeReport {
             member: self.this_member(),
             cluster: self.inner.mesh.cluster().to_owned(),
@@ -53,7 +54,7 @@ impl Node {
             security: self.inner.mesh.security().to_owned(),
             websocket: WebSocketReport {
                 max_message_bytes: MAX_MESSAGE_BYTES,
-                heartbeat_ms: millis(self.limits().heartbeat),
+                heartbeat_ms: millis(own_limits.heartbeat),
             },
             ..NodeReport::default()
         };
@@ -63,15 +64,8 @@ impl Node {
             report.stored = AccountingReport::stored(&accounting);
             report.journal = journal(core, self.id());
             report.usage = usage(core);
-            report.limits = limits(core.limits());
+            report.limits = limits(core.limits(), &own_limits);
         });
-        let Limits { connections, parked_polls, posted_bytes, heartbeat, idle_connection, .. } =
-            self.limits();
-        report.limits.connections = connections;
-        report.limits.parked_polls = parked_polls;
-        report.limits.posted_bytes = posted_bytes;
-        report.limits.heartbeat_ms = millis(heartbeat);
-        report.limits.idle_connection_ms = millis(idle_connection);
         report
     }
 
@@ -228,7 +222,8 @@ fn usage(core: &Core) -> UsageReport {
     }
 }
 
-fn limits(limits: &proto::Limits) -> LimitsReport {
+/// Reports the limits in force. A memory budget may have lowered those of the core below the node's `own`.
+fn limits(limits: &proto::Limits, own: &Limits) -> LimitsReport {
     LimitsReport {
         topic_messages: limits.log.messages.get(),
         topic_bytes: limits.log.bytes.get(),
@@ -240,7 +235,11 @@ fn limits(limits: &proto::Limits) -> LimitsReport {
         topics: limits.topics,
         durability: format!("{:?}", limits.durability),
         slow_consumers: format!("{:?}", limits.slow_consumers),
-        ..LimitsReport::default()
+        connections: own.connections,
+        parked_polls: own.parked_polls,
+        posted_bytes: own.posted_bytes,
+        heartbeat_ms: millis(own.heartbeat),
+        idle_connection_ms: millis(own.idle_connection),
     }
 }
 
@@ -266,7 +265,7 @@ fn license(license: &License) -> LicenseReport {
     }
 }
 
-fn millis(duration: std::time::Duration) -> u64 {
+fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -297,7 +296,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 
 /// When the next inspection may begin. Its caller holds the lock until then.
 #[derive(Debug, Default)]
-pub(super) struct Turns(tokio::sync::Mutex<Option<Instant>>);
+pub(super) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
 
 impl Node {
     /// Inspects the node's state once it is the caller's turn. The node does nothing else meanwhile.
@@ -306,8 +305,8 @@ impl Node {
     ///
     /// Dropping the future gives the turn to the next caller, which still waits as long as the inspections
     /// before require.
-    pub(super) async fn in_turn<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
-        let mut next = self.inner.turns.0.lock().await;
+    pub(super) async fn inspect<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
+        let mut next = self.inner.inspections.0.lock().await;
         if let Some(next) = *next
             && next > clock::now() + MIN_PAUSE
         {

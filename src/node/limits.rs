@@ -26,11 +26,13 @@ const PARKED_POLLS: usize = 50_000;
 /// The smallest memory budget. Its journals hold a few of the longest messages.
 const MIN_MEMORY_BYTES: usize = 64 << 20;
 
-/// The allowed intervals between heartbeats.
-const HEARTBEATS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3_600);
+/// The allowed values of a duration, and the error that describes them.
+type Allowed = (RangeInclusive<Duration>, &'static str);
 
-/// How long sessions, messages and idle connections may be kept.
-const KEPT: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(86_400);
+const SECOND: Duration = Duration::from_secs(1);
+const HEARTBEATS: Allowed = (SECOND..=Duration::from_hours(1), "it must be between 1 s and 1 h");
+const GRACE: Allowed = (Duration::ZERO..=Duration::from_hours(1), "it must be at most 1 h");
+const KEPT: Allowed = (SECOND..=Duration::from_hours(24), "it must be between 1 s and 1 day");
 
 /// The limits of a node: how much it accepts and keeps, and for how long. See
 /// [`Builder::limits`](crate::Builder::limits) and [`Node::set_limits`](crate::Node::set_limits).
@@ -115,7 +117,7 @@ impl Limits {
         let times = [
             ("heartbeat", self.heartbeat, HEARTBEATS),
             ("idle_connection", self.idle_connection, KEPT),
-            ("presence_grace", self.presence_grace, Duration::ZERO..=Duration::from_secs(3_600)),
+            ("presence_grace", self.presence_grace, GRACE),
             ("session_kept", self.session_kept, KEPT),
             ("unread_for", self.unread_for, KEPT),
         ];
@@ -125,33 +127,17 @@ impl Limits {
         if self.memory_bytes.is_some_and(|bytes| bytes < MIN_MEMORY_BYTES) {
             return Err(InvalidLimit { name: "memory_bytes", why: "it must be at least 64 MiB" });
         }
-        for (name, time, range) in times {
+        for (name, time, (range, why)) in times {
             if !range.contains(&time) {
-                let why = match name {
-                    "heartbeat" => "it must be between 1 s and 1 h",
-                    "presence_grace" => "it must be at most 1 h",
-                    _ => "it must be between 1 s and 1 day",
-                };
                 return Err(InvalidLimit { name, why });
             }
         }
         Ok(())
     }
 
-    /// Checks the limits, and applies the one that belongs to the process.
-    ///
-    /// # Errors
-    ///
-    /// As [`check`](Self::check).
-    pub(super) fn begin(&self) -> Result<(), InvalidLimit> {
-        self.check()?;
-        self.raise_open_files();
-        Ok(())
-    }
-
     /// Raises the number of files that the process may have open to the most that the system allows, unless
     /// the setting forbids it.
-    fn raise_open_files(&self) {
+    pub(super) fn raise_open_files(&self) {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let is_lower = current.is_some_and(|soft| maximum.is_none_or(|hard| soft < hard));
         if !self.raise_open_files || !is_lower {

@@ -19,16 +19,16 @@ use crate::{
 };
 
 /// How long a start may be delayed by what this node has to learn from its peers.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A store that was opened, and whose content was loaded.
-pub(super) struct Opened {
+pub(super) struct LoadedStore {
     store: DiskStore<Directory>,
     recovered: Recovered,
     path: PathBuf,
 }
 
-impl Opened {
+impl LoadedStore {
     /// Opens the store at `path`, and loads its content into a new hub.
     pub(super) async fn open(
         path: PathBuf,
@@ -43,7 +43,7 @@ impl Opened {
             let directory = Directory::open(&dir, &cluster)?;
             let recovered = hub.with(|core, now| load(&directory, core, now))?;
             let store = DiskStore::new(directory, hub.id())?;
-            tell(&recovered);
+            log_recovery(&recovered);
             Ok(Self { store, recovered, path: dir })
         });
         let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
@@ -73,7 +73,7 @@ fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result
     Ok(recovered)
 }
 
-fn tell(recovered: &Recovered) {
+fn log_recovery(recovered: &Recovered) {
     let Recovered { records, unfit, cuts } = recovered;
     info!(records, "loaded the store");
     for cut in cuts {
@@ -88,6 +88,7 @@ fn tell(recovered: &Recovered) {
 pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
     admit(node).await?;
     catch_up(&node.inner.hub).await;
+    #[cfg(any(feature = "nats", feature = "redis"))]
     node.start_bridges().await;
     Ok(())
 }
@@ -106,23 +107,23 @@ async fn admit(node: &Node) -> Result<(), StartError> {
         _ => {
             node.inner.mesh.announce(MemberState::Active).await;
             // Not a task of the node: a shutdown waits for those to end, and this task runs the shutdown.
-            Tasks::default().spawn(Span::current(), give_way(node.clone(), permits));
+            Tasks::default().spawn(Span::current(), drain_when_denied(node.clone(), permits));
             Ok(())
         }
     }
 }
 
-/// Waits until this node knows what the others know, for [`CATCH_UP_PATIENCE`] at most. A client that connected
+/// Waits until this node knows what the others know, for [`CATCH_UP_TIMEOUT`] at most. A client that connected
 /// before that would get old messages as if they were new.
 async fn catch_up(hub: &Hub) {
     let caught_up = hub.until(|core| !core.is_restoring() && core.is_caught_up());
-    if timeout(CATCH_UP_PATIENCE, caught_up).await.is_err() {
+    if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
         debug!("started before this node knew everything that its peers know");
     }
 }
 
 /// Drains the node once the licence no longer allows it to be active.
-async fn give_way(node: Node, mut permits: watch::Receiver<Permit>) {
+async fn drain_when_denied(node: Node, mut permits: watch::Receiver<Permit>) {
     let denied = permits.wait_for(|permit| matches!(permit, Permit::Denied(_)));
     let denied = tokio::select! {
         biased;

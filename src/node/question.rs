@@ -123,7 +123,9 @@ impl Node {
             Question::Node => value(&self.report()),
             Question::Connections(sessions) => value(&self.connections(&sessions)),
             Question::Request(session) => value(&self.request(&session)),
-            Question::Change(change) => value(&self.apply_change(change)?),
+            Question::Change(change) => {
+                value(&self.apply_change(change).map_err(|it| it.to_string())?)
+            }
             Question::CountStatistics(on) => {
                 self.count_statistics(on);
                 value(&())
@@ -133,7 +135,10 @@ impl Node {
                 value(&self.testify(message, session, topic.as_ref()).await)
             }
             Question::Audit => value(&self.inner.audit.entries()),
-            Question::Bridges => self.tell_bridges(),
+            #[cfg(any(feature = "nats", feature = "redis"))]
+            Question::Bridges => self.answer_bridges(),
+            #[cfg(not(any(feature = "nats", feature = "redis")))]
+            Question::Bridges => Ok(Value::Array(Vec::new())),
             Question::LogFilter(filter) => value(&self.set_log_filter(&filter)?),
             Question::Reload => value(&self.reload()?),
             Question::Drain { per_second } => {

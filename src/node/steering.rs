@@ -2,7 +2,7 @@
 //! reloading.
 
 use std::{
-    fmt,
+    error::Error,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -120,20 +120,10 @@ impl Node {
 
     /// Changes the limits with a function of the current ones. Two such changes run one after the other, so
     /// neither undoes the other.
-    pub(super) fn change_limits(
-        &self,
-        change: impl FnOnce(Limits) -> Limits,
-    ) -> Result<(), InvalidLimit> {
+    fn change_limits(&self, change: impl FnOnce(Limits) -> Limits) -> Result<(), InvalidLimit> {
         let mut kept = self.inner.limits.lock();
         let limits = change(kept.clone());
         limits.check()?;
-        self.apply(&limits);
-        *kept = limits;
-        Ok(())
-    }
-
-    /// Applies limits that are valid.
-    fn apply(&self, limits: &Limits) {
         let Inner { hub, server, slots, .. } = &*self.inner;
         hub.with(|core, now| {
             let of_core = limits.of_core(core.limits());
@@ -144,6 +134,8 @@ impl Node {
         slots.keep_idle(limits.idle_connection);
         server.admission().parking.resize(limits.parked_polls);
         server.admission().bodies.resize(limits.posted_bytes);
+        *kept = limits;
+        Ok(())
     }
 }
 
@@ -172,23 +164,24 @@ pub(crate) enum Change {
 
 impl Node {
     /// Makes a change on this node.
-    pub(super) fn apply_change(&self, change: Change) -> Result<(), String> {
+    pub(super) fn apply_change(&self, change: Change) -> Result<(), Box<dyn Error>> {
         match change {
-            Change::RemoveFilter(name) => self.remove_filter(&name).map_err(text),
+            Change::RemoveFilter(name) => self.remove_filter(&name)?,
             Change::OrderFilters(names) => {
                 let names: Vec<_> = names.iter().map(String::as_str).collect();
-                self.order_filters(&names).map_err(text)
+                self.order_filters(&names)?;
             }
             Change::Limits(patch) => {
-                self.change_limits(|before| patched(before, &patch)).map_err(text)
+                self.change_limits(|before| patched(before, &patch))?;
             }
             Change::Heartbeat(millis) => {
                 let heartbeat = Duration::from_millis(millis);
-                self.change_limits(|before| Limits { heartbeat, ..before }).map_err(text)
+                self.change_limits(|before| Limits { heartbeat, ..before })?;
             }
-            Change::Swap { template, handler } => self.swap(&template, &handler).map_err(text),
-            Change::EmptyTopic(topic) => self.empty(&topic).map_err(text),
+            Change::Swap { template, handler } => self.swap(&template, &handler)?,
+            Change::EmptyTopic(topic) => self.empty(&topic)?,
         }
+        Ok(())
     }
 
     /// Removes the sessions of this node from a topic. Each node removes only its own sessions, because the
@@ -208,18 +201,12 @@ impl Node {
     }
 }
 
-fn text(err: impl ToString) -> String {
-    err.to_string()
-}
-
 /// Returns the limits with the changes of `patch`.
 fn patched(before: Limits, patch: &LimitsPatch) -> Limits {
     let time = |millis: Option<u64>, before| millis.map_or(before, Duration::from_millis);
     Limits {
-        raise_open_files: before.raise_open_files,
         connections: patch.connections.unwrap_or(before.connections),
         logs_bytes: patch.node_bytes.unwrap_or(before.logs_bytes),
-        memory_bytes: before.memory_bytes,
         parked_polls: patch.parked_polls.unwrap_or(before.parked_polls),
         posted_bytes: patch.posted_bytes.unwrap_or(before.posted_bytes),
         presence_grace: time(patch.presence_grace_ms, before.presence_grace),
@@ -229,8 +216,8 @@ fn patched(before: Limits, patch: &LimitsPatch) -> Limits {
         topic_messages: patch.topic_messages.unwrap_or(before.topic_messages),
         topics: patch.topics.unwrap_or(before.topics),
         unread_for: time(patch.unread_for_ms, before.unread_for),
-        heartbeat: before.heartbeat,
         idle_connection: time(patch.idle_connection_ms, before.idle_connection),
+        ..before
     }
 }
 
@@ -238,15 +225,8 @@ type SetLogFilter = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 /// The filter of the log lines that the application writes.
 pub(super) struct LogFilter {
-    in_force: Mutex<String>,
-    set: SetLogFilter,
-}
-
-impl LogFilter {
-    /// Makes a log filter with the value `in_force`, which `set` can change.
-    pub(super) fn new(in_force: String, set: SetLogFilter) -> Self {
-        Self { in_force: Mutex::new(in_force), set }
-    }
+    pub(super) in_force: Mutex<String>,
+    pub(super) set: SetLogFilter,
 }
 
 type Reload = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -258,12 +238,6 @@ pub(super) struct Hooks {
     pub(super) bridges: super::bridges::Bridges,
     pub(super) log_filter: Option<LogFilter>,
     pub(super) reload: Option<Reload>,
-}
-
-impl fmt::Debug for Hooks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hooks").finish_non_exhaustive()
-    }
 }
 
 impl Node {

@@ -267,7 +267,7 @@ impl KeptReport {
 
 impl StepReport {
     fn of(step: &Step) -> Self {
-        let (what, detail) = told(step.what);
+        let (what, detail) = describe_step(step.what);
         Self { at_ms: step.at_ms, node: step.node.to_string(), what: what.to_owned(), detail }
     }
 }
@@ -282,7 +282,7 @@ pub(crate) fn end_of(ending: Ending) -> (&'static str, Option<String>) {
 }
 
 /// Returns the name of a cause, for programs.
-pub(crate) fn name_of(cause: DropCause) -> String {
+fn name_of(cause: DropCause) -> String {
     let name = match cause {
         DropCause::TopicMessages => "topic_messages",
         DropCause::TopicBytes => "topic_bytes",
@@ -293,7 +293,7 @@ pub(crate) fn name_of(cause: DropCause) -> String {
     name.to_owned()
 }
 
-fn told(what: What) -> (&'static str, String) {
+fn describe_step(what: What) -> (&'static str, String) {
     let say = |text: &str| text.to_owned();
     match what {
         What::Accepted => {

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// What this node knows of the bridges of others.
-struct Choice {
+struct Election {
     node: Node,
     tasks: Vec<Arc<BridgeTask>>,
     /// The last answer of each other live node.
@@ -36,27 +36,27 @@ struct Choice {
 pub(super) async fn run(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sender<()>) {
     let (mut members, ending) = (node.members(), node.inner.hub.tasks().clone());
     let (others, chosen) = (BTreeMap::new(), BTreeSet::new());
-    let mut choice = Choice { node, tasks, others, chosen, waiting: None };
+    let mut election = Election { node, tasks, others, chosen, waiting: None };
     let choosing = async {
         // Nobody is chosen before the others have answered, or failed to.
         let since = clock::now();
-        while !choice.ask().await && clock::now() - since < PATIENCE {
-            sleep(HURRY).await;
+        while !election.ask().await && clock::now() - since < PEER_TIMEOUT {
+            sleep(RETRY_EVERY).await;
         }
-        choice.choose();
+        election.choose();
         let _ = informed.send(()); // The start may have been cancelled.
         loop {
-            let pause = if choice.waiting.is_some() { HURRY } else { ASK_EVERY };
+            let pause = if election.waiting.is_some() { RETRY_EVERY } else { ASK_EVERY };
             let asking = async {
                 sleep(pause).await;
-                choice.ask().await;
+                election.ask().await;
             };
             tokio::select! {
                 biased;
                 changed = members.changed() => if changed.is_none() { return },
                 () = asking => {}
             }
-            choice.choose();
+            election.choose();
         }
     };
     tokio::select! {
@@ -66,7 +66,7 @@ pub(super) async fn run(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: onesh
     }
 }
 
-impl Choice {
+impl Election {
     /// Asks each node that has not answered yet, and those that run a bridge or are to. Returns whether all were
     /// reached.
     async fn ask(&mut self) -> bool {
@@ -120,7 +120,7 @@ impl Choice {
             let is_ours = strongest.is_none() || own > strongest;
             self.chosen.extend(strongest.filter(|_| !is_ours).map(|(_, id)| id));
             let is_taken = !task.is_chosen() && reports.iter().any(|(_, it)| it.node.is_some());
-            let is_patient = self.waiting.is_none_or(|since| clock::now() - since < PATIENCE);
+            let is_patient = self.waiting.is_none_or(|since| clock::now() - since < PEER_TIMEOUT);
             let waits = is_ours && is_taken && is_patient;
             is_waiting |= waits;
             task.choose(is_ours && !waits);
@@ -147,8 +147,8 @@ fn weight(bridge: &str, node: NodeId) -> u64 {
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// How often a node asks while it waits for another one to stop.
-const HURRY: Duration = Duration::from_millis(50);
+const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// How long a node waits at most for another one to answer or to stop. Two that run a bridge publish each message
 /// once, except those of the emitter, which have no ids.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);

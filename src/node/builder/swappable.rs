@@ -16,7 +16,7 @@ const MAX_FILTERS: usize = 64;
 
 /// Sets which messages a new node keeps for later readers, and of which topics each reader gets the latest one.
 /// Also tells it the time of day.
-pub(super) fn keep(hub: &Hub, retention: Retention) {
+pub(super) fn apply_retention(hub: &Hub, retention: Retention) {
     let today = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     hub.with(|core, now| {
         core.set_calendar(today, now);
@@ -120,7 +120,8 @@ impl Builder {
     where
         F: Fn(&str) -> Result<(), String> + Send + Sync + 'static,
     {
-        self.hooks.log_filter = Some(LogFilter::new(in_force.into(), Box::new(set)));
+        let in_force = parking_lot::Mutex::new(in_force.into());
+        self.hooks.log_filter = Some(LogFilter { in_force, set: Box::new(set) });
         self
     }
 

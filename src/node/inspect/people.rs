@@ -84,7 +84,7 @@ impl Node {
     /// Returns the person whom a text names, and a filter for all sessions of that person.
     async fn identify(&self, text: &str) -> Result<(Identity, SessionFilter), InvalidPrincipal> {
         let session = text.parse::<SessionId>().ok();
-        let holder = self.in_turn(|core| Some(core.replica().session(session?)?.holder.clone()));
+        let holder = self.inspect(|core| Some(core.replica().session(session?)?.holder.clone()));
         let holder = holder.await;
         let principal = match (session, holder) {
             (Some(session), Some(Holder { principal: None, .. })) => {

@@ -92,7 +92,7 @@ impl Node {
                 }
                 search.is_over = core.sessions_after(search.after).next().is_none();
             };
-            self.in_turn(look).await;
+            self.inspect(look).await;
         }
         found
     }
@@ -126,7 +126,7 @@ impl Node {
             });
             reports.collect::<Vec<_>>()
         };
-        self.with_connections(self.in_turn(look).await).await
+        self.with_connections(self.inspect(look).await).await
     }
 
     /// Adds to each report how its client is connected. Also returns the nodes that did not answer.
@@ -151,7 +151,7 @@ impl Node {
             let session = core.replica().session(id)?;
             Some((session.claim.node, details(core, session)))
         };
-        self.in_turn(look).await
+        self.inspect(look).await
     }
 
     /// Returns how the given sessions are connected, for those that are connected to this node.

@@ -64,7 +64,7 @@ impl Node {
                 }
                 is_over = seen < SLICE;
             };
-            self.in_turn(look).await;
+            self.inspect(look).await;
         }
         let total = self.inner.hub.with(|core, _| core.replica().topics().named());
         let next = items.last().filter(|_| !is_over).map(|last| last.name.clone());
@@ -163,7 +163,7 @@ impl Node {
             });
             Some((entries.collect::<Vec<_>>(), log.len()))
         };
-        let (entries, total) = self.in_turn(look).await?;
+        let (entries, total) = self.inspect(look).await?;
         let shown_bytes = MAX_SHOWN_BYTES.min(MAX_PAGE_BYTES / limit);
         let entries = entries.into_iter().map(|(entry, stored, waiting)| {
             let stored_ms = stored.map(&calendar);
@@ -202,7 +202,7 @@ impl Node {
             });
             Some(Page { total: Some(members.len()), ..Page::first(readers, limit) })
         };
-        self.in_turn(look).await
+        self.inspect(look).await
     }
 }
 
