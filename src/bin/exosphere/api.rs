@@ -1,6 +1,6 @@
 //! A client for a node's HTTP API.
 
-use std::{borrow::Cow, env, error::Error, fmt, fs, path::Path, time::Duration};
+use std::{borrow::Cow, env, error::Error, fs, path::Path, time::Duration};
 
 use serde_json::Value;
 use ureq::{
@@ -10,13 +10,13 @@ use ureq::{
 };
 
 use crate::{
-    proxy::Named,
+    proxy::EnvProxy,
     saved_text::{Contents, decoded, is_blank, repair_pem},
-    table::plain,
+    show::plain,
 };
 
 /// Timeout of an answer. It is longer than a node waits for its peers.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node's HTTP API.
 pub(crate) struct Api {
@@ -50,10 +50,10 @@ impl Api {
         let below = ["/api/", "/console/"].iter().filter_map(|part| uri.path().find(part)).min();
         let path = &uri.path()[..below.unwrap_or_else(|| uri.path().len())];
         let base = format!("{origin}{}", path.trim_end_matches('/'));
-        let proxy = Named::of(&uri, |name| env::var(name).ok())?;
+        let proxy = EnvProxy::of(&uri, |name| env::var(name).ok())?;
         let through = proxy.as_ref().map(|proxy| format!(" through {proxy}"));
         let mut config = Agent::config_builder()
-            .timeout_global(Some(PATIENCE))
+            .timeout_global(Some(TIMEOUT))
             .http_status_as_error(false)
             .proxy(proxy.map(|it| it.proxy))
             .user_agent(concat!("exosphere/", env!("CARGO_PKG_VERSION")));
@@ -69,7 +69,7 @@ impl Api {
         })
     }
 
-    /// Sends a `GET` request. The error is [`Silence`] if the node does not answer at all.
+    /// Sends a `GET` request. The error is [`Unreachable`] if the node does not answer at all.
     pub(crate) fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.get(format!("{}/api/v1/{path}", self.base));
         let request = request.query_pairs(query.iter().copied());
@@ -88,7 +88,7 @@ impl Api {
         answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
     ) -> Result<Value, Box<dyn Error>> {
         let place = &self.place;
-        let silent = |error| Silence(format!("cannot reach {place}: {error}; {WHERE}"));
+        let silent = |error| Unreachable(format!("cannot reach {place}: {error}; {URL_HINT}"));
         let mut answer = answer.map_err(silent)?;
         let status = answer.status();
         let value: Option<Value> = answer.body_mut().read_json().ok();
@@ -96,10 +96,11 @@ impl Api {
         match (&value, detail) {
             (Some(_), _) if status.is_success() => Ok(value.unwrap_or_default()),
             (_, None) => {
-                Err(format!("{place} answers {status}, but is not Tower Control: {WHERE}").into())
+                Err(format!("{place} answers {status}, but is not Tower Control: {URL_HINT}")
+                    .into())
             }
             _ if status.as_u16() == 401 => {
-                Err(format!("{place} rejects this token: {WHICH_TOKEN}").into())
+                Err(format!("{place} rejects this token: {TOKEN_HINT}").into())
             }
             (_, Some(detail)) => Err(format!("{status}: {}", plain(detail)).into()),
         }
@@ -129,27 +130,20 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>
 }
 
 /// The error when a node does not answer at all, with how to fix it.
-#[derive(Debug)]
-pub(crate) struct Silence(String);
-
-impl fmt::Display for Silence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl Error for Silence {}
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Unreachable(String);
 
 /// The error for an invalid URL. The URL may include a token, so the error does not show it.
 const NO_URL: &str =
     "--url, or EXOSPHERE_URL, is not a URL such as http://127.0.0.1:7080/?token=TOKEN";
 
 /// The hint if there is no Tower Control at the URL.
-const WHERE: &str = "--url, or EXOSPHERE_URL, must be where a node serves Tower Control, \
+const URL_HINT: &str = "--url, or EXOSPHERE_URL, must be where a node serves Tower Control, \
                      not where its clients connect";
 
 /// The hint if a node does not know the token.
-const WHICH_TOKEN: &str = "use one that the node accepts, with --token, EXOSPHERE_TOKEN or the link at \
+const TOKEN_HINT: &str = "use one that the node accepts, with --token, EXOSPHERE_TOKEN or the link at \
                            --url; a token that a node generated is valid until that node stops";
 
 /// Percent-encodes text for a path.

@@ -16,14 +16,13 @@
 mod api;
 #[path = "../../license/day.rs"]
 mod day;
+mod drain;
 mod proxy;
 #[allow(dead_code, reason = "the program reads certificates only")]
 #[path = "../../proto/saved_text.rs"]
 mod saved_text;
 mod show;
-mod table;
 mod top;
-mod watch;
 
 use std::{
     error::Error,
@@ -34,7 +33,7 @@ use std::{
 
 use api::Api;
 use clap::{Parser, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Monitor and control a cluster.
 #[derive(Parser)]
@@ -141,7 +140,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::try_parse().unwrap_or_else(|error| refuse(&error));
     match run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if has_seen_enough(&*error) => ExitCode::SUCCESS,
+        Err(error) if is_broken_pipe(&*error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("exosphere: {error}");
             ExitCode::FAILURE
@@ -163,7 +162,7 @@ fn refuse(error: &clap::Error) -> ! {
 }
 
 /// Returns whether the error is only a closed output, as after `head`.
-fn has_seen_enough(error: &(dyn Error + 'static)) -> bool {
+fn is_broken_pipe(error: &(dyn Error + 'static)) -> bool {
     let broken = error.downcast_ref::<io::Error>().map(io::Error::kind);
     broken == Some(io::ErrorKind::BrokenPipe)
 }
@@ -171,22 +170,22 @@ fn has_seen_enough(error: &(dyn Error + 'static)) -> bool {
 fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let Arguments { url, token, ca, json, command } = arguments;
     let api = Api::new(url, token.as_deref(), ca.as_deref())?;
-    let answer = match command {
+    let (answer, show): (_, fn(&Value) -> String) = match command {
         Command::Top { once } => return top::run(&api, *once || *json, *json),
-        Command::Drain { node, per_second } => return watch::drain(&api, node, *per_second, *json),
+        Command::Drain { node, per_second } => return drain::drain(&api, node, *per_second, *json),
         Command::Explain { message, session } => {
-            api.get("explain", &[("message", message), ("session", session)])?
+            (api.get("explain", &[("message", message), ("session", session)])?, show::explanation)
         }
         Command::Presence { person, topic } => {
             let topic = topic.as_deref().map(|topic| ("topic", topic));
             let asked = [("person", &**person)].into_iter().chain(topic);
-            api.get("explain/presence", &asked.collect::<Vec<_>>())?
+            (api.get("explain/presence", &asked.collect::<Vec<_>>())?, show::presence)
         }
-        Command::Members => api.get("cluster", &[])?,
-        Command::Topics { prefix } => api.get("topics", &[("prefix", prefix)])?,
+        Command::Members => (api.get("cluster", &[])?, show::members),
+        Command::Topics { prefix } => (api.get("topics", &[("prefix", prefix)])?, show::topics),
         Command::Messages { topic, limit } => {
             let path = format!("topics/{}/messages", api::encoded(topic));
-            api.get(&path, &[("limit", &limit.to_string())])?
+            (api.get(&path, &[("limit", &limit.to_string())])?, show::messages)
         }
         Command::Sessions { topic, node, state, transport, principal, limit } => {
             let limit = limit.to_string();
@@ -198,25 +197,18 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
                 ("principal", principal),
             ];
             let named = named.into_iter().filter_map(|(name, it)| Some((name, it.as_deref()?)));
-            api.get("sessions", &named.chain([("limit", &*limit)]).collect::<Vec<_>>())?
+            (
+                api.get("sessions", &named.chain([("limit", &*limit)]).collect::<Vec<_>>())?,
+                show::sessions,
+            )
         }
         Command::Publish { topic, message, to } => {
             let path = format!("topics/{}/publish", api::encoded(topic));
             let to = (!to.is_empty()).then_some(to);
-            api.post(&path, &json!({ "message": message, "to": to }))?
+            (api.post(&path, &json!({ "message": message, "to": to }))?, show::published)
         }
-        Command::License => api.get("license", &[])?,
+        Command::License => (api.get("license", &[])?, show::license),
     };
-    let said = match command {
-        _ if *json => serde_json::to_string_pretty(&answer)? + "\n",
-        Command::Explain { .. } => show::explanation(&answer),
-        Command::Presence { .. } => show::presence(&answer),
-        Command::Members => show::members(&answer),
-        Command::Topics { .. } => show::topics(&answer),
-        Command::Messages { .. } => show::messages(&answer),
-        Command::Sessions { .. } => show::sessions(&answer),
-        Command::License => show::license(&answer),
-        _ => format!("published {}\n", show::text(&answer["id"])),
-    };
-    Ok(io::stdout().write_all(said.as_bytes())?)
+    let output = if *json { serde_json::to_string_pretty(&answer)? + "\n" } else { show(&answer) };
+    Ok(io::stdout().write_all(output.as_bytes())?)
 }

@@ -9,12 +9,12 @@ use ureq::{Proxy, http::Uri};
 
 /// A proxy, and the environment variable that names it.
 #[derive(Debug)]
-pub(crate) struct Named {
+pub(crate) struct EnvProxy {
     pub(crate) proxy: Proxy,
     variable: &'static str,
 }
 
-impl Named {
+impl EnvProxy {
     /// Returns the proxy for `uri`, if there is one.
     pub(crate) fn of(
         uri: &Uri,
@@ -41,7 +41,7 @@ impl Named {
 }
 
 /// Shows the proxy without its user name and password.
-impl fmt::Display for Named {
+impl fmt::Display for EnvProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { proxy, variable } = self;
         write!(f, "the proxy {}:{} (from {variable})", proxy.host(), proxy.port())
@@ -104,7 +104,7 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        match Named::of(&uri, variable) {
+        match EnvProxy::of(&uri, variable) {
             Ok(proxy) => proxy.map_or_else(|| "none".to_owned(), |proxy| proxy.to_string()),
             Err(error) => error.to_string(),
         }

@@ -1,11 +1,10 @@
 //! Formats answers of the API as text for people.
 
+use std::fmt;
+
 use serde_json::Value;
 
-use crate::{
-    day::Day,
-    table::{Table, plain},
-};
+use crate::day::Day;
 
 /// Formats a value as a table cell.
 pub(crate) fn text(value: &Value) -> String {
@@ -105,7 +104,6 @@ fn more(page: &Value, helps: &str) -> String {
 
 /// Formats the explanation why a session did or did not receive a message.
 pub(crate) fn explanation(answer: &Value) -> String {
-    let mut said = format!("{}: {}\n\n", text(&answer["verdict"]), text(&answer["sentence"]));
     let mut steps = Table::new(&["when", "node", "what", ""]);
     let first = items(&answer["steps"]).find_map(|step| step["at_ms"].as_u64()).unwrap_or_default();
     for step in items(&answer["steps"]) {
@@ -113,11 +111,7 @@ pub(crate) fn explanation(answer: &Value) -> String {
         let row = [text(&step["node"]), text(&step["what"]), text(&step["detail"])];
         steps.row([format!("+{at} ms")].into_iter().chain(row));
     }
-    said += &steps.to_string();
-    for silent in items(&answer["unanswered"]) {
-        said += &format!("node {} did not answer: its information is missing\n", text(silent));
-    }
-    said
+    explained(&text(&answer["verdict"]), &steps, answer)
 }
 
 /// Formats the explanation why somebody counts as present, or does not.
@@ -139,11 +133,21 @@ pub(crate) fn presence(answer: &Value) -> String {
             ]);
         }
     }
-    let mut said = format!("{verdict}: {}\n\n{table}", text(&answer["sentence"]));
+    explained(verdict, &table, answer)
+}
+
+/// Formats a verdict with its reason, its evidence, and the nodes that did not answer.
+fn explained(verdict: &str, table: &Table, answer: &Value) -> String {
+    let mut output = format!("{verdict}: {}\n\n{table}", text(&answer["sentence"]));
     for silent in items(&answer["unanswered"]) {
-        said += &format!("node {} did not answer: its information is missing\n", text(silent));
+        output += &format!("node {} did not answer: its information is missing\n", text(silent));
     }
-    said
+    output
+}
+
+/// Formats the receipt of a published message.
+pub(crate) fn published(receipt: &Value) -> String {
+    format!("published {}\n", text(&receipt["id"]))
 }
 
 /// Formats a licence.
@@ -152,15 +156,15 @@ pub(crate) fn license(license: &Value) -> String {
         return "no licence is in force: the number of nodes is unlimited, or limited to one\n"
             .to_owned();
     }
-    let mut said = String::new();
+    let mut output = String::new();
     for name in ["customer", "max_nodes", "id", "expires", "grace_days", "features", "cluster"] {
-        let said_of_it = match license[name].as_u64() {
+        let value = match license[name].as_u64() {
             Some(expires) if name == "expires" => Day(expires).to_string(),
             _ => text(&license[name]),
         };
-        said += &format!("{name:12}{said_of_it}\n");
+        output += &format!("{name:12}{value}\n");
     }
-    said
+    output
 }
 
 /// Returns how many messages were dropped, for all causes together.
@@ -177,5 +181,55 @@ fn duration(millis: u64) -> String {
         120..=7_199 => format!("{} min", seconds / 60),
         7_200..=172_799 => format!("{} h", seconds / 3_600),
         _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+/// A table with a heading.
+struct Table {
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    fn new(heading: &[&str]) -> Self {
+        Self { rows: vec![heading.iter().map(ToString::to_string).collect()] }
+    }
+
+    /// Adds a row. Control characters are replaced.
+    fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.rows.push(cells.into_iter().map(|cell| plain(&cell)).collect());
+    }
+}
+
+/// Replaces control characters, which a terminal could take for commands. Ids and topic names come from
+/// clients.
+pub(crate) fn plain(text: &str) -> String {
+    text.chars().map(|it| if it.is_control() { '?' } else { it }).collect()
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let columns = self.rows[0].len();
+        let width = |column: usize| {
+            let cells = self.rows.iter().filter_map(|row| row.get(column));
+            cells.map(|cell| cell.chars().count()).max().unwrap_or_default()
+        };
+        let widths: Vec<_> = (0..columns).map(width).collect();
+        for row in &self.rows {
+            let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
+            writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_align_and_control_characters_are_replaced() {
+        let mut table = Table::new(&["name", "n"]);
+        table.row(["/a\u{1b}[2J".to_owned(), "1".to_owned()]);
+        assert_eq!(table.to_string(), "name    n\n/a?[2J  1\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Operations that take long, followed to their end.
+//! The command `drain`, which follows a node until it has stopped.
 
 use std::{
     error::Error,
@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    api::{Api, Silence, encoded},
+    api::{Api, Unreachable, encoded},
     show,
 };
 
@@ -45,14 +45,14 @@ pub(crate) fn drain(
         match self::nodes(api) {
             Ok(nodes) => {
                 let Some(found) = find(&nodes, node) else { break };
-                let says = left(found);
+                let says = progress(found);
                 if !json && says != said {
                     writeln!(out, "{says}")?;
                 }
                 (silent, said) = (0, says);
             }
             Err(_) if silent < MAX_SILENT => silent += 1,
-            Err(error) if is_asked && error.is::<Silence>() => break,
+            Err(error) if is_asked && error.is::<Unreachable>() => break,
             Err(error) => {
                 let unknown = format!("cannot tell whether node {node} has stopped: {error}");
                 return Err(unknown.into());
@@ -76,16 +76,11 @@ fn find<'a>(nodes: &'a [Value], id: &str) -> Option<&'a Value> {
 }
 
 /// Describes how far a node's drain has got.
-fn left(node: &Value) -> String {
+fn progress(node: &Value) -> String {
+    let state = show::text(&node["state"]);
     match node["answered"].as_bool() {
-        Some(true) => {
-            format!(
-                "{}: {} sessions left",
-                show::text(&node["state"]),
-                show::text(&node["sessions"])
-            )
-        }
-        _ => format!("{}: does not answer", show::text(&node["state"])),
+        Some(true) => format!("{state}: {} sessions left", show::text(&node["sessions"])),
+        _ => format!("{state}: does not answer"),
     }
 }
 
