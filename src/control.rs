@@ -15,10 +15,10 @@ mod api;
 mod events;
 mod guard;
 mod page;
-mod patience;
 mod problem;
 mod server;
 mod service;
+mod throttle;
 mod tracker;
 
 use std::{

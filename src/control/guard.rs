@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
-use super::{events, patience::Queue, problem::Problem, server::Desk};
+use super::{problem::Problem, server::Desk, throttle::RequestQueue};
 use crate::server::{Origin, Slot};
 
 /// The header in which tools for Atmosphere send a token.
@@ -54,35 +54,11 @@ const OPERATE: &[&str] = &[
 /// Answers a request, or refuses it.
 pub(super) async fn admit(State(desk): State<Desk>, mut request: Request, next: Next) -> Response {
     let mut response = match check(&desk, &mut request) {
-        Ok(()) => in_turn(request, next).await,
+        Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
     harden(response.headers_mut());
     response
-}
-
-/// Answers a request when its turn comes among those with the same token. Event streams and requests
-/// without a token do not wait.
-async fn in_turn(mut request: Request, next: Next) -> Response {
-    let operator = request.extensions().get::<Operator>();
-    let operator = operator.filter(|_| !events::are_at(request.uri().path()));
-    let Some(queue) = operator.map(|operator| operator.queue.clone()) else {
-        return next.run(request).await;
-    };
-    match queue.turn().await {
-        Some(turn) => {
-            request.extensions_mut().insert(turn.clone());
-            let response = next.run(request).await;
-            drop(turn);
-            response
-        }
-        None => {
-            let why = "too many requests with this token are in progress; retry later";
-            let problem = Problem::new(StatusCode::TOO_MANY_REQUESTS, why);
-            let wait = [(header::RETRY_AFTER, HeaderValue::from_static("1"))];
-            (wait, problem).into_response()
-        }
-    }
 }
 
 fn check(desk: &Desk, request: &mut Request) -> Result<(), Problem> {
@@ -119,6 +95,7 @@ fn check(desk: &Desk, request: &mut Request) -> Result<(), Problem> {
         desk.note(&operator, &what, request.uri().path(), false, refused.detail());
         return Err(refused);
     }
+    request.extensions_mut().insert(operator.queue.clone());
     request.extensions_mut().insert(operator);
     Ok(())
 }
@@ -178,7 +155,7 @@ pub(super) struct Token {
     name: String,
     role: Role,
     hash: Digest,
-    queue: Queue,
+    queue: RequestQueue,
 }
 
 /// An operator whose token was accepted.
@@ -188,12 +165,12 @@ pub(super) struct Operator {
     pub(super) name: String,
     pub(super) role: Role,
     /// The queue of requests with the same token.
-    pub(super) queue: Queue,
+    pub(super) queue: RequestQueue,
 }
 
 impl Token {
     pub(super) fn new(name: String, role: Role, token: &str) -> Self {
-        Self { name, role, hash: hash(token), queue: Queue::default() }
+        Self { name, role, hash: hash(token), queue: RequestQueue::default() }
     }
 
     /// Returns the operator with the token `shown`. The time this takes does not depend on which token

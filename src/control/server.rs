@@ -13,9 +13,10 @@ use super::{
     Control, admin, api,
     events::{self, Events, license_event, node_event},
     guard::{self, Operator, Token},
-    page, patience,
+    page,
     problem::{self, Problem},
     service::Base,
+    throttle,
     tracker::{self, Tracker},
 };
 use crate::{
@@ -89,7 +90,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
                 "the path exists, but not for this method",
             )
         })
-        .layer(middleware::from_fn_with_state(node.client_tasks().clone(), patience::limit))
+        .layer(middleware::from_fn_with_state(node.client_tasks().clone(), throttle::limit))
         .layer(middleware::from_fn(problem::explain))
         .layer(middleware::from_fn_with_state(desk.clone(), guard::admit))
         .layer(middleware::from_fn(admin::name_errors))

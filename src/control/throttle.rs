@@ -10,7 +10,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use http::StatusCode;
+use http::{StatusCode, header};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::timeout,
@@ -21,21 +21,31 @@ use super::{events, guard, problem::Problem};
 use crate::hub::Tasks;
 
 /// Timeout of a request. It is longer than the timeout for answers of peers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers with an error when a request times out. Event streams have no timeout.
+/// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
+/// Event streams neither wait nor time out.
 pub(super) async fn limit(State(tasks): State<Tasks>, request: Request, next: Next) -> Response {
     if events::are_at(request.uri().path()) {
         return next.run(request).await;
     }
+    let mut permits = None;
+    if let Some(queue) = request.extensions().get::<RequestQueue>() {
+        permits = queue.acquire().await;
+        if permits.is_none() {
+            let why = "too many requests with this token are in progress; retry later";
+            let problem = Problem::new(StatusCode::TOO_MANY_REQUESTS, why);
+            return ([(header::RETRY_AFTER, "1")], problem).into_response();
+        }
+    }
     let late = || Problem::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
-    let answered = timeout(PATIENCE, answer(&tasks, request, next)).await;
+    let answered = timeout(TIMEOUT, answer(&tasks, permits, request, next)).await;
     answered.unwrap_or_else(|_| late().into_response())
 }
 
 /// Answers a request. One that changes something runs to its end, and is recorded in the audit log, even if
 /// the client disconnects.
-async fn answer(tasks: &Tasks, request: Request, next: Next) -> Response {
+async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next: Next) -> Response {
     if !guard::changes(&request) {
         return next.run(request).await;
     }
@@ -48,14 +58,13 @@ async fn answer(tasks: &Tasks, request: Request, next: Next) -> Response {
         Err(refusal) => return refusal.into_response(),
     };
     let request = Request::from_parts(parts, body);
-    let (tell, told) = oneshot::channel();
-    let turn = request.extensions().get::<Turn>().cloned();
+    let (sender, response) = oneshot::channel();
     tasks.spawn(Span::current(), async move {
-        let _ = tell.send(next.run(request).await);
-        drop(turn); // The token's turn is taken until then, even if the client has disconnected.
+        let _ = sender.send(next.run(request).await);
+        drop(permits); // The request counts until here, even if the client has disconnected.
     });
     let broken = || Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request failed");
-    told.await.unwrap_or_else(|_| broken().into_response())
+    response.await.unwrap_or_else(|_| broken().into_response())
 }
 
 /// Maximum number of requests with the same token that are answered at a time, not counting event streams.
@@ -67,34 +76,31 @@ const MAX_WAITING: usize = 64;
 
 /// The queue of the requests with one token. Cheap to clone: all clones share the queue.
 #[derive(Clone, Debug)]
-pub(super) struct Queue {
+pub(super) struct RequestQueue {
     places: Arc<Semaphore>,
     turns: Arc<Semaphore>,
 }
 
-/// A request's turn. It ends when all its clones are dropped.
-#[derive(Clone, Debug)]
-pub(super) struct Turn {
-    _permits: Arc<[OwnedSemaphorePermit; 2]>,
-}
+/// A request's place in the queue, and its right to run.
+type Permits = [OwnedSemaphorePermit; 2];
 
-impl Default for Queue {
+impl Default for RequestQueue {
     fn default() -> Self {
         let of = |permits| Arc::new(Semaphore::new(permits));
         Self { places: of(MAX_AT_ONCE + MAX_WAITING), turns: of(MAX_AT_ONCE) }
     }
 }
 
-impl Queue {
-    /// Waits for a turn. Returns `None` if too many requests wait.
+impl RequestQueue {
+    /// Waits until a request may run. Returns `None` if too many requests wait.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future leaves the queue.
-    pub(super) async fn turn(&self) -> Option<Turn> {
+    async fn acquire(&self) -> Option<Permits> {
         let place = Arc::clone(&self.places).try_acquire_owned().ok()?;
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok()?;
-        Some(Turn { _permits: Arc::new([place, turn]) })
+        Some([place, turn])
     }
 }
 
@@ -129,23 +135,23 @@ mod tests {
         }
         drop(asked);
         go_on.notify_one();
-        timeout(PATIENCE, done.notified()).await.expect("the change completes");
+        timeout(TIMEOUT, done.notified()).await.expect("the change completes");
     }
 
     #[test]
     fn requests_beyond_the_limits_wait_and_then_are_refused() {
-        let queue = Queue::default();
+        let queue = RequestQueue::default();
         let mut turns: Vec<_> =
-            (0..MAX_AT_ONCE).map(|_| queue.turn().now_or_never().unwrap().unwrap()).collect();
-        let mut waiting: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(queue.turn())).collect();
+            (0..MAX_AT_ONCE).map(|_| queue.acquire().now_or_never().unwrap().unwrap()).collect();
+        let mut waiting: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(queue.acquire())).collect();
         assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
-        assert!(queue.turn().now_or_never().unwrap().is_none(), "the queue is full");
+        assert!(queue.acquire().now_or_never().unwrap().is_none(), "the queue is full");
         turns.pop();
         assert!(
             (&mut waiting[0]).now_or_never().unwrap().is_some(),
             "the first that waited is next"
         );
         waiting.pop();
-        assert!(queue.turn().now_or_never().is_none(), "the queue has room again");
+        assert!(queue.acquire().now_or_never().is_none(), "the queue has room again");
     }
 }
