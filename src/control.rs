@@ -14,6 +14,7 @@ mod admin;
 mod api;
 mod events;
 mod guard;
+mod operator;
 mod page;
 mod problem;
 mod server;

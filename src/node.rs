@@ -48,7 +48,7 @@ use crate::{
 };
 
 #[cfg(feature = "control")]
-pub(crate) use self::{inspect::now_ms, question::Question, steering::Change};
+pub(crate) use {crate::cluster::AskError, inspect::now_ms, question::Question, steering::Change};
 
 use self::{audit::AuditLog, inspect::InspectionThrottle, steering::Hooks};
 pub use builder::{Builder, IntoAddress};
@@ -298,6 +298,11 @@ impl Node {
     /// Returns the log of what operators did on this node.
     pub(crate) fn audit_log(&self) -> &AuditLog {
         &self.inner.audit
+    }
+
+    /// Returns the licence in force, now and after each change. `None` if the node has no limit of nodes.
+    pub(crate) fn licenses(&self) -> Option<tokio::sync::watch::Receiver<Option<License>>> {
+        self.inner.mesh.licenses()
     }
 
     /// Returns the cluster's name.

@@ -9,10 +9,10 @@ mod feed;
 mod metrics;
 mod operations;
 
-use std::{num::NonZeroUsize, sync::Arc};
+use std::num::NonZeroUsize;
 
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     body::Body,
     extract::{Query, Request, State},
     middleware::Next,
@@ -21,13 +21,14 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tracing::Span;
 
-use self::broadcasters::Broadcasters;
-use super::{problem::Problem, server::Desk};
-use crate::report::{AuditEntry, SessionFilter, SessionReport, TopicReport};
+use super::{api::audit_entries, operator, problem::Problem, server::SharedState};
+use crate::{
+    node::Node,
+    report::{AuditEntry, SessionFilter, SessionReport, TopicReport},
+};
 
-pub(super) use feed::Feed;
+pub(super) use self::{broadcasters::Broadcasters, feed::Feed};
 
 /// Maximum number of items in a list.
 const MAX_ITEMS: NonZeroUsize = NonZeroUsize::new(1_000).expect("not zero");
@@ -47,17 +48,8 @@ const ABSENT: [&str; 10] = [
     "tasks",
 ];
 
-/// Returns all routes, and starts to send events to the tools that follow them.
-pub(super) fn routes(desk: &Desk) -> Router<Desk> {
-    let broadcasters = Arc::<Broadcasters>::default();
-    let (tasks, told) = (desk.node().client_tasks(), (desk.clone(), Arc::clone(&broadcasters)));
-    let stop = tasks.clone();
-    tasks.spawn(Span::current(), async move {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = feed::tell(&told.0, &told.1) => {}
-        }
-    });
+/// Returns all routes.
+pub(super) fn routes() -> Router<SharedState> {
     let routes = Router::new()
         .route("/api/admin/overview", get(overview))
         .route("/api/admin/broadcasters", get(broadcasters_of_all))
@@ -68,8 +60,7 @@ pub(super) fn routes(desk: &Desk) -> Router<Desk> {
         .route("/api/admin/metrics", get(metrics::nested))
         .route("/api/admin/metrics/all", get(metrics::all))
         .route("/api/admin/audit", get(audit))
-        .merge(operations::routes())
-        .layer(Extension(broadcasters));
+        .merge(operations::routes());
     let nothing = || get(async || Json(json!([])));
     ABSENT
         .iter()
@@ -89,16 +80,13 @@ pub(super) async fn name_errors(request: Request, next: Next) -> Response {
     response
 }
 
-async fn overview(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-) -> Json<Value> {
-    let cluster = desk.node().cluster_report().await;
+async fn overview(State(state): State<SharedState>) -> Json<Value> {
+    let cluster = state.node.cluster_report().await;
     let connections: usize = cluster.nodes.iter().map(|node| node.sessions).sum();
-    let listed = broadcasters.list(desk.node()).await.len();
+    let listed = state.broadcasters.list(&state.node).await.len();
     // A full list may be incomplete.
     let broadcasters = if listed < MAX_ITEMS.get() { listed } else { cluster.topics.max(listed) };
-    let node = desk.node().report();
+    let node = state.node.report();
     Json(json!({
         "status": "UP",
         "version": env!("CARGO_PKG_VERSION"),
@@ -112,35 +100,31 @@ async fn overview(
     }))
 }
 
-async fn broadcasters_of_all(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-) -> Json<Value> {
-    Json(broadcasters.list(desk.node()).await.iter().map(broadcaster_of).collect())
+async fn broadcasters_of_all(State(state): State<SharedState>) -> Json<Value> {
+    Json(state.broadcasters.list(&state.node).await.iter().map(broadcaster_of).collect())
 }
 
 /// Query parameter that selects a broadcaster.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Which {
+struct BroadcasterQuery {
     id: Option<String>,
 }
 
-impl Which {
+impl BroadcasterQuery {
     fn id(self) -> Result<String, Problem> {
         self.id.ok_or_else(|| Problem::invalid("missing 'id' parameter"))
     }
 }
 
 async fn broadcaster(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-    Query(which): Query<Which>,
+    State(state): State<SharedState>,
+    Query(query): Query<BroadcasterQuery>,
 ) -> Result<Json<Value>, Problem> {
-    let topic = broadcasters.find(desk.node(), &which.id()?)?;
-    let report = desk.node().topic_report(topic.name());
+    let topic = state.broadcasters.find(&state.node, &query.id()?)?;
+    let report = state.node.topic_report(topic.name());
     let mut found = broadcaster_of(&report.unwrap_or_else(|| broadcasters::unused(topic.name())));
-    let readers = desk.node().reader_reports(topic.name(), None, MAX_ITEMS).await;
+    let readers = state.node.reader_reports(topic.name(), None, MAX_ITEMS).await;
     let readers = readers.map(|page| page.items).unwrap_or_default();
     let readers = readers.iter().map(|reader| {
         let is_suspended = reader.state == "attached";
@@ -151,23 +135,23 @@ async fn broadcaster(
     Ok(Json(found))
 }
 
-async fn resources(State(desk): State<Desk>) -> Json<Value> {
+async fn resources(State(node): State<Node>) -> Json<Value> {
     let filter = SessionFilter::default();
-    let page = desk.node().session_reports(&filter, None, MAX_ITEMS).await;
+    let page = node.session_reports(&filter, None, MAX_ITEMS).await;
     let sessions = page.map(|page| page.items).unwrap_or_default();
     Json(sessions.iter().map(resource_of).collect())
 }
 
-async fn handlers(State(desk): State<Desk>) -> Json<Value> {
-    let routes = desk.node().report().routes;
+async fn handlers(State(node): State<Node>) -> Json<Value> {
+    let routes = node.report().routes;
     let handlers = routes.iter();
     let handlers =
         handlers.map(|route| json!({ "path": route.template, "className": route.handler }));
     Json(handlers.collect())
 }
 
-async fn interceptors(State(desk): State<Desk>) -> Json<Value> {
-    let filters = desk.node().report().filters;
+async fn interceptors(State(node): State<Node>) -> Json<Value> {
+    let filters = node.report().filters;
     let filters = filters.iter();
     Json(filters.map(|it| json!({ "className": it.name, "pattern": it.pattern })).collect())
 }
@@ -175,13 +159,16 @@ async fn interceptors(State(desk): State<Desk>) -> Json<Value> {
 /// Query parameter that limits the entries of the audit log.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Last {
+struct AuditQuery {
     /// Maximum number of entries, newest ones kept. Without it, all entries.
     limit: Option<usize>,
 }
 
-async fn audit(State(desk): State<Desk>, Query(Last { limit }): Query<Last>) -> Json<Value> {
-    let (entries, _) = desk.audit_entries().await;
+async fn audit(
+    State(node): State<Node>,
+    Query(AuditQuery { limit }): Query<AuditQuery>,
+) -> Json<Value> {
+    let (entries, _) = audit_entries(&node).await;
     let skipped = limit.map_or(0, |limit| entries.len().saturating_sub(limit));
     let entries = entries[skipped..].iter().map(|entry| {
         let detail = Some(&entry.detail).filter(|detail| !detail.is_empty());
@@ -200,11 +187,11 @@ async fn audit(State(desk): State<Desk>, Query(Last { limit }): Query<Last>) -> 
 /// Returns Atmosphere's name for an operator's action.
 fn action_of(entry: &AuditEntry) -> &str {
     match &*entry.what {
-        "close a session" => "disconnect",
-        operations::DESTROY => "destroy_broadcaster",
-        "publish to a topic" => "broadcast",
-        "resume a session" => "resume",
-        "send to a session" => "unicast",
+        operator::CLOSE_SESSION => "disconnect",
+        operator::EMPTY_TOPIC => "destroy_broadcaster",
+        operator::PUBLISH => "broadcast",
+        operator::RESUME_SESSION => "resume",
+        operator::SEND => "unicast",
         what => what,
     }
 }

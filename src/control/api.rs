@@ -3,20 +3,19 @@
 mod audit;
 mod bridges;
 mod cluster;
-mod messages;
+mod explain;
 mod nodes;
-mod people;
 mod sessions;
 mod topics;
 
-use std::num::NonZeroUsize;
+use std::{fmt::Display, num::NonZeroUsize, str::FromStr};
 
 use axum::{Json, Router, routing::get};
 use serde::Deserialize;
 use utoipa::{
-    IntoParams, PartialSchema, ToSchema,
+    IntoParams, OpenApi, PartialSchema, ToSchema,
     openapi::{
-        OpenApi, Ref, RefOr, ResponseBuilder, Server,
+        Ref, RefOr, ResponseBuilder, Server,
         content::ContentBuilder,
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
@@ -25,24 +24,36 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::{
     problem::{self, Problem},
-    server::Desk,
+    server::SharedState,
 };
 
-/// Returns all routes of the API.
-pub(super) fn routes() -> OpenApiRouter<Desk> {
-    OpenApiRouter::new()
+pub(super) use audit::audit_entries;
+
+/// The head of the API's description.
+#[derive(OpenApi)]
+#[openapi(info(
+    title = "Tower Control",
+    description = "Monitors and controls a cluster. Every node answers for the whole cluster.",
+))]
+struct Description;
+
+/// Returns all routes of the API below `base`, including the one for its OpenAPI description.
+pub(super) fn routes(base: &str) -> Router<SharedState> {
+    let (routes, mut api) = OpenApiRouter::with_openapi(Description::openapi())
         .merge(audit::routes())
         .merge(bridges::routes())
         .merge(cluster::routes())
-        .merge(messages::routes())
+        .merge(explain::routes())
         .merge(nodes::routes())
-        .merge(people::routes())
         .merge(sessions::routes())
         .merge(topics::routes())
+        .split_for_parts();
+    describe(&mut api, base);
+    routes.route("/api/v1/openapi.json", get(async move || Json(api)))
 }
 
-/// Completes the OpenAPI description of the API below `base`, and returns the route that serves it.
-pub(super) fn description(mut api: OpenApi, base: &str) -> Router<Desk> {
+/// Completes the OpenAPI description of the API below `base`.
+fn describe(api: &mut utoipa::openapi::OpenApi, base: &str) {
     api.servers = (!base.is_empty()).then(|| vec![Server::new(base)]);
     let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     let components = api.components.get_or_insert_default();
@@ -71,7 +82,11 @@ pub(super) fn description(mut api: OpenApi, base: &str) -> Router<Desk> {
             responses.insert("default".to_owned(), refusal.clone().into());
         }
     }
-    Router::new().route("/api/v1/openapi.json", get(async move || Json(api)))
+}
+
+/// Parses the id of a session or a message.
+fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
+    text.parse().map_err(Problem::invalid)
 }
 
 /// Default number of items on a page.
@@ -100,7 +115,7 @@ impl Paging {
     }
 
     /// Returns where the page begins.
-    fn after<T: std::str::FromStr>(&self) -> Result<Option<T>, Problem> {
+    fn after<T: FromStr>(&self) -> Result<Option<T>, Problem> {
         let after = self.after.as_deref().map(str::parse).transpose();
         after.map_err(|_| Self::wrong())
     }

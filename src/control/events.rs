@@ -6,9 +6,10 @@
 use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
 use serde::Serialize;
+use tokio::sync::broadcast::error::RecvError;
 use tracing::{Span, warn};
 
-use super::admin::Feed;
+use super::{admin::Feed, server::SharedState};
 use crate::{
     app::{
         handler::{AnyHandler, Handler},
@@ -20,9 +21,9 @@ use crate::{
     id::{NodeId, TopicName},
     license::License,
     message::Message,
-    node::Node,
-    proto::{Close, CloseCode, Limits, LogLimits, NodeEvent},
-    report::{EventReport, detachment_name, end_of},
+    node::{Node, now_ms},
+    proto::{Close, CloseCode, Limits, LogLimits, MemberEvent, NodeEvent},
+    report::{AuditEntry, EventReport, detachment_name, end_of},
     server::{
         Admission, Bodies, Hosts, Reception, Room, Server, Subprotocols, service::NodeService,
     },
@@ -35,7 +36,7 @@ pub(super) const PATH: &str = "/api/v1/events";
 pub(super) const ATMOSPHERE_PATH: &str = "/atmosphere/admin/events";
 
 /// Returns whether a path is that of an event stream, whose answer never ends.
-pub(super) fn are_at(path: &str) -> bool {
+pub(super) fn is_stream(path: &str) -> bool {
     path == PATH || path == ATMOSPHERE_PATH
 }
 
@@ -50,14 +51,12 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 /// is removed, so that nobody can block others by reconnecting again and again.
 const MAX_FOLLOWERS: usize = 256;
 
-/// The event streams of a node. Cheap to clone.
-#[derive(Clone)]
+/// The publishing side of a node's event streams.
 pub(super) struct Events {
     topic: Topic,
     /// The topic of Atmosphere's tools, and the handler that counts messages for them.
     tools: Topic,
     feed: Arc<Feed>,
-    service: NodeService,
 }
 
 /// Handler of the operators who follow the events. They may not send anything.
@@ -70,12 +69,12 @@ impl Handler for Followers {
 }
 
 impl Events {
-    /// Creates the event streams of `node`, for requests to one of `hosts`.
+    /// Creates the event streams of `node`, and the service that serves them for `hosts`.
     ///
     /// The hub has the node's id, which is new at each start. So a client with a position from before the
     /// start, or from another node, receives all recent events that are kept, even those from before
     /// anybody followed.
-    pub(super) fn new(node: &Node, hosts: Hosts) -> Self {
+    pub(super) fn new(node: &Node, hosts: Hosts) -> (Self, NodeService) {
         let (tasks, feed) = (node.client_tasks(), Arc::new(Feed::new(node.clone())));
         let routes: [(_, Arc<dyn AnyHandler>); 2] =
             [(PATH, Arc::new(Followers)), (ATMOSPHERE_PATH, feed.clone())];
@@ -117,35 +116,54 @@ impl Events {
             Topic::new(name, Arc::clone(&hub))
         };
         let service = NodeService::http(Arc::new(server));
-        Self { topic: topic(PATH), tools: topic(ATMOSPHERE_PATH), feed, service }
+        (Self { topic: topic(PATH), tools: topic(ATMOSPHERE_PATH), feed }, service)
     }
 
-    /// Returns the service that serves both streams.
-    pub(super) fn service(&self) -> NodeService {
-        self.service.clone()
+    /// Publishes the events of both streams, until the node shuts down.
+    pub(super) async fn run(self, state: SharedState) {
+        let node = &state.node;
+        let sources = futures_util::future::join4(
+            self.forward_events(node),
+            self.forward_licenses(node),
+            state.tracker.run(node, &self.topic),
+            self.feed.run(&state.broadcasters, &self.tools),
+        );
+        tokio::select! {
+            () = node.client_tasks().cancelled() => {}
+            _ = sources => {}
+        }
     }
 
-    /// Sends an event to all who follow.
-    pub(super) async fn tell(&self, event: &impl Serialize) {
-        publish(&self.topic, event).await;
+    async fn forward_events(&self, node: &Node) {
+        let mut members = node.member_events();
+        let mut events = node.events();
+        let mut audit = node.audit_log().follow();
+        loop {
+            let event = tokio::select! {
+                event = members.next() => event.as_ref().map(member_event),
+                event = events.next() => event.map(|event| node_event(node.id(), event)),
+                entry = audit.recv() => match entry {
+                    Err(RecvError::Lagged(_)) => continue,
+                    entry => entry.ok().map(audit_event),
+                },
+            };
+            let Some(event) = event else { return };
+            publish(&self.topic, &event).await;
+        }
     }
 
-    /// Sends an event to Atmosphere's tools.
-    pub(super) async fn tell_tools(&self, event: &impl Serialize) {
-        publish(&self.tools, event).await;
-    }
-
-    /// Returns whether Atmosphere's tools follow.
-    pub(super) fn are_read_by_tools(&self) -> bool {
-        self.tools.is_read()
-    }
-
-    pub(super) fn feed(&self) -> &Feed {
-        &self.feed
+    async fn forward_licenses(&self, node: &Node) {
+        let Some(mut licenses) = node.licenses() else { return };
+        licenses.mark_unchanged();
+        while licenses.changed().await.is_ok() {
+            let event = license_event(node.id(), licenses.borrow_and_update().as_ref());
+            publish(&self.topic, &event).await;
+        }
     }
 }
 
-async fn publish(topic: &Topic, event: &impl Serialize) {
+/// Sends an event to all who follow a stream.
+pub(super) async fn publish(topic: &Topic, event: &impl Serialize) {
     let Ok(text) = serde_json::to_string(event) else { return };
     if let Err(error) = topic.publish(text).await {
         warn!(%error, "event not published");
@@ -153,7 +171,7 @@ async fn publish(topic: &Topic, event: &impl Serialize) {
 }
 
 /// Reports what happened on node `own`, or what it learned from other nodes.
-pub(super) fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
+fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
     match event {
         NodeEvent::SessionAttached { session, node, path, resumed } => {
             let detail = if resumed { format!("back at {path}") } else { format!("at {path}") };
@@ -178,7 +196,7 @@ pub(super) fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
 }
 
 /// Reports that node `own` has another licence, or none.
-pub(super) fn license_event(own: NodeId, license: Option<&License>) -> EventReport {
+fn license_event(own: NodeId, license: Option<&License>) -> EventReport {
     match license.map(License::grant) {
         Some(grant) => {
             let detail = format!("{}: {} nodes", grant.customer, grant.max_nodes);
@@ -188,10 +206,34 @@ pub(super) fn license_event(own: NodeId, license: Option<&License>) -> EventRepo
     }
 }
 
-fn report(kind: &str, node: NodeId, subject: impl ToString, detail: impl ToString) -> EventReport {
+fn audit_event(entry: AuditEntry) -> EventReport {
+    let AuditEntry { node, who, what, target, done, detail, .. } = entry;
+    let result = if done { "done" } else { "refused" };
+    report("audit", node, target, format!("{who}: {what}: {result} {detail}").trim_end())
+}
+
+fn member_event(event: &MemberEvent) -> EventReport {
+    let (kind, member) = match event {
+        MemberEvent::Joined(member) => ("node.joined", member),
+        MemberEvent::Draining(member) => ("node.draining", member),
+        MemberEvent::Left(member) => ("node.left", member),
+        MemberEvent::Died(member) => ("node.died", member),
+        MemberEvent::Replaced(member) => ("node.replaced", member),
+        _ => return report("node.missed", "", "", event),
+    };
+    report(kind, member.id, member.addr, event)
+}
+
+/// Returns an event that happens now.
+pub(super) fn report(
+    kind: &str,
+    node: impl ToString,
+    subject: impl ToString,
+    detail: impl ToString,
+) -> EventReport {
     EventReport {
         kind: kind.to_owned(),
-        at_ms: 0,
+        at_ms: now_ms(),
         node: node.to_string(),
         subject: subject.to_string(),
         detail: detail.to_string(),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
-use super::{problem::Problem, server::Desk, throttle::RequestQueue};
+use super::{operator::Operator, problem::Problem, server::SharedState, throttle::RequestQueue};
 use crate::server::{Origin, Slot};
 
 /// The header in which tools for Atmosphere send a token.
@@ -52,8 +52,12 @@ const OPERATE: &[&str] = &[
 ];
 
 /// Answers a request, or refuses it.
-pub(super) async fn admit(State(desk): State<Desk>, mut request: Request, next: Next) -> Response {
-    let mut response = match check(&desk, &mut request) {
+pub(super) async fn admit(
+    State(state): State<SharedState>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match check(&state, &mut request) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
@@ -61,10 +65,10 @@ pub(super) async fn admit(State(desk): State<Desk>, mut request: Request, next: 
     response
 }
 
-fn check(desk: &Desk, request: &mut Request) -> Result<(), Problem> {
+fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
     let local = request.extensions().get::<Slot>().and_then(|slot| slot.local);
-    let hosts = desk.hosts().check(request.uri(), request.headers(), local);
+    let hosts = state.hosts.check(request.uri(), request.headers(), local);
     hosts.map_err(|host| {
         let why = format!("host {host:?} is not allowed; `Control::allow_host` adds hosts");
         Problem::new(StatusCode::MISDIRECTED_REQUEST, why)
@@ -79,11 +83,12 @@ fn check(desk: &Desk, request: &mut Request) -> Result<(), Problem> {
         return Ok(());
     }
     let unknown = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
-    let shown = shown(request, changes)
+    let shown = token_of(request, changes)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
-    let operator = Token::find(desk.tokens(), &shown).ok_or_else(|| {
+    let token = Token::find(&state.tokens, &shown).ok_or_else(|| {
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
+    let operator = Operator { name: token.name.clone(), role: token.role, state: state.clone() };
     let needed = match changes {
         false => Role::Read,
         true if OPERATE.contains(&&*matched) => Role::Operate,
@@ -92,10 +97,9 @@ fn check(desk: &Desk, request: &mut Request) -> Result<(), Problem> {
     if operator.role < needed {
         let refused = forbidden(&format!("this requires the role {needed:?}"));
         let what = format!("{} {matched}", request.method());
-        desk.note(&operator, &what, request.uri().path(), false, refused.detail());
-        return Err(refused);
+        return operator.record(&what, request.uri().path(), None, Err(refused));
     }
-    request.extensions_mut().insert(operator.queue.clone());
+    request.extensions_mut().insert(token.queue.clone());
     request.extensions_mut().insert(operator);
     Ok(())
 }
@@ -106,7 +110,7 @@ pub(super) fn changes(request: &Request) -> bool {
 }
 
 /// Returns the token that a request carries.
-fn shown(request: &Request, changes: bool) -> Option<String> {
+fn token_of(request: &Request, changes: bool) -> Option<String> {
     if let Some(shown) = request.headers().get(header::AUTHORIZATION) {
         let (scheme, token) = shown.to_str().ok()?.split_once(' ')?;
         return scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned());
@@ -158,29 +162,16 @@ pub(super) struct Token {
     queue: RequestQueue,
 }
 
-/// An operator whose token was accepted.
-#[derive(Clone, Debug)]
-pub(super) struct Operator {
-    /// The operator's name in the audit log.
-    pub(super) name: String,
-    pub(super) role: Role,
-    /// The queue of requests with the same token.
-    pub(super) queue: RequestQueue,
-}
-
 impl Token {
     pub(super) fn new(name: String, role: Role, token: &str) -> Self {
         Self { name, role, hash: hash(token), queue: RequestQueue::default() }
     }
 
-    /// Returns the operator with the token `shown`. The time this takes does not depend on which token
-    /// matches.
-    pub(super) fn find(tokens: &[Self], shown: &str) -> Option<Operator> {
+    /// Finds the token that a request carries. The time this takes does not depend on which one matches.
+    pub(super) fn find<'a>(tokens: &'a [Self], shown: &str) -> Option<&'a Self> {
         let shown = hash(shown);
         let is_it = |token: &&Self| bool::from(token.hash.as_ref().ct_eq(shown.as_ref()));
-        let found = tokens.iter().filter(is_it).max_by_key(|token| token.role)?;
-        let Self { name, role, queue, .. } = found.clone();
-        Some(Operator { name, role, queue })
+        tokens.iter().filter(is_it).max_by_key(|token| token.role)
     }
 }
 

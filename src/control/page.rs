@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ring::digest;
 
-use super::{problem::Problem, server::Desk};
+use super::{problem::Problem, server::SharedState};
 use crate::server::responses;
 
 /// A file of the console.
@@ -85,8 +85,9 @@ pub(super) fn below(base: &str) -> File {
 }
 
 /// Returns the routes `/` and `/console/{file}`, which need no token.
-pub(super) fn routes() -> Router<Desk> {
-    let page = async |State(desk): State<Desk>, headers: HeaderMap| desk.page().answer(&headers);
+pub(super) fn routes() -> Router<SharedState> {
+    let page =
+        async |State(state): State<SharedState>, headers: HeaderMap| state.page.answer(&headers);
     let named = async |Path(name): Path<String>, headers: HeaderMap| answer(&name, &headers);
     Router::new()
         .route("/", get(page))

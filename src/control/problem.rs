@@ -70,9 +70,9 @@ pub(super) async fn explain(request: Request, next: Next) -> Response {
     if !is_refusal || !headers.get(header::CONTENT_TYPE).is_some_and(is_plain) {
         return response;
     }
-    let said = axum::body::to_bytes(response.into_body(), MAX_DETAIL_BYTES).await;
-    let said = said.unwrap_or_default();
-    Problem::new(status, String::from_utf8_lossy(&said)).into_response()
+    let text = axum::body::to_bytes(response.into_body(), MAX_DETAIL_BYTES).await;
+    let text = text.unwrap_or_default();
+    Problem::new(status, String::from_utf8_lossy(&text)).into_response()
 }
 
 impl IntoResponse for Problem {

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
 /// Event streams neither wait nor time out.
 pub(super) async fn limit(State(tasks): State<Tasks>, request: Request, next: Next) -> Response {
-    if events::are_at(request.uri().path()) {
+    if events::is_stream(request.uri().path()) {
         return next.run(request).await;
     }
     let mut permits = None;

@@ -8,8 +8,11 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::time::MissedTickBehavior;
 
+use super::events::{publish, report};
 use crate::{
+    app::topic::Topic,
     id::SessionId,
     node::Node,
     report::{EventReport, SessionDetails},
@@ -19,7 +22,7 @@ use crate::{
 const MAX_TRACKED: usize = 64;
 
 /// How often to check sessions, and how many each time: at most 16 checks a second.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOKED_AT: usize = 4;
 
 /// The tracked sessions of a node. Each session's steps are reported as events. A session is checked four
@@ -66,11 +69,23 @@ impl Tracker {
         self.0.lock().sessions.contains_key(&session)
     }
 
+    /// Publishes the steps of the tracked sessions to `topic`. Never returns.
+    pub(super) async fn run(&self, node: &Node, topic: &Topic) {
+        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            for event in self.look(node).await {
+                publish(topic, &event).await;
+            }
+        }
+    }
+
     /// Returns the steps of the sessions whose turn it is, since their last check. Sessions that have ended
     /// are no longer tracked.
-    pub(super) async fn look(&self, node: &Node) -> Vec<EventReport> {
+    async fn look(&self, node: &Node) -> Vec<EventReport> {
         let looks = self.turn().into_iter().map(async |(session, before)| {
-            let now = see(node, session, before.as_ref()).await;
+            let now = current_state(node, session, before.as_ref()).await;
             (session, before, now)
         });
         let mut events = Vec::new();
@@ -78,13 +93,7 @@ impl Tracker {
             let sessions = &mut self.0.lock().sessions;
             let Some(last) = sessions.get_mut(&session) else { continue };
             for detail in steps(before.as_ref(), now.as_ref()) {
-                events.push(EventReport {
-                    kind: "session.step".to_owned(),
-                    node: node.id().to_string(),
-                    subject: session.to_string(),
-                    detail,
-                    ..EventReport::default()
-                });
+                events.push(report("session.step", node.id(), session, detail));
             }
             match now {
                 Some(now) => *last = Some(now),
@@ -110,7 +119,7 @@ impl Tracker {
 
 /// Returns the current state of a session. Asks the session's node about the connection only if the client
 /// has connected since the last check.
-async fn see(
+async fn current_state(
     node: &Node,
     session: SessionId,
     before: Option<&SessionDetails>,

@@ -1,4 +1,4 @@
-//! The streams of events that a node offers: of sessions and topics, of members, and of licences.
+//! The streams of events that a node offers: of sessions and topics, and of members.
 
 use std::{
     future::poll_fn,
@@ -9,21 +9,16 @@ use std::{
 
 use futures_core::Stream;
 use tokio::sync::broadcast::{self, error::RecvError};
-#[cfg(feature = "control")]
-use tokio::sync::watch;
 use tokio_util::sync::ReusableBoxFuture;
 
 use super::Node;
 use crate::proto::{MemberEvent, NodeEvent};
 
-#[cfg(feature = "control")]
-use crate::license::License;
-
 /// The events that a node observes, one after the other.
 ///
 /// This type is also a [`Stream`], which ends once the node has been shut down.
 #[derive(Debug)]
-pub struct NodeEvents(Following<NodeEvent>);
+pub struct NodeEvents(EventReceiver<NodeEvent>);
 
 impl NodeEvents {
     /// Waits for the next event. Returns `None` once the node has been shut down.
@@ -51,34 +46,7 @@ impl Node {
     /// Returns the events from now on: of the sessions of the whole cluster, as this node hears of them,
     /// and of the topics and messages of this node. This costs nothing while nobody follows.
     pub fn events(&self) -> NodeEvents {
-        NodeEvents(Following::new(self.inner.hub.follow()))
-    }
-
-    /// Returns the changes of the licence that is in force.
-    #[cfg(feature = "control")]
-    pub(crate) fn licenses(&self) -> Licenses {
-        let mut licenses = self.inner.mesh.licenses();
-        licenses.as_mut().into_iter().for_each(watch::Receiver::mark_unchanged);
-        Licenses(licenses)
-    }
-}
-
-/// The changes of the licence that is in force.
-#[cfg(feature = "control")]
-pub(crate) struct Licenses(Option<watch::Receiver<Option<License>>>);
-
-#[cfg(feature = "control")]
-impl Licenses {
-    /// Waits until the licence in force changes, and returns the new one. Returns `None` once the node has
-    /// been shut down.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future misses no change.
-    pub(crate) async fn next(&mut self) -> Option<Option<License>> {
-        let Some(licenses) = &mut self.0 else { return std::future::pending().await };
-        licenses.changed().await.ok()?;
-        Some(licenses.borrow_and_update().clone())
+        NodeEvents(EventReceiver::new(self.inner.hub.follow()))
     }
 }
 
@@ -87,22 +55,22 @@ impl Licenses {
 /// A receiver can only be polled by the future that borrows it, and forgets its waker when that future is
 /// dropped. So this type keeps a future that owns the receiver and returns it.
 #[derive(Debug)]
-pub(super) struct Following<T>(ReusableBoxFuture<'static, Received<T>>);
+struct EventReceiver<T>(ReusableBoxFuture<'static, Received<T>>);
 
 // A panic can leave no half of an event behind: the future is replaced as a whole.
-impl<T> UnwindSafe for Following<T> {}
-impl<T> RefUnwindSafe for Following<T> {}
+impl<T> UnwindSafe for EventReceiver<T> {}
+impl<T> RefUnwindSafe for EventReceiver<T> {}
 
 type Received<T> = (Result<T, RecvError>, broadcast::Receiver<T>);
 
-impl<T: Clone + Send + 'static> Following<T> {
-    pub(super) fn new(receiver: broadcast::Receiver<T>) -> Self {
+impl<T: Clone + Send + 'static> EventReceiver<T> {
+    fn new(receiver: broadcast::Receiver<T>) -> Self {
         Self(ReusableBoxFuture::new(receive(receiver)))
     }
 
     /// Returns the next event, or the result of `missed` with the number of events that were missed.
     /// Returns `None` once nobody can send any more.
-    pub(super) fn poll_next(
+    fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
         missed: impl FnOnce(u64) -> T,
@@ -125,11 +93,11 @@ async fn receive<T: Clone>(mut receiver: broadcast::Receiver<T>) -> Received<T> 
 ///
 /// This type is also a [`Stream`], which ends once the node has been shut down.
 #[derive(Debug)]
-pub struct MemberEvents(Following<MemberEvent>);
+pub struct MemberEvents(EventReceiver<MemberEvent>);
 
 impl MemberEvents {
     pub(crate) fn new(events: broadcast::Receiver<MemberEvent>) -> Self {
-        Self(Following::new(events))
+        Self(EventReceiver::new(events))
     }
 
     /// Waits for the next event. Returns `None` once the node has been shut down.
@@ -162,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn next_and_the_stream_return_events_in_order() {
         let (sender, receiver) = broadcast::channel(2);
-        let mut events = NodeEvents(Following::new(receiver));
+        let mut events = NodeEvents(EventReceiver::new(receiver));
         assert_eq!(events.next().now_or_never(), None, "nothing has happened");
         assert_eq!(StreamExt::next(&mut events).now_or_never(), None, "nothing has happened");
         for count in 1..=2 {

@@ -18,13 +18,13 @@ use crate::{
 const MAX_DESTROYED: usize = 1_024;
 
 /// How long to wait until this node knows that all sessions have left a topic, and how often to check.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The broadcasters of a node, without the destroyed ones. A destroyed broadcaster returns once a session
 /// joins it.
 #[derive(Debug, Default)]
-pub(super) struct Broadcasters {
+pub(in crate::control) struct Broadcasters {
     destroyed: Mutex<BTreeSet<TopicName>>,
 }
 
@@ -68,7 +68,7 @@ impl Broadcasters {
             }
         };
         // After a timeout, either a session has joined again, or a node does not answer.
-        let _ = tokio::time::timeout(PATIENCE, is_left).await;
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, is_left).await;
         let mut destroyed = self.destroyed.lock();
         destroyed.insert(topic.name().clone());
         if destroyed.len() > MAX_DESTROYED {

@@ -8,13 +8,10 @@ use tokio::{
     time::MissedTickBehavior,
 };
 
-use super::{MAX_ITEMS, action_of, broadcasters::Broadcasters, operations::DESTROY};
+use super::{MAX_ITEMS, action_of, broadcasters::Broadcasters};
 use crate::{
-    app::{handler::Handler, session::Session},
-    control::{
-        events::{self, Events},
-        server::Desk,
-    },
+    app::{handler::Handler, session::Session, topic::Topic},
+    control::{events, operator::EMPTY_TOPIC},
     message::Message,
     node::{Node, now_ms},
     proto::{Close, CloseCode, CloseReason, NodeEvent},
@@ -27,8 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Maximum number of events that wait to be sent. At the limit, further events are dropped.
 const MAX_WAITING: usize = 1_000;
 
-/// Number of messages that each topic has had.
-type Counts = BTreeMap<String, u64>;
+/// For each topic, how many messages it has had and how many sessions it has.
+type Counts = BTreeMap<String, (u64, usize)>;
 
 /// Handler of the clients that follow the events. They may not send anything. Messages published before the
 /// first client connected are not reported.
@@ -42,7 +39,7 @@ impl Handler for Feed {
         session.join(events::ATMOSPHERE_PATH).await?;
         let mut counted = self.counted.lock().await;
         if counted.is_none() {
-            *counted = Some(self.count().await.0);
+            *counted = Some(self.count().await);
         }
         Ok(())
     }
@@ -57,30 +54,62 @@ impl Feed {
         Self { node, counted: Mutex::default() }
     }
 
-    /// Returns how many messages each topic has had, and how many sessions it has.
-    async fn count(&self) -> (Counts, BTreeMap<String, usize>) {
+    /// Publishes events to `stream` while clients follow it, until the node has shut down.
+    pub(in crate::control) async fn run(&self, broadcasters: &Broadcasters, stream: &Topic) {
+        let mut events = self.node.events();
+        let mut audit = self.node.audit_log().follow();
+        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut waiting = Vec::new();
+        loop {
+            let new = tokio::select! {
+                event = events.next() => event.map(|event| of_node(broadcasters, &event)),
+                entry = audit.recv() => match entry {
+                    Err(RecvError::Lagged(_)) => continue,
+                    entry => entry.ok().as_ref().map(of_operator),
+                },
+                _ = ticks.tick() => {
+                    broadcasters.destroyed(&self.node); // Forgets the ones in use again.
+                    self.flush(stream, take(&mut waiting)).await;
+                    continue;
+                }
+            };
+            let Some(new) = new else { return };
+            waiting.extend(new);
+            waiting.truncate(MAX_WAITING);
+        }
+    }
+
+    /// Publishes the waiting events and those about new messages, if any client follows.
+    async fn flush(&self, stream: &Topic, mut waiting: Vec<Value>) {
+        let Some(published) = self.published(stream).await else { return };
+        name_transports(&self.node, &mut waiting).await;
+        for event in waiting.into_iter().chain(published) {
+            events::publish(stream, &event).await;
+        }
+    }
+
+    async fn count(&self) -> Counts {
         let topics = self.node.topic_reports("", None, MAX_ITEMS).await.items;
-        let counts = topics.iter().map(|it| (it.name.clone(), it.accounting.accepted));
-        (counts.collect(), topics.iter().map(|it| (it.name.clone(), it.sessions)).collect())
+        topics.into_iter().map(|it| (it.name, (it.accounting.accepted, it.sessions))).collect()
     }
 
     /// Returns one event for each topic with new messages since the last call. `None` if no client follows.
-    async fn published(&self, events: &Events) -> Option<Vec<Value>> {
+    async fn published(&self, stream: &Topic) -> Option<Vec<Value>> {
         let mut counted = self.counted.lock().await;
         // A new client joins first, and then counts under this lock.
-        if !events.are_read_by_tools() {
+        if !stream.is_read() {
             *counted = None;
             return None;
         }
-        let (counts, sessions) = self.count().await;
+        let counts = self.count().await;
         let before = counted.replace(counts.clone()).unwrap_or_else(|| counts.clone());
         let mut published = Vec::new();
-        for (topic, count) in counts {
+        for (topic, (count, resources)) in counts {
             // A topic that was forgotten in between is counted from 0 again.
-            let known = before.get(&topic).copied().filter(|before| *before <= count);
+            let known = before.get(&topic).map(|it| it.0).filter(|before| *before <= count);
             let messages = count - known.unwrap_or_default();
             if messages > 0 {
-                let resources = sessions.get(&topic);
                 let details = json!({
                     "broadcasterId": topic,
                     "resourceCount": resources,
@@ -93,53 +122,15 @@ impl Feed {
     }
 }
 
-/// Sends events to the clients that follow them, until the node has shut down.
-pub(super) async fn tell(desk: &Desk, broadcasters: &Broadcasters) {
-    let (mut events, mut audit) = (desk.node().events(), desk.node().audit_log().follow());
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut waiting = Vec::new();
-    loop {
-        let told = tokio::select! {
-            event = events.next() => match event {
-                Some(event) => of_node(broadcasters, &event),
-                None => return,
-            },
-            entry = audit.recv() => match entry {
-                Ok(entry) => of_operator(&entry),
-                Err(RecvError::Lagged(_)) => continue,
-                Err(RecvError::Closed) => return,
-            },
-            _ = looks.tick() => {
-                broadcasters.destroyed(desk.node()); // Forgets the ones in use again.
-                publish(desk, take(&mut waiting)).await;
-                continue;
-            }
-        };
-        let room = MAX_WAITING - waiting.len();
-        waiting.extend(told.into_iter().take(room));
-    }
-}
-
-async fn publish(desk: &Desk, mut told: Vec<Value>) {
-    let events = desk.events();
-    let Some(published) = events.feed().published(events).await else { return };
-    name_transports(desk.node(), &mut told).await;
-    told.extend(published);
-    for event in told {
-        events.tell_tools(&event).await;
-    }
-}
-
 /// Adds the transport to each event about a new connection, as the client's node reports it.
-async fn name_transports(node: &Node, told: &mut [Value]) {
+async fn name_transports(node: &Node, events: &mut [Value]) {
     let session_of = |event: &Value| {
         Some((event["node"].as_str()?.parse().ok()?, event["uuid"].as_str()?.to_owned()))
     };
     let sessions =
-        told.iter().filter(|it| it["type"] == CONNECTED).filter_map(session_of).collect();
+        events.iter().filter(|it| it["type"] == CONNECTED).filter_map(session_of).collect();
     let (connections, _) = node.connections_of(sessions).await;
-    for event in told.iter_mut().filter(|event| event["type"] == CONNECTED) {
+    for event in events.iter_mut().filter(|event| event["type"] == CONNECTED) {
         let connection = event["uuid"].as_str().and_then(|id| connections.get(id));
         event["transport"] = json!(connection.map_or("undefined", |it| &it.transport));
     }
@@ -149,9 +140,9 @@ async fn name_transports(node: &Node, told: &mut [Value]) {
 const CONNECTED: &str = "ResourceConnected";
 
 fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
-    let told = |kind, details| vec![event(kind, now_ms(), details)];
+    let one = |kind, details| vec![event(kind, now_ms(), details)];
     match happened {
-        NodeEvent::SessionAttached { session, node, path, .. } => told(
+        NodeEvent::SessionAttached { session, node, path, .. } => one(
             CONNECTED,
             json!({
                 "uuid": session.to_string(), "broadcaster": path, "node": node.to_string(),
@@ -162,16 +153,14 @@ fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
         NodeEvent::SessionClosed { session, reason, .. } => {
             let is_ours = *reason == CloseReason::Application;
             let reason = if is_ours { "application" } else { "client" };
-            told("ResourceDisconnected", json!({ "uuid": session.to_string(), "reason": reason }))
+            one("ResourceDisconnected", json!({ "uuid": session.to_string(), "reason": reason }))
         }
         NodeEvent::SessionDetached { session, .. } => {
-            told("ResourceDisconnected", json!({ "uuid": session.to_string(), "reason": "client" }))
+            one("ResourceDisconnected", json!({ "uuid": session.to_string(), "reason": "client" }))
         }
-        NodeEvent::TopicOpened(topic) => {
-            told("BroadcasterCreated", json!({ "id": topic.as_str() }))
-        }
+        NodeEvent::TopicOpened(topic) => one("BroadcasterCreated", json!({ "id": topic.as_str() })),
         NodeEvent::TopicClosed(topic) if !broadcasters.is_destroyed(topic) => {
-            told("BroadcasterDestroyed", json!({ "id": topic.as_str() }))
+            one("BroadcasterDestroyed", json!({ "id": topic.as_str() }))
         }
         _ => Vec::new(),
     }
@@ -185,20 +174,20 @@ fn of_operator(entry: &AuditEntry) -> Vec<Value> {
             "principal": entry.who, "action": action_of(entry), "target": entry.target, "success": entry.done,
         }),
     );
-    let mut told = vec![action];
-    if entry.done && entry.what == DESTROY {
-        told.push(event("BroadcasterDestroyed", entry.at_ms, json!({ "id": entry.target })));
+    let mut events = vec![action];
+    if entry.done && entry.what == EMPTY_TOPIC {
+        events.push(event("BroadcasterDestroyed", entry.at_ms, json!({ "id": entry.target })));
     }
-    told
+    events
 }
 
 fn event(kind: &str, at_ms: u64, mut details: Value) -> Value {
-    (details["type"], details["timestamp"]) = (json!(kind), json!(written(at_ms)));
+    (details["type"], details["timestamp"]) = (json!(kind), json!(rfc_3339(at_ms)));
     details
 }
 
 /// Formats a time as RFC 3339, in UTC.
-fn written(at_ms: u64) -> String {
+fn rfc_3339(at_ms: u64) -> String {
     let (days, rest) = (at_ms / 86_400_000, at_ms % 86_400_000);
     // The year begins in March here, so that a leap day is the last day of its year.
     let days = days + 719_468;
@@ -228,7 +217,7 @@ mod tests {
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
         ];
         for (at_ms, expected) in times {
-            assert_eq!(written(at_ms), expected);
+            assert_eq!(rfc_3339(at_ms), expected);
         }
     }
 }

@@ -4,8 +4,7 @@ use axum::{Json, extract::State};
 use serde_json::{Value, json};
 
 use crate::{
-    control::server::Desk,
-    node::Question,
+    node::{Node, Question},
     report::{AccountingReport, NodeReport, TimesReport},
 };
 
@@ -24,11 +23,11 @@ struct Figures {
 }
 
 impl Figures {
-    async fn gather(desk: &Desk) -> Self {
-        let usage = desk.node().report().usage;
+    async fn gather(node: &Node) -> Self {
+        let usage = node.report().usage;
         let mut figures =
             Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
-        let (reports, _) = desk.node().gather(&Question::Node).await;
+        let (reports, _) = node.gather(&Question::Node).await;
         reports.iter().for_each(|report| figures.add(report));
         figures
     }
@@ -78,8 +77,8 @@ impl Figures {
 }
 
 /// Returns the figures by category, and again by their full names.
-pub(super) async fn nested(State(desk): State<Desk>) -> Json<Value> {
-    let figures = Figures::gather(&desk).await;
+pub(super) async fn nested(State(node): State<Node>) -> Json<Value> {
+    let figures = Figures::gather(&node).await;
     let messages = &figures.messages;
     let mut latency = json!({ "count": figures.deliveries, "totalTimeMs": figures.delivery_ms });
     if figures.deliveries > 0 {
@@ -104,8 +103,8 @@ pub(super) async fn nested(State(desk): State<Desk>) -> Json<Value> {
 }
 
 /// Returns the figures as a list.
-pub(super) async fn all(State(desk): State<Desk>) -> Json<Value> {
-    let meters = Figures::gather(&desk).await.meters();
+pub(super) async fn all(State(node): State<Node>) -> Json<Value> {
+    let meters = Figures::gather(&node).await.meters();
     let meters = meters.into_iter().map(|(name, kind, description, value)| {
         json!({ "name": name, "type": kind, "description": description, "value": value })
     });

@@ -1,26 +1,26 @@
 //! The operations of Atmosphere's own admin API.
 
-use std::sync::Arc;
-
 use axum::{
-    Extension, Json, Router,
-    extract::{Path, Query, State},
+    Json, Router,
+    extract::{Path, Query},
     routing::{delete, post},
 };
 use serde_json::{Value, json};
 
-use super::{Which, broadcasters::Broadcasters};
+use super::BroadcasterQuery;
 use crate::{
     app::session::Session,
-    control::{guard::Operator, problem::Problem, server::Desk},
+    control::{
+        operator::{self, Operator},
+        problem::Problem,
+        server::SharedState,
+    },
     id::SessionId,
+    node::Node,
     proto::{Close, CloseCode},
 };
 
-/// The audit log's name for destroying a broadcaster.
-pub(super) const DESTROY: &str = "let all sessions leave a topic";
-
-pub(super) fn routes() -> Router<Desk> {
+pub(super) fn routes() -> Router<SharedState> {
     Router::new()
         .route("/api/admin/broadcasters/broadcast", post(broadcast))
         .route("/api/admin/broadcasters/unicast", post(unicast))
@@ -29,70 +29,51 @@ pub(super) fn routes() -> Router<Desk> {
         .route("/api/admin/resources/{uuid}/resume", post(resume))
 }
 
-async fn broadcast(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-    Extension(operator): Extension<Operator>,
-    Json(body): Json<Value>,
-) -> Result<Json<Value>, Problem> {
+async fn broadcast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Value>, Problem> {
     let [id, message] = fields(&body, ["broadcasterId", "message"])?;
-    let text = message.clone();
-    let act = async { Ok(broadcasters.find(desk.node(), &id)?.publish(message).await?) };
-    desk.audited_message(&operator, "publish to a topic", &id, Some(text), act).await?;
+    let topic = operator.state.broadcasters.find(operator.node(), &id);
+    let act = async { Ok(topic?.publish(message.clone()).await?) };
+    operator.record(operator::PUBLISH, &id, Some(message.clone()), act.await)?;
     Ok(status("broadcast sent"))
 }
 
-async fn unicast(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-    Extension(operator): Extension<Operator>,
-    Json(body): Json<Value>,
-) -> Result<Json<Value>, Problem> {
+async fn unicast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Value>, Problem> {
     let [id, uuid, message] = fields(&body, ["broadcasterId", "uuid", "message"])?;
-    let (target, text) = (format!("{id}/{uuid}"), message.clone());
     let act = async {
-        let session = session(&desk, &uuid)?.id();
-        let topic = broadcasters.find(desk.node(), &id)?;
+        let session = session(operator.node(), &uuid)?.id();
+        let topic = operator.state.broadcasters.find(operator.node(), &id)?;
         if !topic.is_read_by(session) {
             return Err(Problem::conflict("the resource is not in the broadcaster"));
         }
-        Ok(topic.publish_to([session], message).await?)
+        Ok(topic.publish_to([session], message.clone()).await?)
     };
-    desk.audited_message(&operator, "send to a session", target, Some(text), act).await?;
+    operator.record(operator::SEND, &format!("{id}/{uuid}"), Some(message.clone()), act.await)?;
     Ok(status("unicast sent"))
 }
 
 async fn destroy(
-    State(desk): State<Desk>,
-    Extension(broadcasters): Extension<Arc<Broadcasters>>,
-    Extension(operator): Extension<Operator>,
-    Query(which): Query<Which>,
+    operator: Operator,
+    Query(query): Query<BroadcasterQuery>,
 ) -> Result<Json<Value>, Problem> {
-    let id = which.id()?;
-    desk.audited(&operator, DESTROY, &id, broadcasters.destroy(desk.node(), &id)).await?;
+    let id = query.id()?;
+    let act = operator.state.broadcasters.destroy(operator.node(), &id);
+    operator.run(operator::EMPTY_TOPIC, &id, act).await?;
     Ok(status("broadcaster destroyed"))
 }
 
-async fn disconnect(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(uuid): Path<String>,
-) -> Result<Json<Value>, Problem> {
+async fn disconnect(operator: Operator, Path(uuid): Path<String>) -> Result<Json<Value>, Problem> {
     let act = async {
-        session(&desk, &uuid)?.close(Close::new(CloseCode::Normal, "closed by an operator"));
+        session(operator.node(), &uuid)?
+            .close(Close::new(CloseCode::Normal, "closed by an operator"));
         Ok(())
     };
-    desk.audited(&operator, "close a session", &uuid, act).await?;
+    operator.run(operator::CLOSE_SESSION, &uuid, act).await?;
     Ok(status("resource disconnected"))
 }
 
-async fn resume(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(uuid): Path<String>,
-) -> Result<Json<Value>, Problem> {
-    let act = async { Ok(session(&desk, &uuid)?.resume().await?) };
-    desk.audited(&operator, "resume a session", &uuid, act).await?;
+async fn resume(operator: Operator, Path(uuid): Path<String>) -> Result<Json<Value>, Problem> {
+    let act = async { Ok(session(operator.node(), &uuid)?.resume().await?) };
+    operator.run(operator::RESUME_SESSION, &uuid, act).await?;
     Ok(status("resource resumed"))
 }
 
@@ -119,7 +100,7 @@ fn fields<const N: usize>(body: &Value, names: [&str; N]) -> Result<[String; N],
     }))
 }
 
-fn session(desk: &Desk, uuid: &str) -> Result<Session, Problem> {
+fn session(node: &Node, uuid: &str) -> Result<Session, Problem> {
     let id: SessionId = uuid.parse().map_err(|_| Problem::missing("resource"))?;
-    desk.node().locate(id).ok_or_else(|| Problem::missing("resource"))
+    node.locate(id).ok_or_else(|| Problem::missing("resource"))
 }

@@ -7,9 +7,13 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use crate::{control::server::Desk, node::Question, report::BridgeReport};
+use crate::{
+    control::server::SharedState,
+    node::{Node, Question},
+    report::BridgeReport,
+};
 
-pub(super) fn routes() -> OpenApiRouter<Desk> {
+pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new().routes(routes!(bridges))
 }
 
@@ -24,8 +28,8 @@ struct Bridges {
 
 /// Lists the bridges to brokers.
 #[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", responses((status = 200, body = Bridges)))]
-async fn bridges(State(desk): State<Desk>) -> Json<Bridges> {
-    let (reports, unanswered) = desk.node().gather::<Vec<BridgeReport>>(&Question::Bridges).await;
+async fn bridges(State(node): State<Node>) -> Json<Bridges> {
+    let (reports, unanswered) = node.gather::<Vec<BridgeReport>>(&Question::Bridges).await;
     let mut all = BTreeMap::new();
     reports.into_iter().flatten().for_each(|report| add(&mut all, report));
     Json(Bridges { items: all.into_values().collect(), unanswered })

@@ -3,22 +3,22 @@
 use std::num::NonZeroU32;
 
 use axum::{
-    Extension, Json,
+    Json,
     extract::{Path, Query, State},
 };
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::nodes::{Outcomes, Where};
+use super::nodes::{NodesQuery, Outcomes, member};
 use crate::{
-    control::{Role, guard::Operator, problem::Problem, server::Desk},
-    node::Question,
+    control::{Role, operator::Operator, problem::Problem, server::SharedState},
+    node::{Node, Question},
     report::{ClusterReport, LicenseReport, NodeReport, StatisticsReport},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Desk> {
+pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new()
         .routes(routes!(cluster))
         .routes(routes!(nodes))
@@ -31,8 +31,8 @@ pub(super) fn routes() -> OpenApiRouter<Desk> {
 
 /// Returns the state of the whole cluster: its nodes, their links, and the fate of all messages.
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster", responses((status = 200, body = ClusterReport)))]
-async fn cluster(State(desk): State<Desk>) -> Json<ClusterReport> {
-    Json(desk.node().cluster_report().await)
+async fn cluster(State(node): State<Node>) -> Json<ClusterReport> {
+    Json(node.cluster_report().await)
 }
 
 /// The reports of the nodes, and the nodes that did not answer.
@@ -45,10 +45,10 @@ struct Nodes {
 
 /// Returns the full report of every node.
 #[utoipa::path(get, path = "/api/v1/nodes", tag = "cluster", responses((status = 200, body = Nodes)))]
-async fn nodes(State(desk): State<Desk>) -> Json<Nodes> {
-    let (mut items, unanswered) = desk.node().gather::<NodeReport>(&Question::Node).await;
+async fn nodes(State(node): State<Node>) -> Json<Nodes> {
+    let (mut items, unanswered) = node.gather::<NodeReport>(&Question::Node).await;
     for NodeReport { member, .. } in &mut items {
-        member.this = member.id == desk.node().id().to_string();
+        member.this = member.id == node.id().to_string();
     }
     Json(Nodes { items, unanswered })
 }
@@ -57,12 +57,10 @@ async fn nodes(State(desk): State<Desk>) -> Json<Nodes> {
 #[utoipa::path(get, path = "/api/v1/nodes/{id}", tag = "cluster", params(("id" = String, Path, description = "The node")),
     responses((status = 200, body = NodeReport)))]
 async fn node(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Path(id): Path<String>,
 ) -> Result<Json<NodeReport>, Problem> {
-    let node = desk.member(&id)?;
-    let report = desk.node().report_of(node).await;
-    report.map(Json).map_err(|error| Problem::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()))
+    Ok(Json(node.report_of(member(&node, &id)?).await?))
 }
 
 /// How fast to drain a node.
@@ -86,30 +84,25 @@ struct Begun {
 #[utoipa::path(post, path = "/api/v1/nodes/{id}/drain", tag = "cluster", params(("id" = String, Path, description = "The node")), request_body = Draining,
     responses((status = 202, body = Begun)))]
 async fn drain(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path(id): Path<String>,
     Json(Draining { per_second }): Json<Draining>,
 ) -> Result<(StatusCode, Json<Begun>), Problem> {
     let act = async {
-        let pace = |per_second| {
-            let none = || Problem::invalid("`per_second` must be 1 or more");
-            NonZeroU32::new(per_second).ok_or_else(none)
-        };
-        let per_second = per_second.map(pace).transpose()?;
-        let node = desk.member(&id)?;
-        let question = Question::Drain { per_second };
-        let asked = desk.node().ask::<()>(node, &question).await;
-        asked.map_err(|error| Problem::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()))
+        if per_second == Some(0) {
+            return Err(Problem::invalid("`per_second` must be 1 or more"));
+        }
+        let question = Question::Drain { per_second: per_second.and_then(NonZeroU32::new) };
+        Ok(operator.node().ask(member(operator.node(), &id)?, &question).await?)
     };
-    desk.audited(&operator, "drain", &id, act).await?;
+    operator.run("drain", &id, act).await?;
     Ok((StatusCode::ACCEPTED, Json(Begun { status: "draining" })))
 }
 
 /// Returns the licence in force.
 #[utoipa::path(get, path = "/api/v1/license", tag = "cluster", responses((status = 200, body = Option<LicenseReport>)))]
-async fn license(State(desk): State<Desk>) -> Json<Option<LicenseReport>> {
-    Json(desk.node().report().license)
+async fn license(State(node): State<Node>) -> Json<Option<LicenseReport>> {
+    Json(node.report().license)
 }
 
 /// The operator who asks, and the node that answers.
@@ -129,11 +122,8 @@ struct Whoami {
 
 /// Returns the name and the role of the operator, and the node that answers.
 #[utoipa::path(get, path = "/api/v1/whoami", tag = "cluster", responses((status = 200, body = Whoami)))]
-async fn whoami(
-    State(desk): State<Desk>,
-    Extension(Operator { name, role, .. }): Extension<Operator>,
-) -> Json<Whoami> {
-    let node = desk.node();
+async fn whoami(Operator { name, role, state }: Operator) -> Json<Whoami> {
+    let node = &state.node;
     Json(Whoami {
         name,
         role,
@@ -141,14 +131,6 @@ async fn whoami(
         cluster: node.cluster_name().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     })
-}
-
-/// Query parameter that selects a node.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct Asked {
-    /// The id of the only node to ask. Without it, all nodes are asked.
-    node: Option<String>,
 }
 
 /// The statistics of the nodes, and the nodes that did not answer.
@@ -169,19 +151,13 @@ struct CountedNode {
 }
 
 /// Returns the statistics of all nodes, or of one.
-#[utoipa::path(get, path = "/api/v1/statistics", tag = "nodes", params(Asked),
+#[utoipa::path(get, path = "/api/v1/statistics", tag = "nodes", params(NodesQuery),
     responses((status = 200, body = Counted)))]
 async fn statistics(
-    State(desk): State<Desk>,
-    Query(Asked { node }): Query<Asked>,
+    State(node): State<Node>,
+    Query(at): Query<NodesQuery>,
 ) -> Result<Json<Counted>, Problem> {
-    let answers = match node {
-        None => desk.node().ask_all::<NodeReport>(&Question::Node).await,
-        Some(id) => {
-            let node = desk.member(&id)?;
-            vec![(node, desk.node().ask(node, &Question::Node).await)]
-        }
-    };
+    let answers = at.ask(&node, &Question::Node).await?;
     let mut counted = Counted { nodes: Vec::new(), unanswered: Vec::new() };
     for (id, answer) in answers {
         let id = id.to_string();
@@ -202,15 +178,13 @@ struct Counting {
 }
 
 /// Switches statistics on or off, on one node or on all.
-#[utoipa::path(put, path = "/api/v1/statistics", tag = "nodes", params(Where), request_body = Counting,
+#[utoipa::path(put, path = "/api/v1/statistics", tag = "nodes", params(NodesQuery), request_body = Counting,
     responses((status = 200, body = Outcomes)))]
 async fn set_statistics(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
     Json(Counting { on }): Json<Counting>,
 ) -> Result<Json<Outcomes>, Problem> {
     let question = Question::CountStatistics(on);
-    desk.everywhere(&operator, "switch statistics", if on { "on" } else { "off" }, at, &question)
-        .await
+    operator.apply("switch statistics", if on { "on" } else { "off" }, at, &question).await
 }

@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 
 use axum::{
-    Extension, Json,
+    Json,
     extract::{Path, Query, State},
 };
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
-    control::{guard::Operator, problem::Problem, server::Desk},
-    node::{Change, Question},
+    control::{operator::Operator, problem::Problem, server::SharedState},
+    id::NodeId,
+    node::{AskError, Change, Node, Question},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Desk> {
+pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new()
         .routes(routes!(set_log_level))
         .routes(routes!(reload))
@@ -43,37 +44,35 @@ struct LogLevel {
 const MAX_FILTER_BYTES: usize = 1_024;
 
 /// Sets which log lines are written, on one node or on all.
-#[utoipa::path(put, path = "/api/v1/log-level", tag = "nodes", params(Where), request_body = LogLevel,
+#[utoipa::path(put, path = "/api/v1/log-level", tag = "nodes", params(NodesQuery), request_body = LogLevel,
     responses((status = 200, body = Outcomes)))]
 async fn set_log_level(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
     Json(LogLevel { filter }): Json<LogLevel>,
 ) -> Result<Json<Outcomes>, Problem> {
     if filter.len() > MAX_FILTER_BYTES {
         return Err(Problem::invalid("the filter is too long"));
     }
     let question = Question::LogFilter(filter.clone());
-    desk.everywhere(&operator, "set log level", filter, at, &question).await
+    operator.apply("set log level", &filter, at, &question).await
 }
 
 /// Checks the certificates and reloads the application's configuration, on one node or on all.
-#[utoipa::path(post, path = "/api/v1/reload", tag = "nodes", params(Where),
+#[utoipa::path(post, path = "/api/v1/reload", tag = "nodes", params(NodesQuery),
     responses((status = 200, body = Outcomes)))]
 async fn reload(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
-    desk.everywhere(&operator, "reload", "configuration", at, &Question::Reload).await
+    operator.apply("reload", "configuration", at, &Question::Reload).await
 }
 
 /// Query parameter that selects the node to report on.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-struct Of {
+struct NodeQuery {
     /// The id of the node. Without it, the node that receives the request.
     node: Option<String>,
 }
@@ -104,150 +103,149 @@ struct Swap {
 }
 
 /// Lists the filters of a node, in their order.
-#[utoipa::path(get, path = "/api/v1/filters", tag = "nodes", params(Of),
+#[utoipa::path(get, path = "/api/v1/filters", tag = "nodes", params(NodeQuery),
     responses((status = 200, body = Vec<FilterReport>)))]
 async fn filters(
-    State(desk): State<Desk>,
-    Query(of): Query<Of>,
+    State(node): State<Node>,
+    Query(of): Query<NodeQuery>,
 ) -> Result<Json<Vec<FilterReport>>, Problem> {
-    Ok(Json(report(&desk, &of).await?.filters))
+    Ok(Json(report(&node, &of).await?.filters))
 }
 
 /// Changes the order of the filters, on one node or on all.
-#[utoipa::path(put, path = "/api/v1/filters", tag = "nodes", params(Where), request_body = Order,
+#[utoipa::path(put, path = "/api/v1/filters", tag = "nodes", params(NodesQuery), request_body = Order,
     responses((status = 200, body = Outcomes)))]
 async fn order_filters(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
     Json(Order { order }): Json<Order>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = order.join(", ");
-    desk.everywhere(
-        &operator,
-        "order filters",
-        target,
-        at,
-        &Question::Change(Change::OrderFilters(order)),
-    )
-    .await
+    let change = Question::Change(Change::OrderFilters(order));
+    operator.apply("order filters", &target, at, &change).await
 }
 
 /// Removes a filter, on one node or on all.
-#[utoipa::path(delete, path = "/api/v1/filters/{name}", tag = "nodes", params(("name" = String, Path, description = "The filter"), Where),
+#[utoipa::path(delete, path = "/api/v1/filters/{name}", tag = "nodes", params(("name" = String, Path, description = "The filter"), NodesQuery),
     responses((status = 200, body = Outcomes)))]
 async fn remove_filter(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path(name): Path<String>,
-    Query(at): Query<Where>,
+    Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let removal = Question::Change(Change::RemoveFilter(name.clone()));
-    desk.everywhere(&operator, "remove a filter", name, at, &removal).await
+    operator.apply("remove a filter", &name, at, &removal).await
 }
 
 /// Returns the limits of a node.
-#[utoipa::path(get, path = "/api/v1/limits", tag = "nodes", params(Of),
+#[utoipa::path(get, path = "/api/v1/limits", tag = "nodes", params(NodeQuery),
     responses((status = 200, body = LimitsReport)))]
 async fn limits(
-    State(desk): State<Desk>,
-    Query(of): Query<Of>,
+    State(node): State<Node>,
+    Query(of): Query<NodeQuery>,
 ) -> Result<Json<LimitsReport>, Problem> {
-    Ok(Json(report(&desk, &of).await?.limits))
+    Ok(Json(report(&node, &of).await?.limits))
 }
 
 /// Changes limits, on one node or on all.
-#[utoipa::path(patch, path = "/api/v1/limits", tag = "nodes", params(Where), request_body = LimitsPatch,
+#[utoipa::path(patch, path = "/api/v1/limits", tag = "nodes", params(NodesQuery), request_body = LimitsPatch,
     responses((status = 200, body = Outcomes)))]
 async fn change_limits(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
     Json(patch): Json<LimitsPatch>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = serde_json::to_string(&patch).unwrap_or_default();
-    desk.everywhere(
-        &operator,
-        "change limits",
-        target,
-        at,
-        &Question::Change(Change::Limits(patch)),
-    )
-    .await
+    let change = Question::Change(Change::Limits(patch));
+    operator.apply("change limits", &target, at, &change).await
 }
 
 /// Changes the interval of heartbeats to clients that connect from now on.
-#[utoipa::path(put, path = "/api/v1/heartbeat", tag = "nodes", params(Where), request_body = Beat,
+#[utoipa::path(put, path = "/api/v1/heartbeat", tag = "nodes", params(NodesQuery), request_body = Beat,
     responses((status = 200, body = Outcomes)))]
 async fn change_heartbeat(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Query(at): Query<Where>,
+    operator: Operator,
+    Query(at): Query<NodesQuery>,
     Json(Beat { ms }): Json<Beat>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{ms} ms");
-    desk.everywhere(
-        &operator,
-        "change heartbeats",
-        target,
-        at,
-        &Question::Change(Change::Heartbeat(ms)),
-    )
-    .await
+    let change = Question::Change(Change::Heartbeat(ms));
+    operator.apply("change heartbeats", &target, at, &change).await
 }
 
 /// Lists the routes of a node with their handlers.
-#[utoipa::path(get, path = "/api/v1/routes", tag = "nodes", params(Of),
+#[utoipa::path(get, path = "/api/v1/routes", tag = "nodes", params(NodeQuery),
     responses((status = 200, body = Vec<RouteReport>)))]
 async fn all_routes(
-    State(desk): State<Desk>,
-    Query(of): Query<Of>,
+    State(node): State<Node>,
+    Query(of): Query<NodeQuery>,
 ) -> Result<Json<Vec<RouteReport>>, Problem> {
-    Ok(Json(report(&desk, &of).await?.routes))
+    Ok(Json(report(&node, &of).await?.routes))
 }
 
 /// Moves the sessions of a route to another handler, while their clients stay connected.
-#[utoipa::path(put, path = "/api/v1/routes/{template}", tag = "nodes", params(("template" = String, Path, description = "The route, percent-encoded"), Where), request_body = Swap,
+#[utoipa::path(put, path = "/api/v1/routes/{template}", tag = "nodes", params(("template" = String, Path, description = "The route, percent-encoded"), NodesQuery), request_body = Swap,
     responses((status = 200, body = Outcomes)))]
 async fn swap(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path(template): Path<String>,
-    Query(at): Query<Where>,
+    Query(at): Query<NodesQuery>,
     Json(Swap { handler }): Json<Swap>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{template} {handler}");
     let swap = Question::Change(Change::Swap { template, handler });
-    desk.everywhere(&operator, "swap a handler", target, at, &swap).await
+    operator.apply("swap a handler", &target, at, &swap).await
 }
 
 /// Lists the names of the handlers that routes can have.
-#[utoipa::path(get, path = "/api/v1/handlers", tag = "nodes", params(Of),
+#[utoipa::path(get, path = "/api/v1/handlers", tag = "nodes", params(NodeQuery),
     responses((status = 200, body = Vec<String>)))]
 async fn handlers(
-    State(desk): State<Desk>,
-    Query(of): Query<Of>,
+    State(node): State<Node>,
+    Query(of): Query<NodeQuery>,
 ) -> Result<Json<Vec<String>>, Problem> {
-    Ok(Json(report(&desk, &of).await?.handlers))
+    Ok(Json(report(&node, &of).await?.handlers))
 }
 
 /// Returns the full report of the selected node.
-async fn report(desk: &Desk, of: &Of) -> Result<NodeReport, Problem> {
-    let node = match &of.node {
-        Some(id) => desk.member(id)?,
-        None => desk.node().id(),
-    };
-    let report = desk.node().report_of(node).await;
-    report.map_err(|error| Problem::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()))
+async fn report(node: &Node, of: &NodeQuery) -> Result<NodeReport, Problem> {
+    let Some(id) = &of.node else { return Ok(node.report()) };
+    Ok(node.report_of(member(node, id)?).await?)
 }
 
-/// Query parameter that selects where to apply an operation.
+/// Returns the node with this id, if it is a member.
+pub(super) fn member(node: &Node, id: &str) -> Result<NodeId, Problem> {
+    let roster = node.members().current();
+    let found = roster.members().iter().find(|member| member.id.to_string() == id);
+    found.map(|member| member.id).ok_or_else(|| Problem::missing("node"))
+}
+
+impl From<AskError> for Problem {
+    fn from(err: AskError) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, err.to_string())
+    }
+}
+
+/// Query parameter that selects one node or all.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(super) struct Where {
-    /// The id of the only node to apply it to. Without it, all nodes.
+pub(super) struct NodesQuery {
+    /// The id of the only node to ask. Without it, all nodes.
     node: Option<String>,
+}
+
+impl NodesQuery {
+    /// Asks the selected nodes.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: &Node,
+        question: &Question,
+    ) -> Result<Vec<(NodeId, Result<T, AskError>)>, Problem> {
+        let Some(id) = &self.node else { return Ok(node.ask_all(question).await) };
+        let id = member(node, id)?;
+        Ok(vec![(id, node.ask(id, question).await)])
+    }
 }
 
 /// The result of an operation on each node.
@@ -268,6 +266,19 @@ struct Outcome {
 }
 
 impl Outcomes {
+    fn of(answers: Vec<(NodeId, Result<(), AskError>)>) -> Result<Self, Problem> {
+        let outcomes = answers.into_iter().map(|(node, answer)| Outcome {
+            id: node.to_string(),
+            ok: answer.is_ok(),
+            error: answer.err().map(|error| error.to_string()),
+        });
+        let outcomes = Self { nodes: outcomes.collect() };
+        if outcomes.nodes.iter().all(|node| !node.ok) {
+            return Err(Problem::conflict(outcomes.errors()));
+        }
+        Ok(outcomes)
+    }
+
     /// Returns the errors with the nodes that reported them. Empty if all nodes succeeded.
     fn errors(&self) -> String {
         let mut nodes = BTreeMap::<&str, Vec<&str>>::new();
@@ -279,42 +290,18 @@ impl Outcomes {
     }
 }
 
-impl Desk {
-    /// Sends an operation to one node or to all, and records it in the audit log.
-    pub(super) async fn everywhere(
+impl Operator {
+    /// Sends an operation to one node or to all, and records it. It fails unless some node succeeds.
+    pub(super) async fn apply(
         &self,
-        operator: &Operator,
         what: &str,
-        target: impl ToString,
-        at: Where,
+        target: &str,
+        at: NodesQuery,
         question: &Question,
     ) -> Result<Json<Outcomes>, Problem> {
-        let result = self.ask_at(at, question).await;
-        let (done, detail) = match &result {
-            Ok(outcomes) => (true, outcomes.errors()),
-            Err(problem) => (false, problem.detail()),
-        };
-        self.note(operator, what, target, done, detail);
+        let result = at.ask(self.node(), question).await.and_then(Outcomes::of);
+        let detail = result.as_ref().map_or_else(Problem::detail, Outcomes::errors);
+        self.node().audit_log().write(self.entry(what, target, result.is_ok(), detail));
         result.map(Json)
-    }
-
-    async fn ask_at(&self, at: Where, question: &Question) -> Result<Outcomes, Problem> {
-        let answers = match at.node {
-            Some(id) => {
-                let node = self.member(&id)?;
-                vec![(node, self.node().ask::<()>(node, question).await)]
-            }
-            None => self.node().ask_all::<()>(question).await,
-        };
-        let outcomes = answers.into_iter().map(|(node, answer)| Outcome {
-            id: node.to_string(),
-            ok: answer.is_ok(),
-            error: answer.err().map(|error| error.to_string()),
-        });
-        let outcomes = Outcomes { nodes: outcomes.collect() };
-        match outcomes.nodes.iter().all(|node| !node.ok) {
-            true => Err(Problem::conflict(outcomes.errors())),
-            false => Ok(outcomes),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Sessions: lists, details, tracking, and what operators do with them.
 
 use axum::{
-    Extension, Json,
+    Json,
     extract::{Path, Query, State},
 };
 use http::StatusCode;
@@ -10,18 +10,22 @@ use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
-    Paging,
+    Paging, parse,
     topics::{Publication, Published},
 };
 use crate::{
     app::session::Session,
-    control::{guard::Operator, problem::Problem, server::Desk},
-    id::SessionId,
+    control::{
+        operator::{self, Operator},
+        problem::Problem,
+        server::SharedState,
+    },
+    node::Node,
     proto::{Close, CloseCode},
     report::{Page, SessionDetails, SessionFilter, SessionReport},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Desk> {
+pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new()
         .routes(routes!(sessions))
         .routes(routes!(session))
@@ -35,12 +39,12 @@ pub(super) fn routes() -> OpenApiRouter<Desk> {
 /// Lists the sessions of all nodes by id.
 #[utoipa::path(get, path = "/api/v1/sessions", tag = "sessions", params(SessionFilter, Paging), responses((status = 200, body = Page<SessionReport>)))]
 async fn sessions(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Query(filter): Query<SessionFilter>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<SessionReport>>, Problem> {
     let (after, limit) = (paging.after()?, paging.limit()?);
-    let page = desk.node().session_reports(&filter, after, limit).await;
+    let page = node.session_reports(&filter, after, limit).await;
     page.map(Json).map_err(Problem::invalid)
 }
 
@@ -48,19 +52,14 @@ async fn sessions(
 #[utoipa::path(get, path = "/api/v1/sessions/{id}", tag = "sessions", params(("id" = String, Path, description = "The session")),
     responses((status = 200, body = SessionDetails)))]
 async fn session(
-    State(desk): State<Desk>,
+    State(state): State<SharedState>,
     Path(id): Path<String>,
 ) -> Result<Json<SessionDetails>, Problem> {
-    let session = named(&id)?;
-    let details = desk.node().session_details(session).await;
+    let session = parse(&id)?;
+    let details = state.node.session_details(session).await;
     let mut details = details.ok_or_else(|| Problem::missing("session"))?;
-    details.tracked = desk.tracker().follows(session);
+    details.tracked = state.tracker.follows(session);
     Ok(Json(details))
-}
-
-/// Parses the id of a session.
-pub(super) fn named(id: &str) -> Result<SessionId, Problem> {
-    id.parse::<SessionId>().map_err(Problem::invalid)
 }
 
 /// The tracked sessions.
@@ -72,81 +71,54 @@ struct Tracked {
 
 /// Lists the sessions that are tracked on this node.
 #[utoipa::path(get, path = "/api/v1/tracked", tag = "sessions", responses((status = 200, body = Tracked)))]
-async fn tracked(State(desk): State<Desk>) -> Json<Tracked> {
-    let sessions = desk.tracker().sessions();
+async fn tracked(State(state): State<SharedState>) -> Json<Tracked> {
+    let sessions = state.tracker.sessions();
     Json(Tracked { items: sessions.iter().map(ToString::to_string).collect() })
 }
 
 /// Stops tracking all sessions.
 #[utoipa::path(delete, path = "/api/v1/tracked", tag = "sessions", responses((status = 204)))]
-async fn clear(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-) -> Result<StatusCode, Problem> {
-    let act = async {
-        desk.tracker().clear();
-        Ok(())
-    };
-    desk.audited(&operator, "track no session", "", act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn clear(operator: Operator) -> Result<StatusCode, Problem> {
+    operator.state.tracker.clear();
+    operator.record("track no session", "", None, Ok(StatusCode::NO_CONTENT))
 }
 
 /// Tracks a session until it ends: this node's event stream reports its steps as `session.step`. Up to four
 /// sessions are checked four times a second. If more are tracked, they take turns. With 64 sessions, the
 /// maximum, each is checked every four seconds.
 #[utoipa::path(put, path = "/api/v1/tracked/{session}", tag = "sessions", params(("session" = String, Path, description = "The session")), responses((status = 204)))]
-async fn track(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
+async fn track(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
     let act = async {
-        let session = named(&id)?;
-        desk.node().locate(session).ok_or_else(|| Problem::missing("session"))?;
-        let has_room = desk.tracker().add(session);
+        let session = locate(operator.node(), &id)?.id();
+        let has_room = operator.state.tracker.add(session);
         has_room.then_some(()).ok_or_else(|| Problem::conflict("64 sessions are tracked already"))
     };
-    desk.audited(&operator, "track a session", &id, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    operator.run("track a session", &id, act).await
 }
 
 /// Stops tracking a session.
 #[utoipa::path(delete, path = "/api/v1/tracked/{session}", tag = "sessions", params(("session" = String, Path, description = "The session")), responses((status = 204)))]
-async fn untrack(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
-    let act = async {
-        desk.tracker().remove(named(&id)?);
-        Ok(())
-    };
-    desk.audited(&operator, "track a session no longer", &id, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn untrack(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+    let act = async { parse(&id).map(|session| operator.state.tracker.remove(session)) };
+    operator.run("track a session no longer", &id, act).await
 }
 
 /// Closes a session, on whichever node its client is.
 #[utoipa::path(delete, path = "/api/v1/sessions/{id}", tag = "sessions", params(("id" = String, Path, description = "The session")),
     responses((status = 204)))]
-async fn close(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
+async fn close(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
     let act = async {
-        handle(&desk, &id)?.close(Close::new(CloseCode::Normal, "closed by an operator"));
+        locate(operator.node(), &id)?.close(Close::new(CloseCode::Normal, "closed by an operator"));
         Ok(())
     };
-    desk.audited(&operator, "close a session", &id, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    operator.run(operator::CLOSE_SESSION, &id, act).await
 }
 
 /// Sends a message to one session, on whichever node its client is.
 #[utoipa::path(post, path = "/api/v1/sessions/{id}/send", tag = "sessions", params(("id" = String, Path, description = "The session")), request_body = Publication,
     responses((status = 200, body = Published)))]
 async fn send(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path(id): Path<String>,
     Json(publication): Json<Publication>,
 ) -> Result<Json<Published>, Problem> {
@@ -154,26 +126,20 @@ async fn send(
         if publication.is_addressed() {
             return Err(Problem::invalid("a message to one session has neither `to` nor `except`"));
         }
-        Ok(handle(&desk, &id)?.send(publication.message()?).await?)
+        Ok(locate(operator.node(), &id)?.send(publication.message()?).await?)
     };
-    let (what, text) = ("send to a session", publication.text());
-    let receipt = desk.audited_message(&operator, what, &id, text, act).await?;
+    let receipt = operator.record(operator::SEND, &id, publication.text(), act.await)?;
     Ok(Json(Published { id: receipt.id().to_string() }))
 }
 
 /// Closes a session's connection, so that its client connects again.
 #[utoipa::path(post, path = "/api/v1/sessions/{id}/resume", tag = "sessions", params(("id" = String, Path, description = "The session")),
     responses((status = 204)))]
-async fn resume(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &id)?.resume().await?) };
-    desk.audited(&operator, "resume a session", &id, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn resume(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+    let act = async { Ok(locate(operator.node(), &id)?.resume().await?) };
+    operator.run(operator::RESUME_SESSION, &id, act).await
 }
 
-fn handle(desk: &Desk, id: &str) -> Result<Session, Problem> {
-    desk.node().locate(named(id)?).ok_or_else(|| Problem::missing("session"))
+fn locate(node: &Node, id: &str) -> Result<Session, Problem> {
+    node.locate(parse(id)?).ok_or_else(|| Problem::missing("session"))
 }

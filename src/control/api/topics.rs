@@ -1,7 +1,7 @@
 //! Topics: their messages, their readers, and what operators do with them.
 
 use axum::{
-    Extension, Json,
+    Json,
     extract::{Path, Query, State},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -10,18 +10,23 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{Paging, sessions};
+use super::{Paging, parse};
 use crate::{
     app::topic::{
         ClosureError, JoinError, PublishError, Receipt, ResumeError, Topic, WithdrawError,
     },
-    control::{guard::Operator, problem::Problem, server::Desk},
-    id::{MessageId, SessionId, TopicName},
+    control::{
+        operator::{self, Operator},
+        problem::Problem,
+        server::SharedState,
+    },
+    id::{SessionId, TopicName},
     message::Message,
+    node::Node,
     report::{MessageEntry, Page, ReaderReport, ScheduleReport, SubscriptionReport, TopicReport},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Desk> {
+pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new()
         .routes(routes!(topics))
         .routes(routes!(topic))
@@ -42,7 +47,7 @@ pub(super) fn routes() -> OpenApiRouter<Desk> {
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-struct Which {
+struct TopicsQuery {
     /// The prefix of their names.
     prefix: String,
     /// Lists only closed topics. Of a closed topic only the name may be left.
@@ -50,21 +55,21 @@ struct Which {
 }
 
 /// Lists the topics by name, without the private topics of sessions.
-#[utoipa::path(get, path = "/api/v1/topics", tag = "topics", params(Which, Paging), responses((status = 200, body = Page<TopicReport>)))]
+#[utoipa::path(get, path = "/api/v1/topics", tag = "topics", params(TopicsQuery, Paging), responses((status = 200, body = Page<TopicReport>)))]
 async fn topics(
-    State(desk): State<Desk>,
-    Query(Which { prefix, closed }): Query<Which>,
+    State(node): State<Node>,
+    Query(TopicsQuery { prefix, closed }): Query<TopicsQuery>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<TopicReport>>, Problem> {
-    let after = paging.after.as_deref().map(named).transpose()?;
+    let after = paging.after.as_deref().map(parse_topic).transpose()?;
     let limit = paging.limit()?;
     if !closed {
-        return Ok(Json(desk.node().topic_reports(&prefix, after.as_ref(), limit).await));
+        return Ok(Json(node.topic_reports(&prefix, after.as_ref(), limit).await));
     }
-    let mut names = desk.node().closed_topics();
+    let mut names = node.closed_topics();
     names.retain(|name| name.as_str().starts_with(&prefix));
     let rest = names.iter().filter(|&name| after.as_ref().is_none_or(|after| name > after));
-    let reports = rest.filter_map(|name| Some((name.as_str(), desk.node().topic_report(name)?)));
+    let reports = rest.filter_map(|name| Some((name.as_str(), node.topic_report(name)?)));
     Ok(Json(Page { total: Some(names.len()), ..Page::first(reports, limit) }))
 }
 
@@ -72,10 +77,10 @@ async fn topics(
 #[utoipa::path(get, path = "/api/v1/topics/{name}", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded")),
     responses((status = 200, body = TopicReport)))]
 async fn topic(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Path(name): Path<String>,
 ) -> Result<Json<TopicReport>, Problem> {
-    let report = desk.node().topic_report(&named(&name)?);
+    let report = node.topic_report(&parse_topic(&name)?);
     report.map(Json).ok_or_else(|| Problem::missing("topic"))
 }
 
@@ -83,12 +88,12 @@ async fn topic(
 #[utoipa::path(get, path = "/api/v1/topics/{name}/messages", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded"), Paging),
     responses((status = 200, body = Page<MessageEntry>)))]
 async fn messages(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Path(name): Path<String>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<MessageEntry>>, Problem> {
-    let name = named(&name)?;
-    let page = desk.node().message_reports(&name, paging.after()?, paging.limit()?).await;
+    let name = parse_topic(&name)?;
+    let page = node.message_reports(&name, paging.after()?, paging.limit()?).await;
     page.map(Json).ok_or_else(|| Problem::missing("topic"))
 }
 
@@ -96,18 +101,13 @@ async fn messages(
 #[utoipa::path(get, path = "/api/v1/topics/{name}/sessions", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded"), Paging),
     responses((status = 200, body = Page<ReaderReport>)))]
 async fn readers(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Path(name): Path<String>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<ReaderReport>>, Problem> {
-    let name = named(&name)?;
-    let page = desk.node().reader_reports(&name, paging.after()?, paging.limit()?).await;
+    let name = parse_topic(&name)?;
+    let page = node.reader_reports(&name, paging.after()?, paging.limit()?).await;
     page.map(Json).ok_or_else(|| Problem::missing("topic"))
-}
-
-/// Parses the name of a topic.
-pub(super) fn named(name: &str) -> Result<TopicName, Problem> {
-    TopicName::parse(name).map_err(Problem::invalid)
 }
 
 /// A message to publish.
@@ -179,55 +179,38 @@ struct Exclusion {
 /// Opens a closed topic.
 #[utoipa::path(put, path = "/api/v1/topics/{name}", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded")),
     responses((status = 204)))]
-async fn open(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(name): Path<String>,
-) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.open().await?) };
-    desk.audited(&operator, "open a topic", &name, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn open(operator: Operator, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+    let act = async { Ok(topic_of(&operator, &name)?.open().await?) };
+    operator.run("open a topic", &name, act).await
 }
 
 /// Closes a topic: its sessions leave it, and nobody can publish to it or join it until it is opened again.
 #[utoipa::path(delete, path = "/api/v1/topics/{name}", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded")),
     responses((status = 204)))]
-async fn close(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(name): Path<String>,
-) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.close().await?) };
-    desk.audited(&operator, "close a topic", &name, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn close(operator: Operator, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+    let act = async { Ok(topic_of(&operator, &name)?.close().await?) };
+    operator.run("close a topic", &name, act).await
 }
 
 /// Publishes a message to a topic.
 #[utoipa::path(post, path = "/api/v1/topics/{name}/publish", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded")), request_body = Publication,
     responses((status = 200, body = Published)))]
 async fn publish(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path(name): Path<String>,
     Json(publication): Json<Publication>,
 ) -> Result<Json<Published>, Problem> {
-    let act = async { publication.publish(&handle(&desk, &name)?).await };
-    let (what, text) = ("publish to a topic", publication.text());
-    let receipt = desk.audited_message(&operator, what, &name, text, act).await?;
+    let act = async { publication.publish(&topic_of(&operator, &name)?).await };
+    let receipt = operator.record(operator::PUBLISH, &name, publication.text(), act.await)?;
     Ok(Json(Published { id: receipt.id().to_string() }))
 }
 
 /// Closes the connections of a topic's clients, so that they connect again.
 #[utoipa::path(post, path = "/api/v1/topics/{name}/resume", tag = "topics", params(("name" = String, Path, description = "The topic, percent-encoded")),
     responses((status = 204)))]
-async fn resume(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
-    Path(name): Path<String>,
-) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.resume().await?) };
-    desk.audited(&operator, "resume a topic's clients", &name, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn resume(operator: Operator, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+    let act = async { Ok(topic_of(&operator, &name)?.resume().await?) };
+    operator.run("resume a topic's clients", &name, act).await
 }
 
 /// Adds a session to the readers of a topic.
@@ -235,13 +218,11 @@ async fn resume(
     params(("name" = String, Path, description = "The topic, percent-encoded"), ("id" = String, Path, description = "The session")),
     responses((status = 204)))]
 async fn add(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path((name, id)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.add(sessions::named(&id)?).await?) };
-    desk.audited(&operator, "add a session to a topic", format!("{name} {id}"), act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let act = async { Ok(topic_of(&operator, &name)?.add(parse(&id)?).await?) };
+    operator.run("add a session to a topic", &format!("{name} {id}"), act).await
 }
 
 /// Removes a session from the readers of a topic.
@@ -249,22 +230,20 @@ async fn add(
     params(("name" = String, Path, description = "The topic, percent-encoded"), ("id" = String, Path, description = "The session")),
     responses((status = 204)))]
 async fn remove(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path((name, id)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.remove(sessions::named(&id)?).await?) };
-    desk.audited(&operator, "remove a session from a topic", format!("{name} {id}"), act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let act = async { Ok(topic_of(&operator, &name)?.remove(parse(&id)?).await?) };
+    operator.run("remove a session from a topic", &format!("{name} {id}"), act).await
 }
 
 /// Lists the messages that wait to be published later, once or again and again.
 #[utoipa::path(get, path = "/api/v1/schedules", tag = "topics", params(Paging), responses((status = 200, body = Page<ScheduleReport>)))]
 async fn schedules(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<ScheduleReport>>, Problem> {
-    Ok(Json(desk.node().schedule_reports(paging.after.as_deref(), paging.limit()?)))
+    Ok(Json(node.schedule_reports(paging.after.as_deref(), paging.limit()?)))
 }
 
 /// Cancels a message that waits to be published later.
@@ -272,27 +251,24 @@ async fn schedules(
     params(("name" = String, Path, description = "The topic, percent-encoded"), ("schedule" = String, Path, description = "The name of the message, percent-encoded")),
     responses((status = 204)))]
 async fn cancel(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path((name, schedule)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
     let act = async {
-        let was_there = handle(&desk, &name)?.cancel(&schedule)?;
+        let was_there = topic_of(&operator, &name)?.cancel(&schedule)?;
         let unknown = "no message waits under this name in this topic: see /api/v1/schedules";
         was_there.then_some(()).ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, unknown))
     };
-    desk.audited(&operator, "cancel a scheduled message", format!("{name} {schedule}"), act)
-        .await?;
-    Ok(StatusCode::NO_CONTENT)
+    operator.run("cancel a scheduled message", &format!("{name} {schedule}"), act).await
 }
 
 /// Lists the exclusive subscriptions of the application, each with the node that reads.
 #[utoipa::path(get, path = "/api/v1/subscriptions", tag = "topics", params(Paging), responses((status = 200, body = Page<SubscriptionReport>)))]
 async fn subscriptions(
-    State(desk): State<Desk>,
+    State(node): State<Node>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<SubscriptionReport>>, Problem> {
-    Ok(Json(desk.node().subscription_reports(paging.after.as_deref(), paging.limit()?)))
+    Ok(Json(node.subscription_reports(paging.after.as_deref(), paging.limit()?)))
 }
 
 /// Withdraws a message from all sessions that have not received it.
@@ -300,13 +276,11 @@ async fn subscriptions(
     params(("name" = String, Path, description = "The topic, percent-encoded"), ("id" = String, Path, description = "The message")),
     responses((status = 204)))]
 async fn withdraw(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path((name, id)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    let act = async { Ok(handle(&desk, &name)?.withdraw(message(&id)?).await?) };
-    desk.audited(&operator, "withdraw a message", format!("{name} {id}"), act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let act = async { Ok(topic_of(&operator, &name)?.withdraw(parse(&id)?).await?) };
+    operator.run("withdraw a message", &format!("{name} {id}"), act).await
 }
 
 /// Withdraws a message from one session, if that session has not received it.
@@ -314,30 +288,29 @@ async fn withdraw(
     params(("name" = String, Path, description = "The topic, percent-encoded"), ("id" = String, Path, description = "The message")), request_body = Exclusion,
     responses((status = 204)))]
 async fn exclude(
-    State(desk): State<Desk>,
-    Extension(operator): Extension<Operator>,
+    operator: Operator,
     Path((name, id)): Path<(String, String)>,
     Json(Exclusion { session }): Json<Exclusion>,
 ) -> Result<StatusCode, Problem> {
     let act = async {
-        let (topic, session) = (handle(&desk, &name)?, sessions::named(&session)?);
-        Ok(topic.exclude(message(&id)?, [session]).await?)
+        let topic = topic_of(&operator, &name)?;
+        let session: SessionId = parse(&session)?;
+        Ok(topic.exclude(parse(&id)?, [session]).await?)
     };
     let target = format!("{name} {id} {session}");
-    desk.audited(&operator, "withdraw a message from a session", target, act).await?;
-    Ok(StatusCode::NO_CONTENT)
+    operator.run("withdraw a message from a session", &target, act).await
 }
 
-fn handle(desk: &Desk, name: &str) -> Result<Topic, Problem> {
-    desk.node().topic(named(name)?.as_str()).map_err(Problem::invalid)
+pub(super) fn parse_topic(name: &str) -> Result<TopicName, Problem> {
+    TopicName::parse(name).map_err(Problem::invalid)
 }
 
-fn message(id: &str) -> Result<MessageId, Problem> {
-    id.parse::<MessageId>().map_err(Problem::invalid)
+fn topic_of(operator: &Operator, name: &str) -> Result<Topic, Problem> {
+    operator.node().topic(name).map_err(Problem::invalid)
 }
 
 fn ids(sessions: &[String]) -> Result<Vec<SessionId>, Problem> {
-    sessions.iter().map(|id| sessions::named(id)).collect()
+    sessions.iter().map(|id| parse(id)).collect()
 }
 
 impl From<PublishError> for Problem {
