@@ -1,4 +1,6 @@
 //! Sessions that operators track step by step.
+//!
+//! The tracker polls, because a node emits no events for joins, positions and waiting pushes.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::MissedTickBehavior;
+use tokio::{sync::Notify, time::MissedTickBehavior};
 
 use super::events::{publish, report};
 use crate::{
@@ -28,7 +30,10 @@ const LOOKED_AT: usize = 4;
 /// The tracked sessions of a node. Each session's steps are reported as events. A session is checked four
 /// times a second, or less often if there are more than four.
 #[derive(Default)]
-pub(super) struct Tracker(Mutex<Tracked>);
+pub(super) struct Tracker {
+    tracked: Mutex<Tracked>,
+    added: Notify,
+}
 
 #[derive(Default)]
 struct Tracked {
@@ -41,32 +46,33 @@ struct Tracked {
 impl Tracker {
     /// Starts to track a session. Returns whether there was room for it.
     pub(super) fn add(&self, session: SessionId) -> bool {
-        let sessions = &mut self.0.lock().sessions;
+        let sessions = &mut self.tracked.lock().sessions;
         if sessions.len() >= MAX_TRACKED && !sessions.contains_key(&session) {
             return false;
         }
         sessions.entry(session).or_default();
+        self.added.notify_one();
         true
     }
 
     /// Stops tracking a session.
     pub(super) fn remove(&self, session: SessionId) {
-        self.0.lock().sessions.remove(&session);
+        self.tracked.lock().sessions.remove(&session);
     }
 
     /// Stops tracking all sessions.
     pub(super) fn clear(&self) {
-        self.0.lock().sessions.clear();
+        self.tracked.lock().sessions.clear();
     }
 
     /// Returns the tracked sessions.
     pub(super) fn sessions(&self) -> Vec<SessionId> {
-        self.0.lock().sessions.keys().copied().collect()
+        self.tracked.lock().sessions.keys().copied().collect()
     }
 
     /// Returns whether a session is tracked.
     pub(super) fn follows(&self, session: SessionId) -> bool {
-        self.0.lock().sessions.contains_key(&session)
+        self.tracked.lock().sessions.contains_key(&session)
     }
 
     /// Publishes the steps of the tracked sessions to `topic`. Never returns.
@@ -74,6 +80,9 @@ impl Tracker {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            while self.tracked.lock().sessions.is_empty() {
+                self.added.notified().await;
+            }
             ticks.tick().await;
             for event in self.look(node).await {
                 publish(topic, &event).await;
@@ -90,7 +99,7 @@ impl Tracker {
         });
         let mut events = Vec::new();
         for (session, before, now) in join_all(looks).await {
-            let sessions = &mut self.0.lock().sessions;
+            let sessions = &mut self.tracked.lock().sessions;
             let Some(last) = sessions.get_mut(&session) else { continue };
             for detail in steps(before.as_ref(), now.as_ref()) {
                 events.push(report("session.step", node.id(), session, detail));
@@ -107,7 +116,7 @@ impl Tracker {
 
     /// Returns the sessions whose turn it is, each as it was at its last check.
     fn turn(&self) -> Vec<(SessionId, Option<SessionDetails>)> {
-        let mut tracked = self.0.lock();
+        let mut tracked = self.tracked.lock();
         let Tracked { sessions, last } = &mut *tracked;
         let behind = sessions.range((last.map_or(Unbounded, Excluded), Unbounded));
         let next = behind.chain(sessions.iter()).take(LOOKED_AT.min(sessions.len()));

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem::take, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::{
-    sync::{Mutex, broadcast::error::RecvError},
+    sync::{Mutex, Notify, broadcast::error::RecvError},
     time::MissedTickBehavior,
 };
 
@@ -31,12 +31,15 @@ type Counts = BTreeMap<String, (u64, usize)>;
 /// first client connected are not reported.
 pub(in crate::control) struct Feed {
     node: Node,
+    /// `None` while no client follows.
     counted: Mutex<Option<Counts>>,
+    joined: Notify,
 }
 
 impl Handler for Feed {
     async fn ready(&self, session: &Session) -> Result<(), Close> {
         session.join(events::ATMOSPHERE_PATH).await?;
+        self.joined.notify_one();
         let mut counted = self.counted.lock().await;
         if counted.is_none() {
             *counted = Some(self.count().await);
@@ -51,7 +54,7 @@ impl Handler for Feed {
 
 impl Feed {
     pub(in crate::control) fn new(node: Node) -> Self {
-        Self { node, counted: Mutex::default() }
+        Self { node, counted: Mutex::default(), joined: Notify::new() }
     }
 
     /// Publishes events to `stream` while clients follow it, until the node has shut down.
@@ -61,6 +64,7 @@ impl Feed {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waiting = Vec::new();
+        let mut is_idle = true;
         loop {
             let new = tokio::select! {
                 event = events.next() => event.map(|event| of_node(broadcasters, &event)),
@@ -68,13 +72,18 @@ impl Feed {
                     Err(RecvError::Lagged(_)) => continue,
                     entry => entry.ok().as_ref().map(of_operator),
                 },
-                _ = ticks.tick() => {
-                    broadcasters.destroyed(&self.node); // Forgets the ones in use again.
+                () = self.joined.notified() => Some(Vec::new()),
+                _ = ticks.tick(), if !is_idle => {
+                    let destroyed = broadcasters.destroyed(&self.node); // Forgets those in use again.
                     self.flush(stream, take(&mut waiting)).await;
+                    is_idle = destroyed.is_empty() && self.counted.lock().await.is_none();
                     continue;
                 }
             };
             let Some(new) = new else { return };
+            if take(&mut is_idle) {
+                ticks.reset();
+            }
             waiting.extend(new);
             waiting.truncate(MAX_WAITING);
         }
