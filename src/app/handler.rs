@@ -1,8 +1,9 @@
 //! [`Handler`]: the application's code for the sessions of a route, and the errors that it may return.
 
-use std::{any::Any, error::Error as StdError, fmt, future::Future, pin::Pin};
+use std::{any::Any, error::Error as StdError, fmt};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
 use super::{
@@ -190,10 +191,7 @@ pub(crate) trait AnyHandler: Send + Sync {
 
     /// Decides whether a client of Socket.IO may connect.
     #[cfg(feature = "socketio")]
-    fn admit(
-        &self,
-        handshake: Handshake,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send + '_>> {
+    fn admit(&self, handshake: Handshake) -> BoxFuture<'_, Result<(), Rejection>> {
         let _ = handshake;
         Box::pin(async { Ok(()) })
     }
@@ -202,13 +200,9 @@ pub(crate) trait AnyHandler: Send + Sync {
         &'a self,
         session: &'a Session,
         request: Request<Bytes>,
-    ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>>;
+    ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    fn call<'a>(
-        &'a self,
-        session: &'a Session,
-        call: Call,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>>;
+    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>>;
 }
 
 impl<H: Handler> AnyHandler for H {
@@ -216,15 +210,11 @@ impl<H: Handler> AnyHandler for H {
         &'a self,
         session: &'a Session,
         request: Request<Bytes>,
-    ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>> {
+    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
         Box::pin(Handler::request(self, session, request))
     }
 
-    fn call<'a>(
-        &'a self,
-        session: &'a Session,
-        call: Call,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
+    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
         Box::pin(async move {
             match call {
                 Call::Ready => return self.ready(session).await,

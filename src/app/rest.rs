@@ -4,12 +4,12 @@
 use std::{convert::Infallible, error::Error as StdError, fmt};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use tower_service::Service;
 use tracing::debug;
 
-use super::json::Reply;
+use super::{json::Reply, route::internal_error};
 use crate::{
     app::{handler::Handler, session::Session},
     hub::{Refusal, current_question},
@@ -95,49 +95,23 @@ where
     S::Future: Send,
     B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + 'static,
 {
-    /// Calls the service, and returns the response with its complete body.
-    async fn call(&self, request: Request<Body>) -> Response<Bytes> {
+    /// Calls the service with the client's session and principal. Returns the response with its complete body.
+    async fn call(&self, session: &Session, mut request: Request<Body>) -> Response<Bytes> {
+        request.extensions_mut().insert(session.clone());
+        if let Some(principal) = session.principal() {
+            request.extensions_mut().insert(principal.clone());
+        }
         let mut service = self.service.clone();
-        let ready = std::future::poll_fn(|cx| service.poll_ready(cx)).await;
-        let Ok(response) = match ready {
-            Ok(()) => service.call(request).await,
-        };
+        let Ok(()) = std::future::poll_fn(|cx| service.poll_ready(cx)).await;
+        let Ok(response) = service.call(request).await;
         let (parts, body) = response.into_parts();
         match Limited::new(body, MAX_MESSAGE_BYTES).collect().await {
             Ok(body) => Response::from_parts(parts, body.to_bytes()),
             Err(error) => {
                 debug!(%error, "cannot read the response of a service");
-                let mut response = Response::new(Bytes::new());
-                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                response
+                internal_error("")
             }
         }
-    }
-
-    /// Sends the body of a response to the destination that its [`Reply`] names. Returns what is left for
-    /// the client that asked.
-    async fn deliver(
-        &self,
-        session: &Session,
-        mut response: Response<Bytes>,
-    ) -> Result<Response<Bytes>, Close> {
-        let reply = response.extensions_mut().remove::<Reply<()>>();
-        let message = |body: &mut Bytes| {
-            let body = std::mem::take(body);
-            Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body))
-        };
-        match reply {
-            None | Some(Reply::Session(())) => {}
-            Some(Reply::Nothing) => response.body_mut().clear(),
-            Some(Reply::Topic(())) => {
-                let message = message(response.body_mut());
-                session.publish(session.path().as_str(), message).await?;
-            }
-            Some(Reply::Everyone(())) => {
-                session.publish_everywhere(message(response.body_mut())).await?;
-            }
-        }
-        Ok(response)
     }
 }
 
@@ -149,7 +123,7 @@ where
     B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + 'static,
 {
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
-        let (path, body) = addressed(session, &message)?;
+        let (path, body) = path_and_body(session, &message)?;
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = path;
@@ -158,47 +132,48 @@ where
             false => HeaderValue::from_static(BYTES),
         };
         request.headers_mut().insert(header::CONTENT_TYPE, kind);
-        introduce(session, &mut request);
-        let response = self.call(request).await;
+        let mut response = self.call(session, request).await;
         let status = response.status();
-        let body = self.deliver(session, response).await?.into_body();
+        deliver(session, &mut response).await?;
+        let body = response.into_body();
         if status.as_u16() >= 400 && current_question(session.id()).is_some() {
             let reason = Some(String::from_utf8_lossy(&body)).filter(|reason| !reason.is_empty());
             return Err(Refusal::new(reason.unwrap_or_else(|| status.to_string().into())).into());
         }
         if !body.is_empty() {
-            let said = Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body));
-            session.answer(said).await?;
+            session.answer(to_message(body)).await?;
         }
         Ok(())
     }
 
-    async fn request(
-        &self,
-        session: &Session,
-        mut request: Request<Bytes>,
-    ) -> Option<Response<Bytes>> {
-        introduce(session, &mut request);
-        let response = self.call(request.map(Body::from)).await;
-        let failed = |close: Close| {
-            let mut response = Response::new(Bytes::from(close.reason.into_owned()));
-            *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-            response
-        };
-        Some(self.deliver(session, response).await.unwrap_or_else(failed))
+    async fn request(&self, session: &Session, request: Request<Bytes>) -> Option<Response<Bytes>> {
+        let mut response = self.call(session, request.map(Body::from)).await;
+        let failed = |close: Close| internal_error(close.reason.into_owned());
+        Some(deliver(session, &mut response).await.map_or_else(failed, |()| response))
     }
 }
 
-/// Adds the client's session and principal to a request.
-fn introduce<B>(session: &Session, request: &mut Request<B>) {
-    request.extensions_mut().insert(session.clone());
-    if let Some(principal) = session.principal() {
-        request.extensions_mut().insert(principal.clone());
+/// Sends the body of a response to the destination that its [`Reply`] names. Leaves only a body that is for
+/// the requesting client.
+async fn deliver(session: &Session, response: &mut Response<Bytes>) -> Result<(), Close> {
+    let reply = response.extensions_mut().remove::<Reply<()>>();
+    let mut take_body = || to_message(std::mem::take(response.body_mut()));
+    match reply {
+        None | Some(Reply::Session(())) => {}
+        Some(Reply::Nothing) => response.body_mut().clear(),
+        Some(Reply::Topic(())) => drop(session.topic().publish(take_body()).await?),
+        Some(Reply::Everyone(())) => session.publish_everywhere(take_body()).await?,
     }
+    Ok(())
+}
+
+/// Returns a text message if the body is UTF-8, and else a binary one.
+fn to_message(body: Bytes) -> Message {
+    Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body))
 }
 
 /// Returns the path that a message is for, and its body.
-fn addressed(session: &Session, message: &Message) -> Result<(Uri, Bytes), Close> {
+fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Bytes), Close> {
     let rest = message.as_text().and_then(|text| text.strip_prefix(PATH_DELIMITER));
     let (below, body) = match rest.and_then(|rest| rest.split_once(PATH_DELIMITER)) {
         Some((below, body)) if below.starts_with('/') => (below, Bytes::from(body.to_owned())),

@@ -5,9 +5,7 @@ mod table;
 use std::{
     collections::HashMap,
     fmt,
-    future::Future,
     panic::AssertUnwindSafe,
-    pin::Pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -15,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tracing::{Span, debug, error, warn};
@@ -23,7 +21,7 @@ use tracing::{Span, debug, error, warn};
 use crate::{
     app::{
         members::Members,
-        session::{Directory, Session},
+        session::Session,
         websocket::{AnyWebSocketHandler, WebSocket},
     },
     hub::{
@@ -31,7 +29,7 @@ use crate::{
         clock, logging::quietly, message_of,
     },
     id::{Principal, SessionId, TopicName},
-    proto::{Close, Core},
+    proto::Close,
 };
 #[cfg(feature = "socketio")]
 use crate::{
@@ -42,12 +40,11 @@ use crate::{
 pub use table::{InvalidRoute, RouteInfo, SwapError};
 pub(crate) use table::{Route, Table};
 
-use table::Seat;
+use table::SessionRoute;
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
 pub(crate) struct Routes {
-    places: Arc<Places>,
-    hub: Arc<Hub>,
+    directory: Arc<Directory>,
     clients: Tasks,
     /// A mailbox lives as long as a task delivers to it or runs it.
     mailboxes: Mutex<Mailboxes>,
@@ -70,84 +67,66 @@ impl Routes {
         members: Members,
         span: Span,
     ) -> Arc<Self> {
-        let places = Arc::new(Places { table, hub: Arc::clone(&hub), members });
-        let routes = Arc::new(Self { places, hub, clients, mailboxes: Mutex::default() });
+        let directory = Arc::new(Directory { table, hub, members });
+        let routes = Arc::new(Self { directory, clients, mailboxes: Mutex::default() });
         let front: Weak<Self> = Arc::downgrade(&routes);
-        routes.hub.set_handlers(front, span);
+        routes.directory.hub.set_handlers(front, span);
         routes
     }
 
     /// Returns the handlers, by path template and by name.
     pub(crate) fn table(&self) -> &Table {
-        &self.places.table
+        &self.directory.table
     }
 
     /// Returns the directory of the cluster's sessions and nodes.
-    pub(crate) fn directory(&self) -> Arc<dyn Directory> {
-        Arc::clone(&self.places) as Arc<dyn Directory>
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory)
     }
 
     /// Returns the session `id`, on whichever node its client is, if this node knows the session.
     pub(crate) fn locate(&self, id: SessionId) -> Option<Session> {
-        Arc::clone(&self.places).session(id)
-    }
-
-    fn open(
-        &self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-    ) -> Option<Arc<Mailbox>> {
-        let (session, seat) = self.bind(session, path, principal)?;
-        let bound = Bound { session, seat, hub: Arc::clone(&self.hub), was_ready: false.into() };
-        Some(Arc::new(Mailbox::new(bound, self.clients.clone())))
+        self.directory.session(id)
     }
 
     fn bind(
         &self,
-        session: SessionId,
+        id: SessionId,
         path: &str,
         principal: Option<&Principal>,
-    ) -> Option<(Session, Arc<Seat>)> {
-        let found = self.places.table.at(path)?;
-        let Route::Sessions(seat) = found.value else { return None };
+    ) -> Option<BoundSession> {
+        let found = self.table().at(path)?;
+        let Route::Sessions(route) = found.value else { return None };
         let name = TopicName::parse(path).ok()?;
-        let (params, hub) = (own(&found.params), Arc::clone(&self.hub));
-        let principal = principal.cloned();
-        let session = Session::new(session, name, params, principal, hub, self.directory());
-        Some((session, Arc::clone(seat)))
+        let params = Params::new(&found.params);
+        let session = Session::new(id, name, params, principal.cloned(), self.directory());
+        Some(BoundSession { session, route: Arc::clone(route), was_ready: false.into() })
     }
 }
 
-/// The routes, with which the path of a session is resolved, and the nodes of the cluster.
-struct Places {
+/// Finds the sessions and the nodes of the cluster.
+pub(crate) struct Directory {
     table: Table,
-    hub: Arc<Hub>,
-    members: Members,
+    pub(super) hub: Arc<Hub>,
+    pub(super) members: Members,
 }
 
-impl Directory for Places {
-    fn session(self: Arc<Self>, id: SessionId) -> Option<Session> {
-        let look = |core: &Core| {
+impl Directory {
+    /// Returns the session `id`, on whichever node its client is, if this node knows the session.
+    pub(super) fn session(self: &Arc<Self>, id: SessionId) -> Option<Session> {
+        let (path, principal) = self.hub.look(|core| {
             let known = core.replica().session(id)?;
             Some((Arc::clone(&known.path), known.holder.principal.clone()))
-        };
-        let (path, principal) = self.hub.with(|core, _| look(core))?;
-        let found = self.table.at(&path);
-        let params = found.map_or_else(Vec::new, |found| own(&found.params));
+        })?;
+        let params = self.table.at(&path).map(|found| Params::new(&found.params));
         let name = TopicName::parse(&path).ok()?;
-        let hub = Arc::clone(&self.hub);
-        Some(Session::new(id, name, params, principal, hub, self))
-    }
-
-    fn members(&self) -> Members {
-        self.members.renewed()
+        Some(Session::new(id, name, params.unwrap_or_default(), principal, Arc::clone(self)))
     }
 }
 
 impl Front for Routes {
     fn has_route(&self, path: &str) -> bool {
-        self.places.table.at(path).is_some_and(|found| matches!(found.value, Route::Sessions(_)))
+        self.table().sessions_at(path).is_some()
     }
 
     fn mailbox(
@@ -160,7 +139,7 @@ impl Front for Routes {
         if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
-        let mailbox = self.open(session, path, principal)?;
+        let mailbox = self.visitor(session, path, principal)?;
         if mailboxes.by_session.len() >= mailboxes.sweep_at {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
@@ -171,27 +150,20 @@ impl Front for Routes {
 
     #[cfg(feature = "socketio")]
     fn knows_events(&self, path: &str) -> bool {
-        let Some(found) = self.places.table.at(path) else { return false };
-        matches!(found.value, Route::Sessions(seat) if seat.handler().knows_events())
+        self.table().sessions_at(path).is_some_and(|route| route.handler().knows_events())
     }
 
     #[cfg(feature = "socketio")]
     fn to_push(&self, path: &str, event: &Emitted) -> Option<(String, Message)> {
-        match self.places.table.at(path)?.value {
-            Route::Sessions(seat) => seat.handler().to_push(event),
-            _ => None,
-        }
+        self.table().sessions_at(path)?.handler().to_push(event)
     }
 
     #[cfg(feature = "socketio")]
-    fn admit(
-        &self,
-        handshake: Handshake,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send + '_>> {
-        let handler = match self.places.table.at(handshake.path.as_str()).map(|it| it.value) {
-            Some(Route::Sessions(seat)) => seat.handler(),
-            _ => return Box::pin(async { Err(Rejection::new("Invalid namespace")) }),
+    fn admit(&self, handshake: Handshake) -> BoxFuture<'_, Result<(), Rejection>> {
+        let Some(route) = self.table().sessions_at(&handshake.path) else {
+            return Box::pin(async { Err(Rejection::new("Invalid namespace")) });
         };
+        let handler = route.handler();
         Box::pin(async move {
             let admitted = AssertUnwindSafe(async { handler.admit(handshake).await });
             admitted.catch_unwind().await.unwrap_or_else(|panic| {
@@ -208,18 +180,16 @@ impl Front for Routes {
         path: &str,
         principal: Option<&Principal>,
         request: Request<Bytes>,
-    ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>> {
+    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
         let bound = self.bind(session, path, principal);
         Box::pin(async move {
-            let (session, seat) = bound?;
-            let handler = seat.handler();
+            let BoundSession { session, route, .. } = bound?;
+            let handler = route.handler();
             let answer = async { handler.request(&session, request).await };
             AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
-                let (route, panic) = (seat.template(), message_of(&*panic));
+                let (route, panic) = (&*route.template, message_of(&*panic));
                 quietly(|| error!(route, panic, "handler panicked, request answered with 500"));
-                let mut response = Response::new(Bytes::from_static(b"the handler failed"));
-                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                Some(response)
+                Some(internal_error("the handler failed"))
             })
         })
     }
@@ -230,35 +200,50 @@ impl Front for Routes {
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>> {
-        self.open(session, path, principal)
+        let bound = self.bind(session, path, principal)?;
+        Some(Arc::new(Mailbox::new(bound, self.clients.clone())))
     }
 
     fn shared_presence(&self, path: &str) -> Option<Arc<[String]>> {
-        match self.places.table.at(path)?.value {
-            Route::Sessions(seat) => seat.shared.get().cloned(),
-            Route::WebSockets(_) => None,
-        }
+        self.table().sessions_at(path)?.shared_attributes.get().cloned()
     }
 
     fn is_bare(&self, path: &str) -> bool {
-        self.places.table.at(path).is_some_and(|found| matches!(found.value, Route::WebSockets(_)))
+        self.table().at(path).is_some_and(|found| matches!(found.value, Route::WebSockets(_)))
     }
 
     fn bare(&self, path: &str, principal: Option<Principal>) -> Option<Bare> {
-        let found = self.places.table.at(path)?;
+        let found = self.table().at(path)?;
         let Route::WebSockets(handler) = found.value else { return None };
         let (name, line) = (TopicName::parse(path).ok()?, Arc::new(Line::new()));
-        let (hub, params) = (Arc::clone(&self.hub), own(&found.params));
+        let (hub, params) = (Arc::clone(&self.directory.hub), Params::new(&found.params));
         let socket = WebSocket::new(name, params, principal, Arc::clone(&line), hub);
         let bound = BoundSocket { socket, handler: Arc::clone(handler), line: Arc::clone(&line) };
         let mailbox = Arc::new(Mailbox::new(bound, self.clients.clone()));
-        let counted = Counted::new(Arc::clone(&self.hub));
+        let counted = Counted::new(Arc::clone(&self.directory.hub));
         Some(Bare { mailbox, line, whole_bytes: handler.whole_bytes(), counted })
     }
 }
 
-fn own(params: &matchit::Params<'_, '_>) -> Vec<(String, String)> {
-    params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+/// Returns a response with the status 500.
+pub(super) fn internal_error(body: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    response
+}
+
+/// The parts of a path that stand for the parameters of its route's template, by name.
+#[derive(Default)]
+pub(super) struct Params(Vec<(String, String)>);
+
+impl Params {
+    fn new(params: &matchit::Params<'_, '_>) -> Self {
+        Self(params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(param, _)| param == name).map(|(_, value)| value.as_str())
+    }
 }
 
 impl fmt::Debug for Routes {
@@ -268,15 +253,14 @@ impl fmt::Debug for Routes {
 }
 
 /// A route's handler, bound to the session whose events it receives.
-struct Bound {
+struct BoundSession {
     session: Session,
-    seat: Arc<Seat>,
-    hub: Arc<Hub>,
+    route: Arc<SessionRoute>,
     /// True once the handler's `ready` is known to be done, so that messages need not look at the core.
     was_ready: AtomicBool,
 }
 
-impl Bound {
+impl BoundSession {
     /// Does the same as [`ready`](Self::ready), before each message.
     async fn ready_for_message(&self) -> Result<(), Close> {
         match self.was_ready.load(Ordering::Relaxed) {
@@ -288,19 +272,20 @@ impl Bound {
     /// Calls the handler's `ready` for the session, unless that was done before.
     async fn ready(&self) -> Result<(), Close> {
         let id = self.session.id();
-        let known = self.hub.look(|core| core.replica().session(id).map(|known| known.ready));
+        let hub = self.session.hub();
+        let known = hub.look(|core| core.replica().session(id).map(|known| known.ready));
         if known == Some(false) {
-            let ready = self.seat.handler().call(&self.session, Call::Ready).await;
+            let ready = self.route.handler().call(&self.session, Call::Ready).await;
             // Any error ends the session here: without its topics it is of no use to its client.
             ready.map_err(|close| Close { failure: None, ..close })?;
-            let has_topics = self.hub.with(|core, now| {
+            let has_topics = hub.with(|core, now| {
                 core.set_ready(id, now);
                 let (topics, mut joined) =
                     (core.replica().topics(), core.replica().topics_of(id).iter());
                 joined.any(|&topic| topics.get(topic).name.private_session().is_none())
             });
             if !has_topics {
-                self.seat.tell_of_no_topics();
+                self.route.log_no_topics();
             }
         }
         // A session that is unknown here may become known, and still wait for its `ready`.
@@ -312,55 +297,59 @@ impl Bound {
     /// node passes them to it.
     async fn push(&self) -> Result<(), Close> {
         let id = self.session.id();
+        let hub = self.session.hub();
         self.ready_for_message().await?;
-        let Some((key, message)) = self.hub.with(|core, now| core.begin_push(id, now)) else {
+        let Some((key, message)) = hub.with(|core, now| core.begin_push(id, now)) else {
             return Ok(());
         };
         if key.answered().is_some() {
-            // Whoever asked has the answer already.
-            self.hub.with(|core, now| core.finish_push(id, &key, now));
+            // This push answers `Session::ask`, whose caller has received it already.
+            hub.with(|core, now| core.finish_push(id, &key, now));
             return Ok(());
         }
-        self.hub.counters().received();
-        let handler = self.seat.handler();
-        let told = async {
-            let said = handler.call(&self.session, Call::Message(message)).await;
-            self.session.conclude(&said);
-            said
+        hub.counters().received();
+        let handler = self.route.handler();
+        let handling = async {
+            let result = handler.call(&self.session, Call::Message(message)).await;
+            self.session.conclude(&result);
+            result
         };
-        let said = because(id, key.clone(), told).await;
-        self.hub.with(|core, now| core.finish_push(id, &key, now));
-        said
+        let result = because(id, key.clone(), handling).await;
+        hub.with(|core, now| core.finish_push(id, &key, now));
+        result
     }
 }
 
-impl Callee for Bound {
-    fn call(&self, call: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+impl Callee for BoundSession {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
-            let began = self.hub.counters().begin_call();
-            let is_said = matches!(call, Call::Message(_));
+            let hub = self.session.hub();
+            let began = hub.counters().begin_call();
+            let is_message = matches!(call, Call::Message(_));
             #[cfg(feature = "socketio")]
-            let is_said = is_said || matches!(call, Call::Event(_));
-            if is_said {
-                self.hub.counters().received();
+            let is_message = is_message || matches!(call, Call::Event(_));
+            if is_message {
+                hub.counters().received();
             }
-            let said = match call {
+            let result = match call {
                 Call::Ready => self.ready().await,
                 Call::Push => self.push().await,
                 // The client may have come or gone since. Its handler learns how it is now.
-                Call::Detached(_) => match self.hub.absence(self.session.id()) {
-                    Some(why) => self.seat.handler().call(&self.session, Call::Detached(why)).await,
+                Call::Detached(_) => match hub.absence(self.session.id()) {
+                    Some(why) => {
+                        self.route.handler().call(&self.session, Call::Detached(why)).await
+                    }
                     None => Ok(()),
                 },
-                Call::Resumed if self.hub.absence(self.session.id()).is_some() => Ok(()),
-                _ if is_said => {
+                Call::Resumed if hub.absence(self.session.id()).is_some() => Ok(()),
+                _ if is_message => {
                     self.ready_for_message().await?;
-                    self.seat.handler().call(&self.session, call).await
+                    self.route.handler().call(&self.session, call).await
                 }
-                _ => self.seat.handler().call(&self.session, call).await,
+                _ => self.route.handler().call(&self.session, call).await,
             };
-            self.hub.counters().end_call(began);
-            said
+            hub.counters().end_call(began);
+            result
         })
     }
 
@@ -369,16 +358,16 @@ impl Callee for Bound {
     }
 
     fn log(&self, fault: Fault<'_>) {
-        let (route, session) = (self.seat.template(), self.session.id().to_string());
+        let (route, session) = (&*self.route.template, self.session.id().to_string());
         let session = &session[..8];
         match fault {
             Fault::Error(Close { code, reason, .. }) => {
-                if let Some(sessions) = self.seat.ended.count(clock::now()) {
+                if let Some(sessions) = self.route.ended.count(clock::now()) {
                     warn!(route, session, ?code, %reason, sessions, "handler ended the session");
                 }
             }
             Fault::Message(cause) => {
-                if let Some(messages) = self.seat.failed.count(clock::now()) {
+                if let Some(messages) = self.route.failed.count(clock::now()) {
                     warn!(route, session, cause, messages, "handler failed, session goes on");
                 }
             }
@@ -398,10 +387,7 @@ struct BoundSocket {
 }
 
 impl Callee<Happening> for BoundSocket {
-    fn call(
-        &self,
-        happening: Happening,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+    fn call(&self, happening: Happening) -> BoxFuture<'_, Result<(), Close>> {
         self.handler.call(&self.socket, happening)
     }
 

@@ -6,14 +6,14 @@ use std::{
     sync::{Arc, Once},
 };
 
-use tracing::warn;
-
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
+use tracing::warn;
 
 use crate::{
     app::{
         members::Members,
+        route::{Directory, Params},
         topic::{JoinError, PublishError, Receipt, ResumeError, Topic, Topics},
     },
     connection::{ClientRequest, Connection},
@@ -35,22 +35,20 @@ pub struct Session {
 struct Inner {
     id: SessionId,
     path: TopicName,
-    params: Vec<(String, String)>,
+    params: Params,
     principal: Option<Principal>,
-    hub: Arc<Hub>,
-    directory: Arc<dyn Directory>,
+    directory: Arc<Directory>,
 }
 
 impl Session {
-    pub(crate) fn new(
+    pub(super) fn new(
         id: SessionId,
         path: TopicName,
-        params: Vec<(String, String)>,
+        params: Params,
         principal: Option<Principal>,
-        hub: Arc<Hub>,
-        directory: Arc<dyn Directory>,
+        directory: Arc<Directory>,
     ) -> Self {
-        Self { inner: Arc::new(Inner { id, path, params, principal, hub, directory }) }
+        Self { inner: Arc::new(Inner { id, path, params, principal, directory }) }
     }
 
     /// Returns the id of this session, which is the same on every node.
@@ -62,7 +60,7 @@ impl Session {
     }
 
     pub(super) fn hub(&self) -> &Arc<Hub> {
-        &self.inner.hub
+        &self.inner.directory.hub
     }
 
     /// Returns the path that the client requested, decoded. It is also the name of the route's topic.
@@ -72,19 +70,18 @@ impl Session {
 
     /// Returns a handle to the cluster, with its nodes, and its other topics and sessions.
     pub fn cluster(&self) -> ClusterHandle {
-        ClusterHandle::new(Arc::clone(&self.inner.directory), Arc::clone(&self.inner.hub))
+        ClusterHandle::new(Arc::clone(&self.inner.directory), Arc::clone(self.hub()))
     }
 
     /// Returns the topic of the session's [path](Self::path). The session joins it unless its handler
     /// decides otherwise.
     pub fn topic(&self) -> Topic {
-        Topic::new(self.inner.path.clone(), Arc::clone(&self.inner.hub))
+        Topic::new(self.inner.path.clone(), Arc::clone(self.hub()))
     }
 
     /// Returns the part of the path that stands for `{name}` in the route's template.
     pub fn param(&self, name: &str) -> Option<&str> {
-        let param = self.inner.params.iter().find(|(param, _)| param == name);
-        param.map(|(_, value)| value.as_str())
+        self.inner.params.get(name)
     }
 
     /// Returns who the client is, if the application has authenticated it: see
@@ -97,13 +94,13 @@ impl Session {
     /// Returns the client's connection to this node. `None` if the client is connected to another node, or
     /// away. A polling client counts as connected between two polls.
     pub fn connection(&self) -> Option<Connection> {
-        self.inner.hub.connection_of(self.inner.id)
+        self.hub().connection_of(self.inner.id)
     }
 
     /// Returns the request with which the client connected to this node. `None` if the client is connected
     /// to another node, or away.
     pub fn request(&self) -> Option<ClientRequest> {
-        self.inner.hub.request_of(self.inner.id)
+        self.hub().request_of(self.inner.id)
     }
 
     /// Returns a text that identifies the message which the handler receives in the current call. It is the
@@ -162,7 +159,7 @@ impl Session {
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
-        let (hub, session) = (&self.inner.hub, self.inner.id);
+        let (hub, session) = (self.hub(), self.inner.id);
         let id = traced(&TopicName::private(session), message, |message| {
             hub.with(|core, now| core.send(session, message, cause(), now))
         })?;
@@ -186,7 +183,7 @@ impl Session {
     pub async fn join(&self, topic: &str) -> Result<(), JoinError> {
         self.check_slash(topic);
         let topic = TopicName::parse(topic)?;
-        Ok(self.inner.hub.with(|core, now| core.join(self.inner.id, &topic, now))?)
+        Ok(self.hub().with(|core, now| core.join(self.inner.id, &topic, now))?)
     }
 
     /// Removes this session from a topic. The client still gets what was published before.
@@ -200,7 +197,7 @@ impl Session {
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn leave(&self, topic: &str) -> Result<(), JoinError> {
         let topic = TopicName::parse(topic)?;
-        Ok(self.inner.hub.with(|core, now| core.leave(self.inner.id, &topic, now))?)
+        Ok(self.hub().with(|core, now| core.leave(self.inner.id, &topic, now))?)
     }
 
     /// Publishes a message to a topic, as [`Topic::publish`] does.
@@ -218,7 +215,7 @@ impl Session {
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
         self.check_slash(topic);
-        let topic = Topic::new(TopicName::parse(topic)?, Arc::clone(&self.inner.hub));
+        let topic = Topic::new(TopicName::parse(topic)?, Arc::clone(self.hub()));
         topic.publish_for(Recipients::Everyone, message.into())
     }
 
@@ -238,7 +235,7 @@ impl Session {
     /// Returns the topics that the session reads, as far as this node knows.
     #[cfg(feature = "socketio")]
     pub(crate) fn topics(&self) -> Vec<TopicName> {
-        self.inner.hub.with(|core, _| {
+        self.hub().with(|core, _| {
             let (replica, topics) = (core.replica(), core.replica().topics());
             let read = replica.topics_of(self.inner.id).iter().map(|&key| topics.get(key));
             let is_open = |topic: &&crate::proto::Topic| {
@@ -264,7 +261,7 @@ impl Session {
     /// Publishes a message to every topic of the cluster.
     pub(crate) async fn publish_everywhere(&self, message: Message) -> Result<(), PublishError> {
         let all = "*".parse::<Pattern>().expect("`*` is a valid pattern");
-        Topics::new(all, Arc::clone(&self.inner.hub)).publish(message).await.map(drop)
+        Topics::new(all, Arc::clone(self.hub())).publish(message).await.map(drop)
     }
 
     /// Ends the client's connection, on whichever node it is, so that the client connects again. A long
@@ -281,13 +278,13 @@ impl Session {
     /// Dropping the future before it is ready means that nothing happened.
     pub async fn resume(&self) -> Result<(), ResumeError> {
         let topic = TopicName::private(self.inner.id);
-        Ok(self.inner.hub.with(|core, now| core.resume(&topic, now))?)
+        Ok(self.hub().with(|core, now| core.resume(&topic, now))?)
     }
 
     /// Ends the session, on whichever node its client is connected. Harmless if the session has ended
     /// already.
     pub fn close(&self, close: Close) {
-        self.inner.hub.end(self.inner.id, close);
+        self.hub().end(self.inner.id, close);
     }
 }
 
@@ -300,31 +297,18 @@ impl fmt::Debug for Session {
     }
 }
 
-/// Finds the sessions and the nodes of a cluster.
-pub(crate) trait Directory: Send + Sync {
-    /// Returns the session `id`, on whichever node its client is, if this node knows the session.
-    fn session(self: Arc<Self>, id: SessionId) -> Option<Session>;
-
-    /// Returns the nodes, now and after each change.
-    fn members(&self) -> Members;
-}
-
 /// The nodes, topics and sessions of the cluster, as a [handler](crate::Handler) reaches them. Cheap to clone.
 ///
 /// Handlers that use this handle can be simulated, because [`sim`](crate::sim) provides the same one.
 #[derive(Clone)]
 pub struct ClusterHandle {
-    directory: Arc<dyn Directory>,
-    hub: Arc<Hub>,
+    directory: Arc<Directory>,
+    pub(super) hub: Arc<Hub>,
 }
 
 impl ClusterHandle {
-    pub(crate) fn new(directory: Arc<dyn Directory>, hub: Arc<Hub>) -> Self {
+    pub(crate) fn new(directory: Arc<Directory>, hub: Arc<Hub>) -> Self {
         Self { directory, hub }
-    }
-
-    pub(super) fn hub(&self) -> &Arc<Hub> {
-        &self.hub
     }
 
     /// Returns the id of the node that runs the handler.
@@ -334,12 +318,12 @@ impl ClusterHandle {
 
     /// Returns the nodes of the cluster, now and after each change.
     pub fn members(&self) -> Members {
-        self.directory.members()
+        self.directory.members.renewed()
     }
 
     /// Returns the session `id`, on whichever node its client is, if this node knows the session.
     pub fn session(&self, id: SessionId) -> Option<Session> {
-        Arc::clone(&self.directory).session(id)
+        self.directory.session(id)
     }
 
     /// Returns the topic called `name`.

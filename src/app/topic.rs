@@ -24,7 +24,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Topic {
     name: TopicName,
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
 }
 
 impl Topic {
@@ -305,7 +305,7 @@ impl From<Refused> for PublishError {
 #[derive(Clone)]
 pub struct Topics {
     pattern: Pattern,
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
 }
 
 impl Topics {

@@ -12,7 +12,10 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
-    app::topic::{PublishError, Receipt, Topic},
+    app::{
+        route::Params,
+        topic::{PublishError, Receipt, Topic},
+    },
     hub::{Hub, Line, Over, Saying, Subprotocol},
     id::{Principal, TopicName},
     message::Message,
@@ -36,7 +39,7 @@ pub struct WebSocket {
 
 struct Inner {
     path: TopicName,
-    params: Vec<(String, String)>,
+    params: Params,
     principal: Option<Principal>,
     subprotocol: OnceLock<Subprotocol>,
     line: Arc<Line>,
@@ -44,9 +47,9 @@ struct Inner {
 }
 
 impl WebSocket {
-    pub(crate) fn new(
+    pub(super) fn new(
         path: TopicName,
-        params: Vec<(String, String)>,
+        params: Params,
         principal: Option<Principal>,
         line: Arc<Line>,
         hub: Arc<Hub>,
@@ -62,8 +65,7 @@ impl WebSocket {
 
     /// Returns the part of the path that stands for `{name}` in the route's template.
     pub fn param(&self, name: &str) -> Option<&str> {
-        let param = self.inner.params.iter().find(|(param, _)| param == name);
-        param.map(|(_, value)| value.as_str())
+        self.inner.params.get(name)
     }
 
     /// Returns who the client is, if the application has authenticated it: see

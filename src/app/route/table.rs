@@ -24,38 +24,41 @@ pub(crate) struct Table {
 /// The handler of a template's paths.
 #[derive(Clone)]
 pub(crate) enum Route {
-    Sessions(Arc<Seat>),
+    Sessions(Arc<SessionRoute>),
     WebSockets(Arc<dyn AnyWebSocketHandler>),
 }
 
 impl Route {
     /// Returns a route whose sessions `handler` serves, until the route is switched to another handler.
     pub(crate) fn sessions(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
-        let holder = Holder { name: template.to_owned(), handler };
-        let (template, holder) = (template.to_owned(), RwLock::new(holder));
-        let (ended, failed) = (Warnings::default(), Warnings::default());
-        let (told, shared) = (Once::new(), OnceLock::new());
-        Self::Sessions(Arc::new(Seat { template, holder, ended, failed, told, shared }))
+        Self::Sessions(Arc::new(SessionRoute {
+            template: template.to_owned(),
+            current: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
+            ended: WarningLimiter::default(),
+            failed: WarningLimiter::default(),
+            no_topics_logged: Once::new(),
+            shared_attributes: OnceLock::new(),
+        }))
     }
 }
 
-/// A route's handler, which can be replaced while the node runs.
-pub(crate) struct Seat {
-    template: String,
-    holder: RwLock<Holder>,
+/// A route for sessions. Its handler can be replaced while the node runs.
+pub(crate) struct SessionRoute {
+    pub(super) template: String,
+    current: RwLock<NamedHandler>,
     /// Counts the sessions that the handler has ended with an error.
-    pub(super) ended: Warnings,
+    pub(super) ended: WarningLimiter,
     /// Counts the messages that the handler could not handle.
-    pub(super) failed: Warnings,
+    pub(super) failed: WarningLimiter,
     /// Done once the log says that sessions of this route join no topic.
-    told: Once,
+    no_topics_logged: Once,
     /// Which attributes of people the route's clients may see, if they may see who is present.
-    pub(super) shared: OnceLock<Arc<[String]>>,
+    pub(super) shared_attributes: OnceLock<Arc<[String]>>,
 }
 
 /// Limits how often the same warning is logged.
 #[derive(Default)]
-pub(super) struct Warnings {
+pub(super) struct WarningLimiter {
     /// When the last warning was logged, and how many followed that were not.
     last: Mutex<Option<(Instant, u64)>>,
 }
@@ -63,7 +66,7 @@ pub(super) struct Warnings {
 /// The shortest time between two equal warnings for a route.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
-impl Warnings {
+impl WarningLimiter {
     /// Counts a warning. Returns `None` if it should not be logged, and otherwise the number of warnings
     /// since the last one that was logged, including this one.
     pub(super) fn count(&self, now: Instant) -> Option<u64> {
@@ -78,16 +81,16 @@ impl Warnings {
     }
 }
 
-struct Holder {
+struct NamedHandler {
     name: String,
     handler: Arc<dyn AnyHandler>,
 }
 
-impl Seat {
-    /// Logs once that a session of this route has joined no topic. A `ready` that was written for something else
-    /// replaces the one that joins.
-    pub(super) fn tell_of_no_topics(&self) {
-        self.told.call_once(|| {
+impl SessionRoute {
+    /// Logs once that a session of this route has joined no topic. That is a common mistake: a handler
+    /// that overrides `ready` loses the default, which joins the topic of the path.
+    pub(super) fn log_no_topics(&self) {
+        self.no_topics_logged.call_once(|| {
             let route = &*self.template;
             info!(route, "`ready` joins no topic, so clients get only what is sent to them alone");
         });
@@ -95,16 +98,7 @@ impl Seat {
 
     /// Returns the route's current handler.
     pub(crate) fn handler(&self) -> Arc<dyn AnyHandler> {
-        Arc::clone(&self.holder.read().handler)
-    }
-
-    /// Returns the path of the route, with its parameters.
-    pub(super) fn template(&self) -> &str {
-        &self.template
-    }
-
-    fn name(&self) -> String {
-        self.holder.read().name.clone()
+        Arc::clone(&self.current.read().handler)
     }
 }
 
@@ -117,8 +111,8 @@ impl Table {
         }
         let inserted = self.routes.insert(template, route.clone());
         inserted.map_err(|err| invalid(err.to_string()))?;
-        if let Route::Sessions(seat) = &route {
-            self.name(template, seat.handler());
+        if let Route::Sessions(route) = &route {
+            self.name(template, route.handler());
         }
         self.templates.insert(template.to_owned(), route);
         Ok(())
@@ -130,11 +124,11 @@ impl Table {
         template: &str,
         attributes: Vec<String>,
     ) -> Result<(), InvalidRoute> {
-        let Some(Route::Sessions(seat)) = self.templates.get(template) else {
+        let Some(Route::Sessions(route)) = self.templates.get(template) else {
             let why = "it has no handler of sessions: add the route before its presence is shared";
             return Err(InvalidRoute { template: template.to_owned(), why: why.to_owned() });
         };
-        seat.shared.get_or_init(|| attributes.into());
+        route.shared_attributes.get_or_init(|| attributes.into());
         Ok(())
     }
 
@@ -145,12 +139,12 @@ impl Table {
 
     /// Switches the sessions of a route to another handler.
     pub(crate) fn swap(&self, template: &str, name: &str) -> Result<(), SwapError> {
-        let Some(Route::Sessions(seat)) = self.templates.get(template) else {
+        let Some(Route::Sessions(route)) = self.templates.get(template) else {
             return Err(SwapError::NoRoute);
         };
         let handler = self.handlers.get(name).ok_or(SwapError::NoHandler)?;
-        let (name, handler) = (name.to_owned(), Arc::clone(handler));
-        *seat.holder.write() = Holder { name, handler };
+        *route.current.write() =
+            NamedHandler { name: name.to_owned(), handler: Arc::clone(handler) };
         Ok(())
     }
 
@@ -159,11 +153,19 @@ impl Table {
         self.routes.at(path).ok()
     }
 
+    /// Returns the route of a path, if it is one for sessions.
+    pub(super) fn sessions_at(&self, path: &str) -> Option<&SessionRoute> {
+        match self.at(path)?.value {
+            Route::Sessions(route) => Some(route),
+            Route::WebSockets(_) => None,
+        }
+    }
+
     /// Returns the routes, ordered by template.
     pub(crate) fn routes(&self) -> Vec<RouteInfo> {
         let routes = self.templates.iter().map(|(template, route)| {
             let handler = match route {
-                Route::Sessions(seat) => Some(seat.name()),
+                Route::Sessions(route) => Some(route.current.read().name.clone()),
                 Route::WebSockets(_) => None,
             };
             RouteInfo { template: template.clone(), handler }

@@ -1,8 +1,7 @@
 //! [`WebSocketHandler`]: the application's code for bare WebSockets.
 
-use std::{future::Future, pin::Pin};
-
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::Request;
 
 use super::{SendError, WebSocket, WebSocketEnd};
@@ -157,7 +156,7 @@ pub(crate) trait AnyWebSocketHandler: Send + Sync {
         &'a self,
         socket: &'a WebSocket,
         happening: Happening,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>>;
+    ) -> BoxFuture<'a, Result<(), Close>>;
 }
 
 impl<H: WebSocketHandler> AnyWebSocketHandler for H {
@@ -169,7 +168,7 @@ impl<H: WebSocketHandler> AnyWebSocketHandler for H {
         &'a self,
         socket: &'a WebSocket,
         happening: Happening,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
+    ) -> BoxFuture<'a, Result<(), Close>> {
         Box::pin(async move {
             match happening {
                 Happening::Opened(mut request) => {
