@@ -1,13 +1,16 @@
 //! [`Error`], which combines the errors of this crate so that `main` can return any of them.
 
-use std::{error::Error as StdError, fmt};
+use std::fmt;
 
 use thiserror::Error;
 
 #[cfg(feature = "control")]
 use crate::control::ControlError;
 use crate::{
-    app::topic::{JoinError, PublishError},
+    app::{
+        handler::with_causes,
+        topic::{JoinError, PublishError},
+    },
     hub::InvalidPattern,
     id::InvalidTopicName,
     message::JsonError,
@@ -64,13 +67,7 @@ impl fmt::Debug for Error {
                 Self::Start(it) => f.debug_tuple("Start").field(it).finish(),
             };
         }
-        write!(f, "{self}")?;
-        let mut next = self.source();
-        while let Some(source) = next {
-            write!(f, ": {source}")?;
-            next = source.source();
-        }
-        Ok(())
+        f.write_str(&with_causes(self))
     }
 }
 

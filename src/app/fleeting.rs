@@ -31,10 +31,8 @@ impl Topic {
         to: Recipients,
         message: Message,
     ) -> Result<(), PublishError> {
-        let passed = self.hub().filters().publish(self.name(), message);
-        let message = passed.inspect_err(|_| self.hub().counters().refused())?;
-        let message = Fleeting::new(from, self.name().clone(), to, message);
-        Ok(self.hub().with(|core, _| core.publish_fleeting(&message))?)
+        let message = Fleeting::new(from, self.name().clone(), to, self.filter(message)?);
+        Ok(self.hub.with(|core, _| core.publish_fleeting(&message))?)
     }
 }
 

@@ -232,9 +232,9 @@ impl<H: Handler> AnyHandler for H {
                     // This handler knows only the event that carries a message.
                     if let Some((message, acknowledge)) = event.into_message() {
                         self.message(session, message).await?;
-                        acknowledge
-                            .into_iter()
-                            .for_each(|acknowledge| acknowledge(Payload::default()));
+                        if let Some(acknowledge) = acknowledge {
+                            acknowledge(Payload::default());
+                        }
                     }
                 }
             }
@@ -518,13 +518,15 @@ impl<E: StdError + Send + Sync + 'static> From<E> for HandlerError {
         if let Some(invalid) = any.downcast_ref::<JsonError>() {
             return Self(Close::from(invalid.clone()));
         }
-        let (mut text, mut source) = (error.to_string(), error.source());
-        while let Some(cause) = source {
-            text = format!("{text}: {cause}");
-            source = cause.source();
-        }
-        Self(Close::of_message(CloseCode::Internal, NOT_HANDLED, &text))
+        Self(Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&error)))
     }
+}
+
+/// Returns the text of an error, followed by those of its causes.
+pub(crate) fn with_causes(error: &dyn StdError) -> String {
+    error
+        .source()
+        .map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
 }
 
 /// The answer to a client that must not learn why its message failed.

@@ -7,8 +7,8 @@ use crate::proto::{
     Core, History, HistoryReader, Older, Page, Pattern, Position, wire::MAX_MESSAGE_BYTES,
 };
 
-/// How many messages are kept of a topic whose latest one counts. Nodes may have received the last ones of several
-/// publishers in different orders.
+/// How many messages a last-value topic keeps. One is not enough, because nodes may have received the last
+/// messages of several publishers in different orders.
 const LAST_VALUES: usize = 4;
 
 /// The most messages of a page.
@@ -72,9 +72,7 @@ impl Topic {
     /// ```
     pub fn history(&self, before: Option<&Position>, at_most: usize) -> HistoryPage {
         let (reader, at_most) = (HistoryReader::Application, at_most.min(MAX_MESSAGES));
-        let read =
-            |core: &mut crate::proto::Core, _| core.history(self.name(), reader, before, at_most);
-        self.hub().with(read).into()
+        self.hub.with(|core, _| core.history(self.name(), reader, before, at_most)).into()
     }
 }
 

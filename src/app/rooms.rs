@@ -321,11 +321,8 @@ impl<'a> Room<'a> {
 
     /// Returns the highest number among the room's last messages on this node.
     fn last_number(&self) -> u64 {
-        let topic = self.topic(Dialect::Members, MESSAGES).name();
-        self.session.hub().with(|core, _| {
-            let topics = core.replica().topics();
-            let log = topics.find(topic).map(|topic| &topics.get(topic).log);
-            let last = log.into_iter().flat_map(|log| log.iter().rev().take(REPLAYED));
+        self.topic(Dialect::Members, MESSAGES).look(|topic| {
+            let last = topic.log.iter().rev().take(REPLAYED);
             last.filter_map(|entry| protocol::number_of(entry.message())).max().unwrap_or_default()
         })
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::topic::{PublishError, Receipt, Stored, Topic};
-use crate::{id::PushKey, message::Message, proto::Core};
+use crate::{id::PushKey, message::Message};
 
 impl Topic {
     /// Publishes a message after a delay, even if this node has died by then.
@@ -73,12 +73,12 @@ impl Topic {
     ///
     /// [`PublishError::ShuttingDown`]: nothing changed.
     pub fn cancel(&self, name: &str) -> Result<bool, PublishError> {
-        Ok(self.hub().with(|core, now| core.cancel_later(self.name(), name, now))?)
+        Ok(self.hub.with(|core, now| core.cancel_later(self.name(), name, now))?)
     }
 
     /// Returns whether a message waits in this topic under `name`, as far as this node knows.
     pub fn is_scheduled(&self, name: &str) -> bool {
-        self.hub().with(|core, _| core.is_waiting(self.name(), name))
+        self.hub.with(|core, _| core.is_waiting(self.name(), name))
     }
 
     async fn publish_later(
@@ -89,12 +89,10 @@ impl Topic {
         period: Option<Duration>,
     ) -> Result<Stored, PublishError> {
         let _valid: PushKey = name.parse()?;
-        let passed = self.hub().filters().publish(self.name(), message);
-        let message = passed.inspect_err(|_| self.hub().counters().refused())?;
-        let schedule = |core: &mut Core, now| {
-            core.publish_later((self.name(), name), &message, delay, period, now)
-        };
-        let accepted = self.hub().with(schedule)?;
-        Ok(Receipt::new(accepted, Arc::clone(self.hub())).stored(1).await)
+        let message = self.filter(message)?;
+        let key = (self.name(), name);
+        let accepted =
+            self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
+        Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored(1).await)
     }
 }

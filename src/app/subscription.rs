@@ -6,7 +6,7 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use futures_core::Stream;
@@ -101,15 +101,7 @@ impl PublishedMessage {
 }
 
 impl Subscription {
-    fn new(hub: &Arc<Hub>, topics: Selection, start: &StartAt) -> Self {
-        Self::of(hub, hub.subscribe(topics, start))
-    }
-
-    fn exclusive(hub: &Arc<Hub>, name: &str, topics: Selection, start: &StartAt) -> Self {
-        Self::of(hub, hub.subscribe_exclusively(name, topics, start))
-    }
-
-    fn of(hub: &Arc<Hub>, (key, position): (SubscriptionKey, Position)) -> Self {
+    fn new(hub: &Arc<Hub>, (key, position): (SubscriptionKey, Position)) -> Self {
         let tasks = hub.tasks().clone();
         let end = Box::pin(async move { tasks.cancelled().await });
         Self { hub: Arc::clone(hub), key, read: VecDeque::new(), position, end }
@@ -130,7 +122,7 @@ impl Subscription {
         &self.position
     }
 
-    fn give(&mut self, reading: Reading) -> SubscriptionEvent {
+    fn advance(&mut self, reading: Reading) -> SubscriptionEvent {
         match reading {
             Reading::Message { entry, position } => {
                 self.position = position.clone();
@@ -151,15 +143,14 @@ impl Stream for Subscription {
         let this = self.get_mut();
         loop {
             if let Some(reading) = this.read.pop_front() {
-                return Poll::Ready(Some(this.give(reading)));
+                return Poll::Ready(Some(this.advance(reading)));
             }
             if this.end.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(None);
             }
-            match this.hub.poll_subscription(this.key, cx) {
-                Poll::Ready(Some(read)) => this.read = read.into(),
-                Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending => return Poll::Pending,
+            match ready!(this.hub.poll_subscription(this.key, cx)) {
+                Some(read) => this.read = read.into(),
+                None => return Poll::Ready(None),
             }
         }
     }
@@ -180,7 +171,8 @@ impl fmt::Debug for Subscription {
 impl Topic {
     /// Reads this topic in the application itself: see [`Subscription`].
     pub fn subscribe(&self, start: StartAt) -> Subscription {
-        Subscription::new(self.hub(), Selection::Topic(self.name().clone()), &start)
+        let topics = Selection::Topic(self.name().clone());
+        Subscription::new(&self.hub, self.hub.subscribe(topics, &start))
     }
 
     /// Reads this topic on one node of the cluster. Of all subscriptions to it with the same name, on whichever
@@ -209,7 +201,8 @@ impl Topic {
     /// # }
     /// ```
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
-        Subscription::exclusive(self.hub(), name, Selection::Topic(self.name().clone()), &start)
+        let topics = Selection::Topic(self.name().clone());
+        Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))
     }
 }
 
@@ -217,17 +210,14 @@ impl Topics {
     /// Reads all matching topics in the application itself, those that exist now and those that are created
     /// later: see [`Subscription`].
     pub fn subscribe(&self, start: StartAt) -> Subscription {
-        Subscription::new(self.hub(), Selection::Pattern(self.pattern().clone()), &start)
+        let topics = Selection::Pattern(self.pattern.clone());
+        Subscription::new(&self.hub, self.hub.subscribe(topics, &start))
     }
 
     /// Reads all matching topics on one node of the cluster: see [`Topic::subscribe_exclusive`]. The pattern is
     /// part of the name.
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
-        Subscription::exclusive(
-            self.hub(),
-            name,
-            Selection::Pattern(self.pattern().clone()),
-            &start,
-        )
+        let topics = Selection::Pattern(self.pattern.clone());
+        Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     hub::{Hub, Pattern, Refusal, next_cause, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, SessionId, TopicName},
     message::Message,
-    proto::{Accounting, Core, Recipients, Refused},
+    proto::{self, Accounting, Recipients, Refused},
 };
 
 /// A handle to a topic. Cheap to clone: a clone is the same topic.
@@ -134,10 +134,6 @@ impl Topic {
         self.publish_because(Recipients::Everyone, message.into(), || Some(cause))
     }
 
-    pub(super) fn hub(&self) -> &Arc<Hub> {
-        &self.hub
-    }
-
     /// Returns the name of this topic.
     pub fn name(&self) -> &TopicName {
         &self.name
@@ -146,40 +142,25 @@ impl Topic {
     /// Returns whether a session is in this topic, as far as this node knows.
     #[cfg(feature = "control")]
     pub(crate) fn is_read_by(&self, session: SessionId) -> bool {
-        self.hub.with(|core, _| {
-            let topics = core.replica().topics();
-            let members = topics.find(&self.name).map(|key| &topics.get(key).members);
-            let member = members.and_then(|members| members.get(&session));
-            member.is_some_and(|member| member.until.is_none())
-        })
+        self.look(|topic| topic.members.get(&session).is_some_and(|member| member.until.is_none()))
     }
 
     /// Returns whether any session is in this topic, as far as this node knows.
     #[cfg(feature = "control")]
     pub(crate) fn is_read(&self) -> bool {
-        self.hub.with(|core, _| {
-            let topics = core.replica().topics();
-            let members = topics.find(&self.name).map(|key| &topics.get(key).members);
-            members.is_some_and(|members| members.values().any(|member| member.until.is_none()))
-        })
+        self.look(|topic| topic.members.values().any(|member| member.until.is_none()))
     }
 
     /// Returns the sessions in this topic, on all nodes, as far as this node knows.
     pub fn members(&self) -> Vec<SessionId> {
-        self.hub.with(|core, _| {
-            let topics = core.replica().topics();
-            let members = topics.find(&self.name).map(|key| &topics.get(key).members);
-            members.map_or_else(Vec::new, |members| members.keys().copied().collect())
-        })
+        self.look(|topic| topic.members.keys().copied().collect())
     }
 
-    /// Returns those of some sessions that are in this topic and have not left it.
+    /// Returns the sessions within a range of ids that are in this topic and have not left it.
     #[cfg(feature = "socketio")]
     pub(crate) fn readers(&self, among: impl std::ops::RangeBounds<SessionId>) -> Vec<SessionId> {
-        self.hub.with(|core, _| {
-            let topics = core.replica().topics();
-            let members = topics.find(&self.name).map(|key| topics.get(key).members.range(among));
-            let readers = members.into_iter().flatten().filter(|(_, it)| it.until.is_none());
+        self.look(|topic| {
+            let readers = topic.members.range(among).filter(|(_, member)| member.until.is_none());
             readers.map(|(&session, _)| session).collect()
         })
     }
@@ -189,11 +170,21 @@ impl Topic {
     /// The node removes a topic that has neither sessions nor messages, and counts from zero when the topic
     /// exists again. [`Node::accounting`](crate::Node::accounting) goes on counting.
     pub fn accounting(&self) -> Accounting {
-        self.hub.with(|core, _| {
+        self.look(|topic| topic.log.accounting())
+    }
+
+    /// Reads this node's state of the topic. Returns the default if the node does not have the topic.
+    pub(super) fn look<T: Default>(&self, read: impl FnOnce(&proto::Topic) -> T) -> T {
+        self.hub.look(|core| {
             let topics = core.replica().topics();
-            let key = topics.find(&self.name);
-            key.map_or_else(Accounting::default, |key| topics.get(key).log.accounting())
+            topics.find(&self.name).map(|key| read(topics.get(key))).unwrap_or_default()
         })
+    }
+
+    /// Passes a message through the filters, and counts a refusal.
+    pub(super) fn filter(&self, message: Message) -> Result<Message, PublishError> {
+        let filtered = self.hub.filters().publish(&self.name, message);
+        Ok(filtered.inspect_err(|_| self.hub.counters().refused())?)
     }
 
     pub(crate) fn publish_for(
@@ -210,13 +201,9 @@ impl Topic {
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
-        let passed = self.hub.filters().publish(&self.name, message);
-        let message = passed.inspect_err(|_| self.hub.counters().refused())?;
-        let id = traced(&self.name, message, |message| {
+        let id = traced(&self.name, self.filter(message)?, |message| {
             let cause = cause();
-            let publish =
-                |core: &mut Core, now| core.publish_because(&self.name, to, message, cause, now);
-            self.hub.with(publish)
+            self.hub.with(|core, now| core.publish_because(&self.name, to, message, cause, now))
         })?;
         Ok(Receipt::new(id, Arc::clone(&self.hub)))
     }
@@ -304,7 +291,7 @@ impl From<Refused> for PublishError {
 /// The private topics of sessions are never included.
 #[derive(Clone)]
 pub struct Topics {
-    pattern: Pattern,
+    pub(super) pattern: Pattern,
     pub(super) hub: Arc<Hub>,
 }
 
@@ -313,21 +300,13 @@ impl Topics {
         Self { pattern, hub }
     }
 
-    pub(super) fn hub(&self) -> &Arc<Hub> {
-        &self.hub
-    }
-
-    pub(super) fn pattern(&self) -> &Pattern {
-        &self.pattern
-    }
-
     /// Returns the names of the matching topics that this node knows now, sorted.
     pub fn names(&self) -> Vec<TopicName> {
         let mut names: Vec<_> = self.hub.with(|core, _| {
             let topics = core.replica().topics().iter().map(|(_, topic)| &topic.name);
-            let meant = topics
+            let matching = topics
                 .filter(|name| name.private_session().is_none() && self.pattern.matches(name));
-            meant.cloned().collect()
+            matching.cloned().collect()
         });
         names.sort();
         names

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::MessageId,
-    proto::{Core, Ending, Fate, Level, Verdict},
+    proto::{Ending, Fate, Level, Verdict},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -91,11 +91,11 @@ impl Receipt {
     ///
     /// The call looks at every session of the message's topic.
     pub fn report(&self) -> MessageReport {
-        let look = |core: &mut Core| {
-            (core.stored_on(self.id), core.is_on_disk(self.id), core.fate(self.id))
-        };
-        let (nodes, is_on_disk, fate) = self.hub.with(|core, _| look(core));
-        MessageReport { nodes, level: level(nodes, is_on_disk), fate }
+        self.hub.with(|core, _| {
+            let nodes = core.stored_on(self.id);
+            let level = level(nodes, core.is_on_disk(self.id));
+            MessageReport { nodes, level, fate: core.fate(self.id) }
+        })
     }
 }
 
