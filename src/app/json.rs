@@ -24,20 +24,20 @@ use crate::{hub::current_question, message::Message, proto::Close};
 ///
 /// #[derive(Deserialize)]
 /// #[serde(tag = "type", rename_all = "lowercase")]
-/// enum Said {
-///     Line { text: String },
+/// enum Command {
+///     Say { text: String },
 ///     Ask,
 /// }
 ///
 /// #[derive(Serialize)]
-/// struct Told {
+/// struct Line {
 ///     text: String,
 /// }
 ///
-/// async fn answer(session: Session, said: Said) -> Result<Reply<Told>, Close> {
-///     Ok(match said {
-///         Said::Line { text } => Reply::Topic(Told { text }),
-///         Said::Ask => Reply::Session(Told { text: format!("this is {}", session.path()) }),
+/// async fn answer(session: Session, command: Command) -> Result<Reply<Line>, Close> {
+///     Ok(match command {
+///         Command::Say { text } => Reply::Topic(Line { text }),
+///         Command::Ask => Reply::Session(Line { text: format!("this is {}", session.path()) }),
 ///     })
 /// }
 ///
@@ -72,7 +72,7 @@ where
             Ok(value) => value,
             Err(error) if current_question(session.id()).is_some() => return Err(error.into()),
             Err(error) => {
-                session.send(Message::json(&Misread { error: error.to_string() })?).await?;
+                session.send(serde_json::json!({ "error": error.to_string() }).to_string()).await?;
                 return Ok(());
             }
         };
@@ -90,12 +90,6 @@ impl<F, In, Out> fmt::Debug for Json<F, In, Out> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Json").finish_non_exhaustive()
     }
-}
-
-/// The answer to a client whose message could not be read.
-#[derive(Serialize)]
-struct Misread {
-    error: String,
 }
 
 /// The answer of a typed handler, and its destination.

@@ -52,11 +52,11 @@ impl Session {
         }
     }
 
-    /// Answers the question that the handler has returned from, unless it has done that itself. If the handler ends the
-    /// session, the client learns the reason from that.
-    pub(super) fn conclude(&self, said: &Result<(), Close>) {
+    /// Answers the current question with the handler's result, unless the handler has answered it. If the handler ends
+    /// the session, the client gets the close reason instead.
+    pub(super) fn conclude(&self, result: &Result<(), Close>) {
         let Some(question) = current_question(self.id()) else { return };
-        let (answer, message) = match said {
+        let (answer, message) = match result {
             Ok(()) => (Answer::Nothing, Message::text("")),
             Err(close) if close.failure.is_some() => {
                 if let Some(failed) = question.failed() {

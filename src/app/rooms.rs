@@ -16,7 +16,7 @@ use std::{
     time::SystemTime,
 };
 
-use self::protocol::{Action, Dialect, Member, Said, Told};
+use self::protocol::{Action, ClientFrame, Dialect, Member, ServerFrame};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
     hub::clock,
@@ -30,12 +30,12 @@ const ATTRIBUTE: &str = "atmosphere.rooms";
 
 /// How many members a room may have for all of them to be listed and announced. Each announcement goes to
 /// all members, so the cost would grow with the square of the room.
-const ANNOUNCED: usize = 100;
+const MAX_ANNOUNCED: usize = 100;
 
 /// How many sessions of a room are looked at when somebody comes or goes. One member can have several.
-const LOOKED_AT: usize = 2 * ANNOUNCED;
+const MAX_SCANNED: usize = 2 * MAX_ANNOUNCED;
 
-/// How many earlier messages a client gets that does not say which it has.
+/// How many earlier messages a client gets if it joins without a `sinceId`.
 const REPLAYED: usize = 50;
 
 /// How many messages may be numbered within a millisecond, before their numbers run ahead of the clock.
@@ -95,21 +95,21 @@ impl Rooms {
             return here.refuse(member.dialect, "Unauthorized").await;
         }
         let others = here.members(None);
-        let are_all = others.len() < LOOKED_AT;
+        let is_complete = others.len() < MAX_SCANNED;
         let mut rooms = rooms_of(session);
         let is_back = rooms.get(room).is_some_and(|known| known.id == member.id);
         rooms.insert(room.to_owned(), member.clone());
         session.set_attribute(ATTRIBUTE, &rooms).await?;
         let is_new = others.iter().all(|(_, other)| other.id != member.id);
         let listed = others.into_iter().map(|(_, other)| other).filter(|it| it.id != member.id);
-        let mut listed: Vec<_> = listed.take(ANNOUNCED - 1).collect();
-        let are_few = are_all && listed.len() < ANNOUNCED - 1;
+        let mut listed: Vec<_> = listed.take(MAX_ANNOUNCED - 1).collect();
+        let is_small = is_complete && listed.len() < MAX_ANNOUNCED - 1;
         listed.push(member.clone());
-        session.send(member.dialect.encode(room, &Told::Joined(&listed))).await?;
+        session.send(member.dialect.encode(room, &ServerFrame::Joined(&listed))).await?;
         session.join(here.topic(member.dialect, EVENTS).name().as_str()).await?;
         here.join_messages(member.dialect, since)?;
-        if is_new && !is_back && are_few {
-            here.tell(EVENTS, &Told::Presence(&member, true)).await?;
+        if is_new && !is_back && is_small {
+            here.broadcast(EVENTS, &ServerFrame::Presence(&member, true)).await?;
         }
         Ok(())
     }
@@ -123,9 +123,11 @@ impl Rooms {
             Action::Leave => here.leave(&member).await,
             Action::Broadcast(data) => {
                 let number = self.next_number(&here);
-                here.tell(MESSAGES, &Told::Message(&member, &data, Some(number))).await
+                here.broadcast(MESSAGES, &ServerFrame::Message(&member, &data, Some(number))).await
             }
-            Action::Typing(is_typing) => here.tell(EVENTS, &Told::Typing(&member, is_typing)).await,
+            Action::Typing(is_typing) => {
+                here.broadcast(EVENTS, &ServerFrame::Typing(&member, is_typing)).await
+            }
             Action::Direct(target, data) => {
                 let targets = here.members(Some(&target));
                 if targets.is_empty() {
@@ -133,7 +135,8 @@ impl Rooms {
                     return here.refuse(member.dialect, &error).await;
                 }
                 for (id, target) in targets {
-                    let text = target.dialect.encode(room, &Told::Message(&member, &data, None));
+                    let text =
+                        target.dialect.encode(room, &ServerFrame::Message(&member, &data, None));
                     if let Some(target) = session.cluster().session(id) {
                         target.send(text).await?;
                     }
@@ -174,26 +177,23 @@ impl Handler for Rooms {
     }
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
-        let said = Said::decode(message.as_text().unwrap_or_default());
-        let (room, done) = match said {
-            Ok(Said::Join { room, member, since }) => {
-                let done = self.join(session, &room, member, since).await;
-                (room, done)
+        let (done, room) = match ClientFrame::decode(message.as_text().unwrap_or_default()) {
+            Ok(ClientFrame::Join { room, member, since }) => {
+                (self.join(session, &room, member, since).await, room)
             }
-            Ok(Said::Act { room, action }) => {
-                let done = self.act(session, &room, action).await;
-                (room, done)
-            }
+            Ok(ClientFrame::Act { room, action }) => (self.act(session, &room, action).await, room),
             Err(error) => {
                 let close =
                     Close::of_message(CloseCode::Policy, error.to_string(), "invalid frame");
-                (String::new(), Err(close))
+                (Err(close), String::new())
             }
         };
         if let Err(close) = &done
             && close.failure.is_some()
         {
-            session.send(Dialect::Members.encode(&room, &Told::Error(&close.reason))).await?;
+            session
+                .send(Dialect::Members.encode(&room, &ServerFrame::Error(&close.reason)))
+                .await?;
         }
         done
     }
@@ -201,7 +201,7 @@ impl Handler for Rooms {
     async fn disconnect(&self, session: &Session, _: CloseReason) {
         for (room, member) in rooms_of(session) {
             if let Ok(room) = Room::new(session, &room) {
-                let _ = room.tell_of_leave(&member).await; // The node may be shutting down.
+                let _ = room.announce_leave(&member).await; // The node may be shutting down.
             }
         }
     }
@@ -232,8 +232,7 @@ impl<'a> Room<'a> {
         for dialect in Dialect::ALL {
             for part in [MESSAGES, EVENTS] {
                 let topic = format!("{}/{part}/{}/{name}", session.path(), dialect.name());
-                let topic = session.cluster().topic(&topic);
-                let topic = topic.map_err(crate::PublishError::from)?;
+                let topic = session.cluster().topic(&topic).map_err(crate::PublishError::from)?;
                 topics.insert((dialect, part), topic);
             }
         }
@@ -244,12 +243,12 @@ impl<'a> Room<'a> {
         &self.topics[&(dialect, part)]
     }
 
-    /// Returns the sessions of the member `named`, or else the first [`LOOKED_AT`] of the room, as far as this
+    /// Returns the sessions of the member `named`, or else the first [`MAX_SCANNED`] of the room, as far as this
     /// node knows.
     fn members(&self, named: Option<&str>) -> Vec<(SessionId, Member)> {
         // A search in the text spares parsing the attributes of all others.
         let wanted = named.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
-        let at_most = if named.is_some() { usize::MAX } else { LOOKED_AT };
+        let at_most = if named.is_some() { usize::MAX } else { MAX_SCANNED };
         let members: Vec<_> = self.session.hub().look(|core| {
             let replica = core.replica();
             let names = Dialect::ALL.map(|dialect| self.topic(dialect, EVENTS).name());
@@ -269,17 +268,17 @@ impl<'a> Room<'a> {
         members.into_iter().filter(|(_, it)| it.contains(&wanted)).filter_map(member).collect()
     }
 
-    /// Tells everybody in the room except this session.
-    async fn tell(&self, part: &'static str, told: &Told<'_>) -> Result<(), Close> {
+    /// Sends a frame to everybody in the room except this session.
+    async fn broadcast(&self, part: &'static str, frame: &ServerFrame<'_>) -> Result<(), Close> {
         for dialect in Dialect::ALL {
-            let text = dialect.encode(self.name, told);
+            let text = dialect.encode(self.name, frame);
             self.topic(dialect, part).publish_except([self.session.id()], text).await?;
         }
         Ok(())
     }
 
     async fn refuse(&self, dialect: Dialect, error: &str) -> Result<(), Close> {
-        self.session.send(dialect.encode(self.name, &Told::Error(error))).await?;
+        self.session.send(dialect.encode(self.name, &ServerFrame::Error(error))).await?;
         Ok(())
     }
 
@@ -290,17 +289,17 @@ impl<'a> Room<'a> {
         for part in [MESSAGES, EVENTS] {
             self.session.leave(self.topic(member.dialect, part).name().as_str()).await?;
         }
-        self.tell_of_leave(member).await
+        self.announce_leave(member).await
     }
 
     /// Announces that a member has left, unless it is still there with another session.
-    async fn tell_of_leave(&self, member: &Member) -> Result<(), Close> {
+    async fn announce_leave(&self, member: &Member) -> Result<(), Close> {
         let members = self.members(None);
         let mut others = members.iter().filter(|(id, _)| *id != self.session.id());
-        if members.len() > ANNOUNCED || others.any(|(_, other)| other.id == member.id) {
+        if members.len() > MAX_ANNOUNCED || others.any(|(_, other)| other.id == member.id) {
             return Ok(());
         }
-        self.tell(EVENTS, &Told::Presence(member, false)).await
+        self.broadcast(EVENTS, &ServerFrame::Presence(member, false)).await
     }
 
     /// Lets the session read the room's messages: those that are kept after number `since`, and new ones.
@@ -311,7 +310,7 @@ impl<'a> Room<'a> {
             let topics = core.replica().topics();
             let known = topics.find(topic).map(|topic| topics.get(topic));
             if !known.is_some_and(|topic| topic.members.contains_key(&session)) {
-                let from = start(core, topic, since);
+                let from = replay_start(core, topic, since);
                 core.resume_at(session, topic, &from);
             }
             core.join(session, topic, now)
@@ -329,7 +328,7 @@ impl<'a> Room<'a> {
 }
 
 /// Returns the position from which a client reads that has the messages up to number `since`.
-fn start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
+fn replay_start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
     let (replica, mut first) = (core.replica(), BTreeMap::new());
     if let Some(topic) = replica.topics().find(topic) {
         let log = &replica.topics().get(topic).log;

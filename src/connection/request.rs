@@ -18,10 +18,10 @@ use super::credentials::names_credential;
 /// without a name, and the query of URLs in headers such as `Referer`. A credential under any other name is
 /// kept.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ClientRequest(Arc<Kept>);
+pub struct ClientRequest(Arc<Redacted>);
 
 #[derive(Debug, Eq, PartialEq)]
-struct Kept {
+struct Redacted {
     since: SystemTime,
     address: Option<SocketAddr>,
     /// The query, and then the name and the value of each header. A line feed, which none of them can
@@ -53,7 +53,7 @@ impl ClientRequest {
         address: Option<SocketAddr>,
         since: SystemTime,
     ) -> Self {
-        let mut text = cut(&shown(uri.query().unwrap_or_default())).to_owned();
+        let mut text = truncate(&redact_query(uri.query().unwrap_or_default())).to_owned();
         // The user agent is needed most, so it comes first and always has room.
         let agent = headers.get(header::USER_AGENT).map(|agent| (&header::USER_AGENT, agent));
         let others = headers.iter().filter(|(name, _)| *name != header::USER_AGENT);
@@ -61,12 +61,13 @@ impl ClientRequest {
             agent.into_iter().chain(others).filter(|(name, _)| !names_credential(name.as_str()));
         for (name, value) in kept.take(MAX_HEADERS) {
             let value = String::from_utf8_lossy(value.as_bytes());
-            let (name, value) = (cut(name.as_str()), cut(without_query(name.as_str(), &value)));
+            let (name, value) =
+                (truncate(name.as_str()), truncate(without_query(name.as_str(), &value)));
             if text.len() + name.len() + value.len() + 2 <= MAX_BYTES {
                 text.extend(["\n", name, "\n", value]);
             }
         }
-        Self(Arc::new(Kept { since, address, text: text.into() }))
+        Self(Arc::new(Redacted { since, address, text: text.into() }))
     }
 
     /// Returns when the client sent the request. For a client that polls, it is the first poll.
@@ -104,7 +105,7 @@ impl ClientRequest {
 }
 
 /// Replaces the secret values of a query.
-fn shown(query: &str) -> String {
+fn redact_query(query: &str) -> String {
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
         Some((name, _)) if names_credential(name) => format!("{name}={HIDDEN}"),
         Some(_) => pair.to_owned(),
@@ -124,7 +125,7 @@ fn without_query<'a>(name: &str, value: &'a str) -> &'a str {
 }
 
 /// Returns as much of a text as is kept.
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_VALUE_BYTES)]
 }
 

@@ -38,7 +38,7 @@ pub(super) struct Member {
 
 /// A frame from a client.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Said {
+pub(super) enum ClientFrame {
     /// The client joins a room, and has the messages up to number `since`.
     Join { room: String, member: Member, since: Option<u64> },
     /// The client does something in a room that it has joined.
@@ -56,7 +56,7 @@ pub(super) enum Action {
 
 /// A frame for clients.
 #[derive(Clone, Debug)]
-pub(super) enum Told<'a> {
+pub(super) enum ServerFrame<'a> {
     /// The client has joined, and these are the members.
     Joined(&'a [Member]),
     /// A member has come, or gone for `false`.
@@ -83,10 +83,10 @@ pub(super) enum InvalidFrame {
 /// The fields of all frames from clients.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Frame {
+struct ClientFields {
     r#type: String,
     room: String,
-    member: Option<Named>,
+    member: Option<MemberFields>,
     member_id: Option<String>,
     metadata: Option<Value>,
     since_id: Option<u64>,
@@ -98,19 +98,21 @@ struct Frame {
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct MemberFields {
     id: String,
     info: Option<Value>,
 }
 
-impl Said {
+impl ClientFrame {
     pub(super) fn decode(text: &str) -> Result<Self, InvalidFrame> {
-        let frame: Frame = serde_json::from_str(text)?;
+        let frame: ClientFields = serde_json::from_str(text)?;
         let room = frame.room;
         let action = match &*frame.r#type {
             "join" => {
                 let member = match (frame.member, frame.member_id) {
-                    (Some(Named { id, info }), _) => Member { id, info, dialect: Dialect::Members },
+                    (Some(MemberFields { id, info }), _) => {
+                        Member { id, info, dialect: Dialect::Members }
+                    }
                     (None, Some(id)) => Member { id, info: frame.metadata, dialect: Dialect::Ids },
                     (None, None) => return Err(InvalidFrame::Member),
                 };
@@ -141,40 +143,40 @@ impl Dialect {
     }
 
     /// Returns a frame as JSON text.
-    pub(super) fn encode(self, room: &str, told: &Told<'_>) -> String {
+    pub(super) fn encode(self, room: &str, frame: &ServerFrame<'_>) -> String {
         let member = |it: &Member| match &it.info {
             Some(info) => json!({ "id": it.id, "info": info }),
             None => json!({ "id": it.id }),
         };
-        let mut frame = match (self, told) {
-            (Self::Members, Told::Joined(members)) => {
+        let mut frame = match (self, frame) {
+            (Self::Members, ServerFrame::Joined(members)) => {
                 let members: Vec<_> = members.iter().map(member).collect();
                 json!({ "type": "join", "data": members })
             }
-            (Self::Members, Told::Presence(it, is_here)) => {
+            (Self::Members, ServerFrame::Presence(it, is_here)) => {
                 let data = if *is_here { "join" } else { "leave" };
                 json!({ "type": "presence", "data": data, "member": member(it) })
             }
-            (Self::Members, Told::Message(from, data, number)) => {
+            (Self::Members, ServerFrame::Message(from, data, number)) => {
                 let kind = if number.is_some() { "broadcast" } else { "direct" };
                 json!({ "type": kind, "data": data, "member": member(from), "id": number })
             }
-            (Self::Ids, Told::Joined(members)) => {
+            (Self::Ids, ServerFrame::Joined(members)) => {
                 let member = |it: &Member| json!({ "id": it.id, "metadata": it.info });
                 let members: Vec<_> = members.iter().map(member).collect();
                 json!({ "type": "join_ack", "members": members })
             }
-            (Self::Ids, Told::Presence(it, is_here)) => {
+            (Self::Ids, ServerFrame::Presence(it, is_here)) => {
                 let action = if *is_here { "join" } else { "leave" };
                 json!({ "type": "presence", "action": action, "memberId": it.id, "metadata": it.info })
             }
-            (Self::Ids, Told::Message(from, data, number)) => {
+            (Self::Ids, ServerFrame::Message(from, data, number)) => {
                 json!({ "type": "message", "from": from.id, "data": data, "id": number })
             }
-            (_, Told::Typing(it, is_typing)) => {
+            (_, ServerFrame::Typing(it, is_typing)) => {
                 json!({ "type": "typing", "memberId": it.id, "typing": is_typing })
             }
-            (_, Told::Error(error)) => json!({ "type": "error", "data": error }),
+            (_, ServerFrame::Error(error)) => json!({ "type": "error", "data": error }),
         };
         if let Value::Object(fields) = &mut frame {
             fields.retain(|name, value| name == "data" || !value.is_null());
@@ -199,8 +201,10 @@ mod tests {
 
     #[test]
     fn each_dialect_reads_the_frames_of_its_clients() {
-        let joined = |text| match Said::decode(text) {
-            Ok(Said::Join { room, member, since }) => (room, member.id, member.dialect, since),
+        let joined = |text| match ClientFrame::decode(text) {
+            Ok(ClientFrame::Join { room, member, since }) => {
+                (room, member.id, member.dialect, since)
+            }
             other => panic!("{other:?}"),
         };
         let text = r#"{"type":"join","room":"a","member":{"id":"ana","info":{"x":1}}}"#;
@@ -213,7 +217,7 @@ mod tests {
             (r#"{"type":"direct","room":"a","data":1}"#, "targetId"),
             (r#"{"type":"dance","room":"a"}"#, "use join"),
         ] {
-            let error = Said::decode(text).unwrap_err().to_string();
+            let error = ClientFrame::decode(text).unwrap_err().to_string();
             assert!(error.contains(what_helps), "{text}: {error}");
         }
     }
@@ -223,8 +227,8 @@ mod tests {
         let member = Member { id: "ana".into(), info: None, dialect: Dialect::Ids };
         for dialect in Dialect::ALL {
             let encode = |number| {
-                let told = Told::Message(&member, &Value::Null, number);
-                Message::text(dialect.encode("lobby", &told))
+                let frame = ServerFrame::Message(&member, &Value::Null, number);
+                Message::text(dialect.encode("lobby", &frame))
             };
             assert_eq!(number_of(&encode(Some(12))), Some(12));
             assert_eq!(number_of(&encode(None)), None, "a message to one has none");
