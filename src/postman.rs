@@ -62,7 +62,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 use thiserror::Error;
 
@@ -194,121 +194,98 @@ impl FromClient {
 
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
-        #[derive(Default, Serialize)]
-        struct Fields<'a> {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            id: Option<&'a PushKey>,
-            #[serde(flatten)]
-            body: Body<'a>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            confirm: Option<u64>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            fleeting: Option<bool>,
-        }
-        let push =
-            |key, message| Fields { id: Some(key), body: Body::of(message), ..Fields::default() };
-        to_text(&match self {
-            Self::Push { key, message } => push(key, message),
+        to_text(self)
+    }
+}
+
+impl Serialize for FromClient {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut out = Object(serializer.serialize_map(None)?);
+        match self {
+            Self::Push { key, message } => out.field("id", key)?.body(message)?,
             Self::Fleeting { key, message } => {
-                Fields { fleeting: Some(true), ..push(key, message) }
+                out.field("id", key)?.body(message)?.field("fleeting", true)?
             }
-            Self::Confirm(number) => Fields { confirm: Some(*number), ..Fields::default() },
-        })
+            Self::Confirm(number) => out.field("confirm", number)?,
+        };
+        out.0.end()
     }
 }
 
-/// The body of a message: a text, or bytes as base64.
-#[derive(Default, Serialize)]
-struct Body<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    binary: Option<String>,
+impl Serialize for FromNode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut out = Object(serializer.serialize_map(None)?);
+        match self {
+            Self::Hello { session, node, resumed, series, expires, answers } => out
+                .field("hello", VERSION)?
+                .field("session", session.to_string())?
+                .field("node", node.to_string())?
+                .field("resumed", resumed)?
+                .optional("series", series)?
+                .optional("expires", expires)?
+                .field("answers", answers)?,
+            Self::Message { id, topic, cause, message, ask } => out
+                .field("id", id.to_string())?
+                .field("topic", topic)?
+                .optional("cause", cause)?
+                .body(message)?
+                .optional("ask", ask)?,
+            Self::Answer { to, said: Ok(None) } => out.field("answer", to)?,
+            Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to)?.body(body)?,
+            Self::Answer { to, said: Err(why) } => out.field("answer", to)?.field("error", why)?,
+            Self::Fleeting { topic, message } => out.field("fleeting", topic)?.body(message)?,
+            Self::Mark { number, position } => {
+                out.field("mark", number)?.optional("position", position)?
+            }
+            Self::Gap { topic, from, to } => {
+                out.field("gap", topic)?.field("from", from)?.field("to", to)?
+            }
+            Self::Presence { topic, present: Ok(Present { count, people }) } => {
+                out.field("presence", topic)?.field("count", count)?.optional("people", people)?
+            }
+            Self::Presence { topic, present: Err(error) } => {
+                out.field("presence", topic)?.field("error", error)?
+            }
+            Self::Acknowledged { key, level, nodes } => {
+                out.field("ack", key)?.field("level", level)?.field("nodes", nodes)?
+            }
+            Self::Refused { key, error } => out.field("refused", key)?.field("error", error)?,
+            Self::Closed { code, reason } => out.field("close", code)?.field("reason", reason)?,
+        };
+        out.0.end()
+    }
 }
 
-impl<'a> Body<'a> {
-    fn of(message: &'a Message) -> Self {
+/// Writes the fields of a frame, in the order of the calls.
+struct Object<M>(M);
+
+impl<M: SerializeMap> Object<M> {
+    fn field(&mut self, name: &str, value: impl Serialize) -> Result<&mut Self, M::Error> {
+        self.0.serialize_entry(name, &value)?;
+        Ok(self)
+    }
+
+    /// Writes a field, unless it has no value.
+    fn optional(
+        &mut self,
+        name: &str,
+        value: &Option<impl Serialize>,
+    ) -> Result<&mut Self, M::Error> {
+        if value.is_some() { self.field(name, value) } else { Ok(self) }
+    }
+
+    /// Writes the body of a message: a text, or bytes as base64.
+    fn body(&mut self, message: &Message) -> Result<&mut Self, M::Error> {
         match message.as_text() {
-            Some(text) => Self { message: Some(text), binary: None },
-            None => Self { message: None, binary: Some(STANDARD.encode(message.as_bytes())) },
+            Some(text) => self.field("message", text),
+            None => self.field("binary", STANDARD.encode(message.as_bytes())),
         }
     }
-}
-
-/// A node's frame, as it is written.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Spoken<'a> {
-    Hello {
-        hello: u8,
-        session: String,
-        node: String,
-        resumed: bool,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        series: Option<&'a str>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        expires: Option<u64>,
-        answers: bool,
-    },
-    Message {
-        id: String,
-        topic: &'a str,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        cause: Option<&'a str>,
-        #[serde(flatten)]
-        body: Body<'a>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        ask: Option<&'a str>,
-    },
-    Answer {
-        answer: &'a PushKey,
-        #[serde(flatten)]
-        body: Body<'a>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<&'a str>,
-    },
-    Fleeting {
-        fleeting: &'a str,
-        #[serde(flatten)]
-        body: Body<'a>,
-    },
-    Mark {
-        mark: u64,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        position: Option<&'a str>,
-    },
-    Gap {
-        gap: &'a str,
-        from: &'a str,
-        to: &'a str,
-    },
-    Presence {
-        presence: &'a str,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        count: Option<usize>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        people: Option<&'a [Shown]>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<&'a str>,
-    },
-    Acknowledged {
-        ack: &'a PushKey,
-        level: Level,
-        nodes: usize,
-    },
-    Refused {
-        refused: &'a PushKey,
-        error: &'a str,
-    },
-    Closed {
-        close: u16,
-        reason: &'a str,
-    },
 }
 
 /// A node's frame, as it is read: the fields of all kinds together.
 #[derive(Deserialize)]
-struct Heard {
+struct NodeFields {
     hello: Option<u8>,
     session: Option<String>,
     node: Option<String>,
@@ -320,17 +297,17 @@ struct Heard {
     answer: Option<PushKey>,
     ask: Option<String>,
     id: Option<String>,
-    topic: Option<String>,
+    topic: Option<TopicName>,
     cause: Option<String>,
     message: Option<String>,
     binary: Option<String>,
-    fleeting: Option<String>,
+    fleeting: Option<TopicName>,
     mark: Option<u64>,
     position: Option<String>,
-    presence: Option<String>,
+    presence: Option<TopicName>,
     count: Option<usize>,
     people: Option<Vec<Shown>>,
-    gap: Option<String>,
+    gap: Option<TopicName>,
     from: Option<String>,
     to: Option<String>,
     ack: Option<PushKey>,
@@ -345,92 +322,55 @@ struct Heard {
 impl FromNode {
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
-        to_text(&match self {
-            Self::Hello { session, node, resumed, series, expires, answers } => Spoken::Hello {
-                hello: VERSION,
-                session: session.to_string(),
-                node: node.to_string(),
-                resumed: *resumed,
-                series: series.as_deref(),
-                expires: *expires,
-                answers: *answers,
-            },
-            Self::Message { id, topic, cause, message, ask } => Spoken::Message {
-                id: id.to_string(),
-                topic: topic.as_str(),
-                cause: cause.as_deref(),
-                body: Body::of(message),
-                ask: ask.as_deref(),
-            },
-            Self::Answer { to, said } => Spoken::Answer {
-                answer: to,
-                body: said.iter().flatten().next().map(Body::of).unwrap_or_default(),
-                error: said.as_ref().err().map(String::as_str),
-            },
-            Self::Fleeting { topic, message } => {
-                Spoken::Fleeting { fleeting: topic.as_str(), body: Body::of(message) }
-            }
-            Self::Mark { number, position } => {
-                Spoken::Mark { mark: *number, position: position.as_deref() }
-            }
-            Self::Gap { topic, from, to } => Spoken::Gap { gap: topic.as_str(), from, to },
-            Self::Presence { topic, present } => {
-                let (presence, shown) = (topic.as_str(), present.as_ref().ok());
-                let people = shown.and_then(|shown| shown.people.as_deref());
-                let (count, error) = (shown.map(|it| it.count), present.as_ref().err());
-                Spoken::Presence { presence, count, people, error: error.map(String::as_str) }
-            }
-            Self::Acknowledged { key, level, nodes } => {
-                Spoken::Acknowledged { ack: key, level: *level, nodes: *nodes }
-            }
-            Self::Refused { key, error } => Spoken::Refused { refused: key, error },
-            Self::Closed { code, reason } => Spoken::Closed { close: *code, reason },
-        })
+        to_text(self)
     }
 
     /// Reads a node's frame. Returns `None` for a kind that this version does not know.
     pub(crate) fn decode(text: &str) -> Result<Option<Self>, InvalidFrame> {
-        let heard: Heard = serde_json::from_str(text)?;
-        let said = if heard.hello.is_some() {
+        let fields: NodeFields = serde_json::from_str(text)?;
+        let frame = if fields.hello.is_some() {
             Self::Hello {
-                session: parse(heard.session)?,
-                node: parse(heard.node)?,
-                resumed: heard.resumed.unwrap_or_default(),
-                series: heard.series,
-                expires: heard.expires,
-                answers: heard.answers,
+                session: parse(fields.session)?,
+                node: parse(fields.node)?,
+                resumed: fields.resumed.unwrap_or_default(),
+                series: fields.series,
+                expires: fields.expires,
+                answers: fields.answers,
             }
-        } else if heard.id.is_some() {
-            let message = given(message_of(heard.message, heard.binary)?)?;
-            let (topic, ask) = (parse_topic(heard.topic)?, heard.ask);
-            Self::Message { id: parse(heard.id)?, topic, cause: heard.cause, message, ask }
-        } else if let Some(to) = heard.answer {
-            let said = message_of(heard.message, heard.binary)?;
-            Self::Answer { to, said: heard.error.map_or(Ok(said), Err) }
-        } else if heard.fleeting.is_some() {
-            let message = given(message_of(heard.message, heard.binary)?)?;
-            Self::Fleeting { topic: parse_topic(heard.fleeting)?, message }
-        } else if let Some(number) = heard.mark {
-            Self::Mark { number, position: heard.position }
-        } else if heard.gap.is_some() {
-            let (from, to) = (given(heard.from)?, given(heard.to)?);
-            Self::Gap { topic: parse_topic(heard.gap)?, from, to }
-        } else if heard.presence.is_some() {
-            let present = match heard.error {
+        } else if fields.id.is_some() {
+            let message = required(message_of(fields.message, fields.binary)?)?;
+            let (topic, ask) = (required(fields.topic)?, fields.ask);
+            Self::Message { id: parse(fields.id)?, topic, cause: fields.cause, message, ask }
+        } else if let Some(to) = fields.answer {
+            let said = message_of(fields.message, fields.binary)?;
+            Self::Answer { to, said: fields.error.map_or(Ok(said), Err) }
+        } else if let Some(topic) = fields.fleeting {
+            let message = required(message_of(fields.message, fields.binary)?)?;
+            Self::Fleeting { topic, message }
+        } else if let Some(number) = fields.mark {
+            Self::Mark { number, position: fields.position }
+        } else if let Some(topic) = fields.gap {
+            Self::Gap { topic, from: required(fields.from)?, to: required(fields.to)? }
+        } else if let Some(topic) = fields.presence {
+            let present = match fields.error {
                 Some(error) => Err(error),
-                None => Ok(Present { count: given(heard.count)?, people: heard.people }),
+                None => Ok(Present { count: required(fields.count)?, people: fields.people }),
             };
-            Self::Presence { topic: parse_topic(heard.presence)?, present }
-        } else if let Some(key) = heard.ack {
-            Self::Acknowledged { key, level: given(heard.level)?, nodes: given(heard.nodes)? }
-        } else if let Some(key) = heard.refused {
-            Self::Refused { key, error: heard.error.unwrap_or_default() }
-        } else if let Some(code) = heard.close {
-            Self::Closed { code, reason: heard.reason.unwrap_or_default() }
+            Self::Presence { topic, present }
+        } else if let Some(key) = fields.ack {
+            Self::Acknowledged {
+                key,
+                level: required(fields.level)?,
+                nodes: required(fields.nodes)?,
+            }
+        } else if let Some(key) = fields.refused {
+            Self::Refused { key, error: fields.error.unwrap_or_default() }
+        } else if let Some(code) = fields.close {
+            Self::Closed { code, reason: fields.reason.unwrap_or_default() }
         } else {
             return Ok(None);
         };
-        Ok(Some(said))
+        Ok(Some(frame))
     }
 }
 
@@ -447,21 +387,12 @@ fn message_of(
     }
 }
 
-fn given<T>(field: Option<T>) -> Result<T, InvalidFrame> {
+fn required<T>(field: Option<T>) -> Result<T, InvalidFrame> {
     field.ok_or(InvalidFrame::Incomplete)
 }
 
 fn parse<T: std::str::FromStr>(field: Option<String>) -> Result<T, InvalidFrame> {
-    given(field)?.parse().map_err(|_| InvalidFrame::Incomplete)
-}
-
-fn parse_topic(field: Option<String>) -> Result<TopicName, InvalidFrame> {
-    let name = given(field)?;
-    match name.strip_prefix('~').map(str::parse) {
-        Some(Ok(session)) => Ok(TopicName::private(session)),
-        Some(Err(_)) => Err(InvalidFrame::Incomplete),
-        None => TopicName::parse(&name).map_err(|_| InvalidFrame::Incomplete),
-    }
+    required(field)?.parse().map_err(|_| InvalidFrame::Incomplete)
 }
 
 /// Returns the text of a JSON string, or the JSON text of any other value.
@@ -577,5 +508,15 @@ mod tests {
         }
         assert_eq!(FromNode::decode(r#"{"later":1}"#).unwrap(), None);
         assert!(FromNode::decode(r#"{"id":"x"}"#).is_err());
+    }
+
+    #[test]
+    fn a_frame_begins_with_its_kind_and_has_no_null() {
+        let id = "0000000000000009-17".parse().unwrap();
+        let topic = TopicName::parse("/a").unwrap();
+        let frame = FromNode::Message { id, topic, cause: None, message: "x".into(), ask: None };
+        assert_eq!(frame.encode(), r#"{"id":"0000000000000009-17","topic":"/a","message":"x"}"#);
+        let frame = FromClient::Fleeting { key: "k".parse().unwrap(), message: vec![1].into() };
+        assert_eq!(frame.encode(), r#"{"id":"k","binary":"AQ==","fleeting":true}"#);
     }
 }
