@@ -3,6 +3,10 @@
 
 mod principal;
 mod push_key;
+#[cfg_attr(
+    not(all(feature = "client", feature = "socketio")),
+    allow(dead_code, reason = "a client, a node and Socket.IO each use their part of the keys")
+)]
 mod questions;
 mod topic_name;
 
@@ -23,7 +27,8 @@ pub use topic_name::{InvalidTopicName, TopicName};
 /// A restarted node gets a new id, so that peers never mistake the new process for the old one.
 ///
 /// Its text form, also in JSON, is 16 hexadecimal digits.
-#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(transparent)]
 pub struct NodeId(u64);
 
 impl NodeId {
@@ -60,16 +65,8 @@ impl FromStr for NodeId {
 
     fn from_str(text: &str) -> Result<Self, InvalidId> {
         let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match digits {
-            true => u64::from_str_radix(text, 16).map(Self).map_err(|_| InvalidId(Kind::Node)),
-            false => Err(InvalidId(Kind::Node)),
-        }
-    }
-}
-
-impl Serialize for NodeId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+        let bits = u64::from_str_radix(text, 16).ok().filter(|_| digits);
+        bits.map(Self).ok_or(InvalidId(ExpectedId::Node))
     }
 }
 
@@ -78,10 +75,10 @@ impl<'de> Deserialize<'de> for NodeId {
         if !deserializer.is_human_readable() {
             return u64::deserialize(deserializer).map(Self);
         }
-        match Written::deserialize(deserializer)? {
-            Written::Bare(bits) => Ok(Self(bits)),
+        match ReadableId::deserialize(deserializer)? {
+            ReadableId::Bare(bits) => Ok(Self(bits)),
             // The keys of a JSON map are strings, so a number may come as a string.
-            Written::Text(text) => text.parse().or_else(|err: InvalidId| {
+            ReadableId::Text(text) => text.parse().or_else(|err: InvalidId| {
                 text.parse().map(Self).map_err(|_| de::Error::custom(err))
             }),
         }
@@ -92,8 +89,9 @@ impl<'de> Deserialize<'de> for NodeId {
 ///
 /// Its text form, also in JSON, is a UUID, which Atmosphere calls the tracking id. A client that knows the id
 /// and has the same [`Principal`] can take the session over, so show the id only to the session's own client.
-#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct SessionId(u128);
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(transparent)]
+pub struct SessionId(#[serde(serialize_with = "serialize_bits")] u128);
 
 impl SessionId {
     /// Returns the id with these bits, of which at least 122 should be random.
@@ -124,15 +122,8 @@ impl FromStr for SessionId {
 
     /// Parses the hyphenated form of a UUID, and no other form.
     fn from_str(text: &str) -> Result<Self, InvalidId> {
-        let uuid =
-            Some(text).filter(|text| text.len() == 36).and_then(|it| Uuid::try_parse(it).ok());
-        uuid.map(|uuid| Self(uuid.as_u128())).ok_or(InvalidId(Kind::Session))
-    }
-}
-
-impl Serialize for SessionId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serialize_bits(&self.0, serializer)
+        let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
+        uuid.map(|uuid| Self(uuid.as_u128())).ok_or(InvalidId(ExpectedId::Session))
     }
 }
 
@@ -144,9 +135,9 @@ impl<'de> Deserialize<'de> for SessionId {
         if !deserializer.is_human_readable() {
             return deserialize_bits(deserializer).map(Self);
         }
-        match Written::deserialize(deserializer)? {
-            Written::Bare(Bits(bits)) => Ok(Self(bits)),
-            Written::Text(text) => text.parse().map_err(de::Error::custom),
+        match ReadableId::deserialize(deserializer)? {
+            ReadableId::Bare(Bits(bits)) => Ok(Self(bits)),
+            ReadableId::Text(text) => text.parse().map_err(de::Error::custom),
         }
     }
 }
@@ -248,7 +239,7 @@ impl fmt::Display for Epoch {
 /// The id of a published message: the node that accepted it, and its number in that node's journal.
 ///
 /// The id names the same message on every node, for ever. Its text form, also in JSON, is `origin-seq`.
-#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[non_exhaustive]
 pub struct MessageId {
     /// The node that the message was published on.
@@ -284,31 +275,25 @@ impl FromStr for MessageId {
             let (origin, seq) = text.split_once('-')?;
             Some(Self { origin: origin.parse().ok()?, seq: Seq(seq.parse().ok()?) })
         };
-        read(text).ok_or(InvalidId(Kind::Message))
-    }
-}
-
-impl Serialize for MessageId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        MessageParts { origin: self.origin, seq: self.seq }.serialize(serializer)
+        read(text).ok_or(InvalidId(ExpectedId::Message))
     }
 }
 
 impl<'de> Deserialize<'de> for MessageId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let written = match deserializer.is_human_readable() {
-            true => Written::deserialize(deserializer)?,
-            false => Written::Bare(MessageParts::deserialize(deserializer)?),
+            true => ReadableId::deserialize(deserializer)?,
+            false => ReadableId::Bare(MessageParts::deserialize(deserializer)?),
         };
         match written {
-            Written::Bare(MessageParts { origin, seq }) => Ok(Self { origin, seq }),
-            Written::Text(text) => text.parse().map_err(de::Error::custom),
+            ReadableId::Bare(MessageParts { origin, seq }) => Ok(Self { origin, seq }),
+            ReadableId::Text(text) => text.parse().map_err(de::Error::custom),
         }
     }
 }
 
 /// A [`MessageId`] in formats that do not write it as text.
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize)]
 #[serde(rename = "MessageId")]
 struct MessageParts {
     origin: NodeId,
@@ -318,7 +303,7 @@ struct MessageParts {
 /// An id in a format that people can read, such as JSON.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected the text of an id")]
-enum Written<T> {
+enum ReadableId<T> {
     /// The form that binary formats use. The first releases wrote it into JSON, too.
     Bare(T),
     Text(String),
@@ -326,33 +311,20 @@ enum Written<T> {
 
 /// An error: the text is not an id of the expected kind. The message shows the expected form.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
-#[error("not a {} id: expected {}", self.0.name(), self.0.form())]
-pub struct InvalidId(Kind);
+#[error("{0}")]
+pub struct InvalidId(ExpectedId);
 
-/// The kinds of ids that are parsed from text.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Kind {
+/// The kind of id that a text should have been.
+#[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
+enum ExpectedId {
+    #[error(
+        "not a message id: expected a node id, a hyphen and a number, such as 0198c9c4000000ff-17"
+    )]
     Message,
+    #[error("not a node id: expected 16 hexadecimal digits, such as 0198c9c4000000ff")]
     Node,
+    #[error("not a session id: expected a UUID such as 123e4567-e89b-42d3-a456-426614174000")]
     Session,
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Message => "message",
-            Self::Node => "node",
-            Self::Session => "session",
-        }
-    }
-
-    fn form(self) -> &'static str {
-        match self {
-            Self::Message => "a node id, a hyphen and a number, such as 0198c9c4000000ff-17",
-            Self::Node => "16 hexadecimal digits, such as 0198c9c4000000ff",
-            Self::Session => "a UUID such as 123e4567-e89b-42d3-a456-426614174000",
-        }
-    }
 }
 
 fn serialize_bits<S: Serializer>(bits: &u128, serializer: S) -> Result<S::Ok, S::Error> {
@@ -443,7 +415,7 @@ mod tests {
             assert_eq!(told, "expected the text of an id");
         }
         let told = from_value::<NodeId>(json!("x")).unwrap_err().to_string();
-        assert_eq!(told, InvalidId(Kind::Node).to_string());
+        assert_eq!(told, InvalidId(ExpectedId::Node).to_string());
     }
 
     #[test]
@@ -464,14 +436,14 @@ mod tests {
     #[test]
     fn invalid_ids_are_refused() {
         for text in ["", "0", "+198c9c4000000ff", "0198c9c4000000ff0", "zz98c9c4000000ff"] {
-            assert_eq!(text.parse::<NodeId>(), Err(InvalidId(Kind::Node)), "{text:?}");
+            assert_eq!(text.parse::<NodeId>(), Err(InvalidId(ExpectedId::Node)), "{text:?}");
         }
         let simple = "123456789abcdef0123456789abcdef0";
         for text in ["", "0", simple, &format!("{{{simple}}}"), &"x".repeat(36)] {
-            assert_eq!(text.parse::<SessionId>(), Err(InvalidId(Kind::Session)), "{text:?}");
+            assert_eq!(text.parse::<SessionId>(), Err(InvalidId(ExpectedId::Session)), "{text:?}");
         }
         for text in ["", "0198c9c4000000ff", "0198c9c4000000ff-", "0198c9c4000000ff--1"] {
-            assert_eq!(text.parse::<MessageId>(), Err(InvalidId(Kind::Message)), "{text:?}");
+            assert_eq!(text.parse::<MessageId>(), Err(InvalidId(ExpectedId::Message)), "{text:?}");
         }
     }
 }

@@ -1,19 +1,11 @@
 //! Messages: the payloads that are published, sent and received.
 
-#[cfg(any(feature = "client", feature = "node"))]
-mod answer;
-#[cfg(any(feature = "client", feature = "node"))]
-mod json;
 mod trace_context;
 
 use std::str;
 
 use bytes::Bytes;
 
-#[cfg(any(feature = "client", feature = "node"))]
-pub use answer::AnswerError;
-#[cfg(any(feature = "client", feature = "node"))]
-pub use json::JsonError;
 pub use trace_context::{InvalidTraceContext, TraceContext};
 
 /// A message: either text in UTF-8, or bytes. Cheap to clone.
@@ -123,6 +115,81 @@ impl From<Bytes> for Message {
     fn from(bytes: Bytes) -> Self {
         Self::binary(bytes)
     }
+}
+
+#[cfg(any(feature = "client", feature = "node"))]
+impl Message {
+    /// Returns a text message that carries a value as JSON.
+    ///
+    /// # Errors
+    ///
+    /// [`JsonError::Write`]: the value cannot be written as JSON.
+    pub fn json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Self, JsonError> {
+        let text = serde_json::to_string(value);
+        Ok(Self::text(text.map_err(|error| JsonError::Write { reason: error.to_string() })?))
+    }
+
+    /// Reads the value that this message carries as JSON, whether it is text or binary.
+    ///
+    /// # Errors
+    ///
+    /// [`JsonError::Read`]: the message is not JSON, or not JSON of this type.
+    pub fn parse_json<T: serde::de::DeserializeOwned>(&self) -> Result<T, JsonError> {
+        let value = serde_json::from_slice(self.as_bytes());
+        value.map_err(|error| JsonError::Read { reason: error.to_string() })
+    }
+}
+
+/// Why a message could not be read or written as JSON. Trying again does not help.
+#[cfg(any(feature = "client", feature = "node"))]
+#[derive(Clone, Debug, Eq, thiserror::Error, PartialEq)]
+#[non_exhaustive]
+pub enum JsonError {
+    /// The message is not JSON, or not JSON of the expected type.
+    #[error("the message is not the expected JSON: {reason}")]
+    Read {
+        /// What is wrong, and where.
+        reason: String,
+    },
+    /// The value cannot be written as JSON. For example, it has a map whose keys are lists.
+    #[error("the value cannot be written as JSON: {reason}")]
+    Write {
+        /// What is wrong.
+        reason: String,
+    },
+}
+
+/// Why a question got no answer.
+#[cfg(any(feature = "client", feature = "node"))]
+#[derive(Clone, Debug, Eq, thiserror::Error, PartialEq)]
+#[non_exhaustive]
+pub enum AnswerError {
+    /// The other side refused the question. Whether trying again helps depends on the reason.
+    #[error("refused: {reason}")]
+    Refused {
+        /// The reason, for people.
+        reason: String,
+    },
+    /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs another session.
+    #[error("the session ended before an answer came; the question may have been handled")]
+    SessionOver,
+    /// The node of the client is shutting down, or of a version that does not answer questions. Another node helps.
+    #[error("this node answers no questions: it is shutting down, or of an earlier version")]
+    NoNode,
+    /// No answer came in time. The question may have been handled. Trying again may help.
+    #[error("no answer came within {within:?}; the question may have been handled")]
+    TimedOut {
+        /// How long the caller was willing to wait.
+        within: std::time::Duration,
+    },
+    /// The question is too long. It was not sent, and trying again does not help.
+    #[error("the question is too large: {bytes} bytes, and the limit is {limit}")]
+    TooLarge {
+        /// Its length, as it would be sent.
+        bytes: usize,
+        /// The limit.
+        limit: usize,
+    },
 }
 
 #[cfg(test)]

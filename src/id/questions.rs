@@ -12,37 +12,28 @@
 //! id counts how often a handler got the event, because it gets the event again after it has failed. `failed:` and the id
 //! is then a key that the session remembers.
 
-#[cfg(feature = "node")]
-use super::{Cause, SessionId, TopicName};
-use super::{PushKey, push_key::counted};
+use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
-#[cfg(any(feature = "client", feature = "node"))]
 const ASK: &str = "ask:";
-#[cfg(feature = "node")]
 const EVENT: &str = "event:";
-#[cfg(feature = "node")]
 const FAILED: &str = "failed:";
-#[cfg(feature = "node")]
 const QUESTION: &str = "question:";
 const ANSWER: &str = "answer:";
 const REFUSAL: &str = "refusal:";
 
 impl PushKey {
     /// Returns the key of a client's question. `epoch` and `number` must name no other question of its session.
-    #[cfg(any(feature = "client", all(feature = "node", feature = "sim")))]
     pub(crate) fn question(epoch: u64, number: u64) -> Self {
         Self::Named(format!("{ASK}{epoch:016x}.{number}").into())
     }
 
     /// Returns the key of a client's answer to the question `id` of the application, or of its refusal to answer.
-    #[cfg(any(feature = "client", all(feature = "node", feature = "sim")))]
     pub(crate) fn answer(id: &str, is_refused: bool) -> Self {
         let kind = if is_refused { REFUSAL } else { ANSWER };
         Self::Named(format!("{kind}{id}").into())
     }
 
     /// Returns whether the client waits for an answer to this push.
-    #[cfg(feature = "node")]
     pub(crate) fn is_question(&self) -> bool {
         matches!(self, Self::Named(name) if id_after(ASK, name).is_some())
             || self.failed().is_some()
@@ -50,21 +41,18 @@ impl PushKey {
 
     /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session, and
     /// `attempt` is 1 unless its handler has failed.
-    #[cfg(feature = "socketio")]
     pub(crate) fn event(id: u64, attempt: u64) -> Self {
         Self::Named(format!("{EVENT}{id:016x}.{attempt}").into())
     }
 
     /// Returns the key that a session remembers if the handler fails for this push. `None` if the push is no event that
     /// the client sends again.
-    #[cfg(feature = "node")]
     pub(crate) fn failed(&self) -> Option<Self> {
         let Self::Named(name) = self else { return None };
         id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
     }
 
-    /// Returns the text that names the push however often its handler has failed.
-    #[cfg(feature = "node")]
+    /// Returns the text of this key without the attempt of an event, so that all retries have the same text.
     pub(crate) fn lasting(&self) -> String {
         let text = self.to_string();
         match text.rsplit_once('.').filter(|_| self.failed().is_some()) {
@@ -87,7 +75,6 @@ fn id_after<'a>(kind: &str, text: &'a str) -> Option<&'a str> {
 }
 
 /// The kind of an answer to a client's question.
-#[cfg(feature = "node")]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Answer {
     /// The handler has answered with the message.
@@ -98,7 +85,6 @@ pub(crate) enum Answer {
     Nothing,
 }
 
-#[cfg(feature = "node")]
 impl Answer {
     /// Returns the index in the cause of such an answer. No handler makes that many operations for one push.
     const fn index(self) -> u32 {
@@ -110,7 +96,6 @@ impl Answer {
     }
 }
 
-#[cfg(feature = "node")]
 impl Cause {
     /// Returns the cause of the answer to the question `key` of `session`.
     pub(crate) const fn answer(session: SessionId, key: PushKey, answer: Answer) -> Self {
@@ -168,7 +153,6 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "socketio")]
     #[test]
     fn an_event_is_a_question_whose_name_lasts() {
         let [first, second] = [1, 2].map(|attempt| PushKey::event(0xab, attempt));
