@@ -14,7 +14,6 @@
 
 mod backoff;
 mod connector;
-mod fleeting;
 mod handle;
 mod history;
 mod inbox;

@@ -23,7 +23,7 @@ use super::{
     machine::{Config, Machine},
     outbox::Acknowledgement,
     questions::Answering,
-    shared::Shared,
+    shared::{Shared, check_length},
     task::Task,
 };
 use crate::{
@@ -68,7 +68,7 @@ use crate::{
 pub struct Client {
     pub(super) shared: Arc<Shared>,
     /// Ready, with an error, when the task has ended.
-    ended: oneshot::Receiver<()>,
+    pub(super) ended: oneshot::Receiver<()>,
 }
 
 impl Client {
@@ -79,11 +79,16 @@ impl Client {
     /// All nodes should be of one cluster, and all URLs should have the same path: it chooses the
     /// handler and the topic.
     pub fn builder<U: Into<String>>(urls: impl IntoIterator<Item = U>) -> ClientBuilder {
-        ClientBuilder::new(urls.into_iter().map(Into::into).collect())
-    }
-
-    pub(super) const fn new(shared: Arc<Shared>, ended: oneshot::Receiver<()>) -> Self {
-        Self { shared, ended }
+        ClientBuilder {
+            urls: urls.into_iter().map(Into::into).collect(),
+            ack_interval: Duration::from_secs(5),
+            heartbeat: Duration::from_secs(5),
+            is_push_only: false,
+            only_polls: false,
+            headers: Vec::new(),
+            ca_file: None,
+            answering: None,
+        }
     }
 
     /// Pushes a message to the handler, and waits until the cluster has stored it.
@@ -127,9 +132,23 @@ impl Client {
         self.shared.push(message.into()).await
     }
 
+    /// Pushes a message that only the moment needs, such as a typing indicator. It is not stored, sent again or
+    /// acknowledged. It is dropped if there is no connection, if the handler is busy, or if the next one comes
+    /// before it is sent.
+    ///
+    /// # Errors
+    ///
+    /// [`PushError::TooLarge`]: trying again does not help.
+    pub fn push_fleeting(&self, message: impl Into<Message>) -> Result<(), PushError> {
+        let message = message.into();
+        check_length(&message)?;
+        self.shared.command(|machine| machine.push_fleeting(message));
+        Ok(())
+    }
+
     /// Returns a handle that pushes for this client from other tasks.
     pub fn pusher(&self) -> Pusher {
-        Pusher::new(Arc::clone(&self.shared))
+        Pusher(Arc::clone(&self.shared))
     }
 
     /// Waits for the next event. Returns `None` once the client has ended and there are no more events.
@@ -151,7 +170,7 @@ impl Client {
 
     /// Confirms the last event, without waiting for the next.
     pub fn done(&mut self) {
-        self.shared.ask(|machine| machine.done());
+        self.shared.command(|machine| machine.inbox.done());
     }
 
     /// Connects again at once, with new values for the headers that [`ClientBuilder::header_with`] has set.
@@ -167,12 +186,12 @@ impl Client {
 
     /// Returns the id of the session. Keep it secret: anybody who knows it can take over the session.
     pub fn session(&self) -> SessionId {
-        self.shared.look(|machine| at_least_once(machine).0)
+        self.shared.look(|machine| session_and_node(machine).0)
     }
 
     /// Returns the node that the client is connected to, or was connected to last.
     pub fn node(&self) -> NodeId {
-        self.shared.look(|machine| at_least_once(machine).1)
+        self.shared.look(|machine| session_and_node(machine).1)
     }
 
     /// Ends the session, and waits until the node has been notified, for 2 s at most.
@@ -183,14 +202,14 @@ impl Client {
     ///
     /// Dropping the future ends the session all the same.
     pub async fn close(mut self) {
-        self.shared.ask(|machine| machine.close());
+        self.shared.command(|machine| machine.close());
         let _ = timeout(super::task::CLOSE_WITHIN, &mut self.ended).await;
     }
 
     fn poll_event(&mut self, cx: &Context<'_>) -> Poll<Option<Event>> {
         self.shared.poll_news(cx, |shared| {
             let (event, is_ended) =
-                shared.ask(|machine| (machine.next_event(), machine.is_ended()));
+                shared.command(|machine| (machine.inbox.next(), machine.is_ended()));
             (event.is_some() || is_ended).then_some(event)
         })
     }
@@ -206,7 +225,7 @@ impl Stream for Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.shared.ask(|machine| machine.close());
+        self.shared.command(|machine| machine.close());
     }
 }
 
@@ -216,43 +235,39 @@ impl fmt::Debug for Client {
     }
 }
 
-fn at_least_once(machine: &Machine) -> (SessionId, NodeId) {
+fn session_and_node(machine: &Machine) -> (SessionId, NodeId) {
     machine.session().expect("a client has been connected before it is handed out")
 }
 
 /// A handle that pushes messages for a client from other tasks. Cheap to clone.
 ///
-/// It works for as long as its [`Client`](super::Client) exists.
+/// It works for as long as its [`Client`] exists.
 #[derive(Clone)]
 pub struct Pusher(pub(super) Arc<Shared>);
 
 impl Pusher {
-    pub(super) const fn new(shared: Arc<Shared>) -> Self {
-        Self(shared)
-    }
-
-    /// Pushes a message as [`Client::push`](super::Client::push) does.
+    /// Pushes a message as [`Client::push`] does.
     ///
     /// # Cancel safety
     ///
-    /// The same as for [`Client::push`](super::Client::push).
+    /// The same as for [`Client::push`].
     ///
     /// # Errors
     ///
-    /// The same as for [`Client::push`](super::Client::push).
+    /// The same as for [`Client::push`].
     pub async fn push(&self, message: impl Into<Message>) -> Result<Acknowledgement, PushError> {
         self.begin_push(message).await?.await
     }
 
-    /// Pushes a message as [`Client::begin_push`](super::Client::begin_push) does.
+    /// Pushes a message as [`Client::begin_push`] does.
     ///
     /// # Cancel safety
     ///
-    /// The same as for [`Client::begin_push`](super::Client::begin_push).
+    /// The same as for [`Client::begin_push`].
     ///
     /// # Errors
     ///
-    /// The same as for [`Client::begin_push`](super::Client::begin_push).
+    /// The same as for [`Client::begin_push`].
     pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
         self.0.push(message.into()).await
     }
@@ -269,15 +284,7 @@ impl fmt::Debug for Pusher {
 /// Dropping it does not stop the push, but its result is lost.
 #[derive(Debug)]
 #[must_use = "only this reports whether the push was stored"]
-pub struct Pushed(oneshot::Receiver<Result<Acknowledgement, PushError>>);
-
-impl Pushed {
-    pub(super) const fn new(
-        settled: oneshot::Receiver<Result<Acknowledgement, PushError>>,
-    ) -> Self {
-        Self(settled)
-    }
-}
+pub struct Pushed(pub(super) oneshot::Receiver<Result<Acknowledgement, PushError>>);
 
 impl Future for Pushed {
     type Output = Result<Acknowledgement, PushError>;
@@ -365,7 +372,7 @@ pub struct ClientBuilder {
     urls: Vec<String>,
     ack_interval: Duration,
     heartbeat: Duration,
-    is_deaf: bool,
+    is_push_only: bool,
     only_polls: bool,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
@@ -377,20 +384,6 @@ impl UnwindSafe for ClientBuilder {}
 impl RefUnwindSafe for ClientBuilder {}
 
 impl ClientBuilder {
-    pub(super) fn new(urls: Vec<String>) -> Self {
-        let (ack_interval, heartbeat) = (Duration::from_secs(5), Duration::from_secs(5));
-        Self {
-            urls,
-            ack_interval,
-            heartbeat,
-            is_deaf: false,
-            only_polls: false,
-            headers: Vec::new(),
-            ca_file: None,
-            answering: None,
-        }
-    }
-
     /// Sets how long the client waits for an acknowledgement before it sends pushes again. While
     /// none comes, this time doubles, with some jitter, to 60 s at most.
     ///
@@ -413,7 +406,7 @@ impl ClientBuilder {
     /// Makes a client that only pushes. Messages that come are confirmed and dropped, and
     /// [`Client::next`] returns only events about the connection.
     pub const fn push_only(mut self) -> Self {
-        self.is_deaf = true;
+        self.is_push_only = true;
         self
     }
 
@@ -485,17 +478,16 @@ impl ClientBuilder {
             nodes,
             ack_interval: self.ack_interval,
             heartbeat: self.heartbeat,
-            is_deaf: self.is_deaf,
+            is_push_only: self.is_push_only,
             seed: seed(),
         };
         let mut machine = Machine::new(&config, clock::now());
         machine.takes_questions = self.answering.is_some();
         let shared = Arc::new(Shared::new(machine));
         let (task, ended) = oneshot::channel();
-        let client = Client::new(Arc::clone(&shared), ended);
-        let mut work = Task::new(Arc::clone(&shared), addresses, connector);
-        work.answering = self.answering;
-        work.spawn(task);
+        let client = Client { shared: Arc::clone(&shared), ended };
+        let connector = Arc::new(connector);
+        Task { shared: Arc::clone(&shared), addresses, connector }.spawn(self.answering, task);
         let reached = |machine: &Machine| match machine.session() {
             Some(_) => Some(Ok(())),
             None => machine.unreachable().map(|reason| Err(reason.to_owned())),
@@ -541,7 +533,7 @@ mod tests {
         let shared = Arc::new(Shared::dialing());
         let hear = |text: &str| shared.handle(|machine, now| machine.handle_text(text, now));
         let (_ended, ended) = oneshot::channel();
-        let mut client = Client::new(Arc::clone(&shared), ended);
+        let mut client = Client { shared: Arc::clone(&shared), ended };
         shared.handle(|machine, _| machine.handle_open());
         let (session, node) = (SessionId::from_bits(7), NodeId::from_bits(1));
         hear(

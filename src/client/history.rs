@@ -19,9 +19,9 @@ use crate::{postman::FromNode, proto::Older};
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How often the client asks for a page, and how long it waits after the first attempt. The time doubles. A node may have
+/// How often the client asks again for a page, and how long it waits after the first attempt. The time doubles. A node may have
 /// yet to hear of the session, or of messages that the client has.
-const ATTEMPTS: u32 = 7;
+const RETRIES: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 /// Some older messages of the topic of a client's path: see [`Client::history`].
@@ -92,36 +92,32 @@ impl Client {
         before: Option<&str>,
         at_most: usize,
     ) -> Result<OlderMessages, HistoryError> {
-        let live = self.shared.look(|machine| machine.live_since().map(str::to_owned));
+        let live = self.shared.look(|machine| machine.inbox.live_since().map(str::to_owned));
         let mut end = before.map(str::to_owned).or(live);
         loop {
-            let Page { messages, start, older } = self.read_page(end, at_most).await?;
-            let messages = self.shared.with_quietly(|machine, _| machine.join_history(messages));
-            if !messages.is_empty() || older != Older::Kept {
-                return Ok(OlderMessages { messages, start, older });
+            let page = self.read_page(end, at_most).await?;
+            if !page.messages.is_empty() || page.older != Older::Kept {
+                return Ok(page);
             }
-            end = Some(start); // The client has all of this page already.
+            end = Some(page.start); // The client has all of this page already.
         }
     }
 
-    async fn read_page(&self, end: Option<String>, at_most: usize) -> Result<Page, HistoryError> {
-        let mut pause = FIRST_PAUSE;
-        let mut failure = HistoryError::Unreachable { reason: "not connected".to_owned() };
-        for _ in 0..ATTEMPTS {
-            match self.try_page(end.clone(), at_most).await {
-                Ok(page) => return Ok(page),
-                Err(error) => failure = error,
+    async fn read_page(&self, end: Option<String>, at_most: usize) -> PageResult {
+        for attempt in 0..RETRIES {
+            if let Ok(page) = self.try_page(end.clone(), at_most).await {
+                return Ok(page);
             }
-            sleep(pause).await;
-            pause *= 2;
+            sleep(FIRST_PAUSE * (1 << attempt)).await;
         }
-        Err(failure)
+        self.try_page(end, at_most).await
     }
 
-    async fn try_page(&self, end: Option<String>, at_most: usize) -> Result<Page, HistoryError> {
+    async fn try_page(&self, end: Option<String>, at_most: usize) -> PageResult {
         let unreachable = |reason: String| HistoryError::Unreachable { reason };
-        let place = self.shared.place.lock().clone();
-        let (connector, address) = place.ok_or_else(|| unreachable("not connected".to_owned()))?;
+        let last_node = self.shared.last_node.lock().clone();
+        let (connector, address) =
+            last_node.ok_or_else(|| unreachable("not connected".to_owned()))?;
         let own = [
             (TRACKING_ID, Some(self.session().to_string())),
             (POSITION, end),
@@ -133,21 +129,12 @@ impl Client {
         if answer.status != StatusCode::OK {
             return Err(HistoryError::Refused { reason: answer.reason().to_owned() });
         }
-        Page::read(&answer.body).ok_or_else(|| unreachable("the answer is not from a node".into()))
+        self.accept_page(&answer.body)
+            .ok_or_else(|| unreachable("the answer is not from a node".into()))
     }
-}
 
-const HISTORY: &str = "X-Exosphere-History";
-
-/// A page as a node has it.
-struct Page {
-    messages: Vec<(Received, Option<String>)>,
-    start: String,
-    older: Older,
-}
-
-impl Page {
-    fn read(text: &str) -> Option<Self> {
+    /// Parses a page, and leaves out the messages that the connection delivers. `None` if the text is invalid.
+    fn accept_page(&self, text: &str) -> Option<OlderMessages> {
         #[derive(Deserialize)]
         struct Fields<'a> {
             #[serde(borrow)]
@@ -156,21 +143,29 @@ impl Page {
             older: String,
         }
         let Fields { messages, start, older } = serde_json::from_str(text).ok()?;
-        let message = |text: &RawValue| match FromNode::decode(text.get()) {
+        let decode = |text: &RawValue| match FromNode::decode(text.get()) {
             Ok(Some(FromNode::Message { id, topic, cause, message, .. })) => {
                 Some((Received { id, topic, message }, cause))
             }
             _ => None,
         };
+        let messages: Vec<_> = messages.into_iter().map(decode).collect::<Option<_>>()?;
+        let messages = self.shared.with_quietly(|machine, _| {
+            let seen = &mut machine.inbox.seen;
+            let unseen = messages.into_iter().filter_map(|(received, cause)| {
+                seen.record_older(&received.topic, received.id, cause).then_some(received)
+            });
+            unseen.collect()
+        });
         let older = match &*older {
             "kept" => Older::Kept,
             "dropped" => Older::Dropped,
             _ => Older::None,
         };
-        Some(Self {
-            messages: messages.into_iter().map(message).collect::<Option<_>>()?,
-            start,
-            older,
-        })
+        Some(OlderMessages { messages, start, older })
     }
 }
+
+type PageResult = Result<OlderMessages, HistoryError>;
+
+const HISTORY: &str = "X-Exosphere-History";

@@ -22,7 +22,7 @@ use crate::{
 pub(super) type ConnectionNumber = u64;
 
 /// The queue of what came and the application has not had yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Inbox {
     waiting: VecDeque<Item>,
     messages: usize,
@@ -39,9 +39,9 @@ pub(super) struct Inbox {
     presence: Option<Event>,
     /// Fleeting messages that the application has not received.
     fleeting: VecDeque<Event>,
-    seen: Seen,
+    pub(super) seen: Seen,
     /// True if the application wants no messages.
-    is_deaf: bool,
+    is_push_only: bool,
 }
 
 #[derive(Debug)]
@@ -71,48 +71,14 @@ impl Inbox {
     /// How many fleeting messages may wait for the application. At the limit, the first one is dropped.
     const MAX_FLEETING: usize = 32;
 
-    pub(super) fn new(is_deaf: bool) -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            messages: 0,
-            bytes: 0,
-            handed: None,
-            passed: None,
-            position: None,
-            live_since: None,
-            presence: None,
-            fleeting: VecDeque::new(),
-            seen: Seen::new(),
-            is_deaf,
-        }
-    }
-
-    /// Returns whether a message did not come before, and remembers it. It is none for the application.
-    pub(super) fn is_new(
-        &mut self,
-        topic: &TopicName,
-        id: MessageId,
-        cause: Option<String>,
-    ) -> bool {
-        self.seen.take(topic, id, cause)
-    }
-
-    /// Returns the messages of a page of older ones that the application gets from this page only.
-    pub(super) fn join_history(
-        &mut self,
-        messages: Vec<(Received, Option<String>)>,
-    ) -> Vec<Received> {
-        let seen = &mut self.seen;
-        let older = messages.into_iter().filter_map(|(received, cause)| {
-            seen.take_older(&received.topic, received.id, cause).then_some(received)
-        });
-        older.collect()
+    pub(super) fn new(is_push_only: bool) -> Self {
+        Self { is_push_only, ..Self::default() }
     }
 
     /// Handles a new session, which misses what was published before it began.
     pub(super) fn handle_new_session(&mut self) {
         self.live_since = None;
-        self.seen.begin_again();
+        self.seen.handle_new_session();
     }
 
     /// Returns a position soon after the place at which the session began to read the route's topic.
@@ -122,7 +88,7 @@ impl Inbox {
 
     /// Handles a message that came.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<String>) {
-        if self.is_deaf || !self.seen.take(&received.topic, received.id, cause) {
+        if self.is_push_only || !self.seen.record(&received.topic, received.id, cause) {
             return;
         }
         let bytes = received.message.len();
@@ -132,7 +98,7 @@ impl Inbox {
     /// Queues a gap, or an event about the connection.
     pub(super) fn handle_event(&mut self, event: Event) {
         match &event {
-            Event::Gap { .. } | Event::Fleeting { .. } if self.is_deaf => {}
+            Event::Gap { .. } | Event::Fleeting { .. } if self.is_push_only => {}
             Event::Fleeting { .. } => {
                 self.fleeting.push_back(event);
                 if self.fleeting.len() > Self::MAX_FLEETING {
@@ -144,7 +110,7 @@ impl Inbox {
             Event::Interrupted { .. } => self.interrupt(event),
             Event::Refused { .. } => self.refuse(event),
             Event::Resumed { .. } | Event::Moved { .. } | Event::Expired { .. } => {
-                self.go_on(event);
+                self.reconnect(event);
             }
         }
         self.check();
@@ -156,7 +122,7 @@ impl Inbox {
             self.live_since.clone_from(&mark.position);
         }
         match self.waiting.back_mut().or(self.handed.as_mut()) {
-            Some(last) if !self.is_deaf => last.mark = Some(mark),
+            Some(last) if !self.is_push_only => last.mark = Some(mark),
             _ => self.pass(mark),
         }
     }
@@ -213,14 +179,13 @@ impl Inbox {
     /// Handles the loss of a connection. If the application has not yet received the event that reports this
     /// connection, that event is removed instead. An event that reports a new session stays.
     fn interrupt(&mut self, event: Event) {
-        if !self.ends_with_two_about_connections() {
+        let mut newest = self.waiting.iter_mut().rev().take_while(|item| !is_counted(&item.event));
+        let Some((last, before)) = newest.next().zip(newest.next()) else {
             return self.add(event, 0);
-        }
-        let last = self.waiting.back().expect("two events wait");
+        };
         if !matches!(last.event, Event::Expired { .. }) {
-            let Item { mark, .. } = self.waiting.pop_back().expect("two events wait");
-            let before = self.waiting.back_mut().expect("another event waits before it");
-            before.mark = mark.or_else(|| before.mark.take());
+            before.mark = last.mark.take().or_else(|| before.mark.take());
+            self.waiting.pop_back();
         }
     }
 
@@ -235,7 +200,7 @@ impl Inbox {
     }
 
     /// Handles a new connection, or one that continues on another node.
-    fn go_on(&mut self, event: Event) {
+    fn reconnect(&mut self, event: Event) {
         match self.waiting.back_mut() {
             Some(Item { event: last @ Event::Expired { .. }, .. }) => {
                 // One event is enough, and it names the newest session.
@@ -250,12 +215,6 @@ impl Inbox {
             }
             _ => self.add(event, 0),
         }
-    }
-
-    fn ends_with_two_about_connections(&self) -> bool {
-        let mut last = self.waiting.iter().rev().map(|item| &item.event);
-        let is_about = |event: Option<&Event>| event.is_some_and(|event| !is_counted(event));
-        is_about(last.next()) && is_about(last.next())
     }
 
     fn pass(&mut self, mark: Mark) {

@@ -26,9 +26,8 @@ use std::{
 
 use super::{
     backoff::{Backoff, Dice},
-    fleeting::Fleeting,
     inbox::{ConnectionNumber, Event, Inbox, Mark, Received},
-    outbox::{Acknowledgement, Outbox, Settled, Ticket},
+    outbox::{Acknowledgement, Outbox, Ticket},
     questions::Questions,
     renewal::Renewal,
 };
@@ -36,7 +35,7 @@ use crate::{
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
     postman::{FromClient, FromNode},
-    proto::Close,
+    proto::{Close, CloseCode, Position},
 };
 
 /// The client's side of a session.
@@ -45,19 +44,19 @@ pub(super) struct Machine {
     state: State,
     connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
-    outbox: Outbox,
+    pub(super) outbox: Outbox,
     pub(super) questions: Questions,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) takes_questions: bool,
     /// True if the node is of an earlier version, which answers no questions.
     is_old_node: bool,
-    inbox: Inbox,
+    pub(super) inbox: Inbox,
     backoff: Backoff,
     /// How many nodes there are in the list.
     listed: NonZeroUsize,
     /// The URL to which a node sent this client last. It is tried in turn with the list.
     destination: Option<String>,
-    heartbeat: Duration,
+    pub(super) heartbeat: Duration,
     /// The reason why the last connection was lost.
     lost: String,
     /// True if the application knows that the credentials are refused.
@@ -65,7 +64,9 @@ pub(super) struct Machine {
     renewal: Renewal,
     /// True if the application wants a new credential, and the client was already connecting with an older one.
     is_outdated: bool,
-    fleeting: Fleeting,
+    /// The fleeting message to send next. A newer one replaces it.
+    fleeting: Option<Message>,
+    fleeting_sent: u64,
     dice: Dice,
 }
 
@@ -99,7 +100,7 @@ pub(super) struct Config {
     pub(super) nodes: NonZeroUsize,
     pub(super) ack_interval: Duration,
     pub(super) heartbeat: Duration,
-    pub(super) is_deaf: bool,
+    pub(super) is_push_only: bool,
     pub(super) seed: u64,
 }
 
@@ -128,10 +129,7 @@ impl Machine {
     pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
     /// How long a connection must last to count as a success.
-    pub(super) const SOUND_AFTER: Duration = Duration::from_secs(1);
-
-    /// The longest position that is sent. A node refuses longer ones.
-    const MAX_POSITION_CHARS: usize = 1024;
+    pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
@@ -143,7 +141,7 @@ impl Machine {
             questions: Questions::new(&mut dice),
             takes_questions: false,
             is_old_node: false,
-            inbox: Inbox::new(config.is_deaf),
+            inbox: Inbox::new(config.is_push_only),
             backoff: Backoff::new(config.nodes),
             listed: config.nodes,
             destination: None,
@@ -152,7 +150,8 @@ impl Machine {
             is_refused: false,
             renewal: Renewal::default(),
             is_outdated: false,
-            fleeting: Fleeting::default(),
+            fleeting: None,
+            fleeting_sent: 0,
             dice,
         }
     }
@@ -161,7 +160,6 @@ impl Machine {
     pub(super) fn handle_open(&mut self) {
         if let State::Dialing { until } = self.state {
             self.state = State::Greeting { until };
-            self.connection += 1;
         }
     }
 
@@ -170,7 +168,7 @@ impl Machine {
         if let State::Live { since, heard, ping } = &mut self.state {
             *heard = now;
             *ping = Ping::NotNeeded;
-            if now.duration_since(*since) >= Self::SOUND_AFTER {
+            if now.duration_since(*since) >= Self::STABLE_AFTER {
                 self.backoff.handle_success();
             }
         }
@@ -180,18 +178,13 @@ impl Machine {
     pub(super) fn handle_text(&mut self, text: &str, now: Instant) {
         self.handle_heard(now);
         match (FromNode::decode(text), &self.state) {
-            (
-                Ok(Some(FromNode::Hello { session, node, resumed, expires, answers, .. })),
-                State::Greeting { .. },
-            ) => {
-                self.handle_hello(session, node, resumed, now);
-                self.handle_ability(answers);
-                self.renewal.handle_accepted(expires, &mut self.dice, now);
+            (Ok(Some(hello @ FromNode::Hello { .. })), State::Greeting { .. }) => {
+                self.handle_frame(hello, now);
                 if self.is_outdated {
                     self.renew(now);
                 }
             }
-            (Ok(Some(said)), State::Live { .. }) => self.handle_frame(said, now),
+            (Ok(Some(frame)), State::Live { .. }) => self.handle_frame(frame, now),
             (Ok(None), State::Live { .. }) => {}
             (_, State::Waiting { .. } | State::Dialing { .. } | State::Ended | State::Closed) => {}
             (Err(err), _) => self.handle_lost(&err, now),
@@ -203,24 +196,16 @@ impl Machine {
 
     /// Handles a close frame of the node.
     pub(super) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
-        match code {
-            NORMAL | FORBIDDEN | SUPERSEDED => {
-                self.lost = format!("closed with {code} {reason}");
-                self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
-            }
-            _ => {
-                self.handle_lost(&format_args!("closed with {code} {reason}"), now);
-                if let Some(url) = Close::destination(code, reason) {
-                    self.handle_sent_to(url, now);
-                }
-            }
+        let lost = format!("closed with {code} {reason}");
+        if FINAL_CODES.contains(&code) {
+            self.lost = lost;
+            return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
-    }
-
-    /// Dials the node at `url`, to which the last node has sent this client. If that node cannot be
-    /// reached, the client tries those of the list, and then that node again.
-    fn handle_sent_to(&mut self, url: &str, now: Instant) {
-        if let State::Waiting { until } = &mut self.state {
+        self.handle_lost(&lost, now);
+        // The node may name another one. The client dials that at once, then the list, and then that node again.
+        if let Some(url) = Close::destination(code, reason)
+            && let State::Waiting { until } = &mut self.state
+        {
             *until = now;
             self.destination = Some(url.to_owned());
             self.backoff.add_next(self.listed);
@@ -248,7 +233,7 @@ impl Machine {
             return false;
         }
         self.lost = reason.to_string();
-        self.fleeting.handle_lost();
+        self.fleeting = None;
         if self.renewal.finish() || matches!(self.state, State::Live { .. }) {
             self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
         }
@@ -285,8 +270,8 @@ impl Machine {
         }
     }
 
-    /// Gives up the connection, and dials the same node at once with a new credential. Waits with that while the
-    /// client connects. Otherwise its next connection has a new credential in any case.
+    /// Gives up the connection, and dials the same node at once with a new credential. A client that is connecting
+    /// does so after the hello. A client that waits has nothing to do: each dial gets a new credential.
     pub(super) fn renew(&mut self, now: Instant) {
         match self.state {
             State::Live { .. } => {
@@ -298,8 +283,8 @@ impl Machine {
         }
     }
 
-    /// Handles the end of a post. Its pushes that are not acknowledged are sent again, before any others.
-    pub(super) fn handle_posted(&mut self) {
+    /// Sends all unacknowledged pushes again, before any others: on a new connection, and after each post.
+    pub(super) fn resend(&mut self) {
         self.outbox.handle_connected();
         self.questions.handle_connected();
     }
@@ -321,37 +306,14 @@ impl Machine {
     /// Sends a message once, if there is a connection. It replaces one that is not sent yet.
     pub(super) fn push_fleeting(&mut self, message: Message) {
         if matches!(self.state, State::Live { .. }) {
-            self.fleeting.push(message);
+            self.fleeting = Some(message);
         }
-    }
-
-    /// Returns the next event for the application, and confirms the one before.
-    pub(super) fn next_event(&mut self) -> Option<Event> {
-        self.inbox.next()
-    }
-
-    /// Returns the messages of a page of older ones that do not come by themselves.
-    pub(super) fn join_history(
-        &mut self,
-        messages: Vec<(Received, Option<String>)>,
-    ) -> Vec<Received> {
-        self.inbox.join_history(messages)
-    }
-
-    /// Returns a position soon after the place at which the session began to read the route's topic.
-    pub(super) fn live_since(&self) -> Option<&str> {
-        self.inbox.live_since()
-    }
-
-    /// Confirms the last event that the application received.
-    pub(super) fn done(&mut self) {
-        self.inbox.done();
     }
 
     /// Ends the session.
     pub(super) fn close(&mut self) {
         let reason = "the client was closed".to_owned();
-        self.end(State::Closed, Event::Ended { code: NORMAL, reason });
+        self.end(State::Closed, Event::Ended { code: CloseCode::Normal.get(), reason });
     }
 
     /// Returns where to connect now, if the client is to connect.
@@ -383,12 +345,15 @@ impl Machine {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
         let pushed = passed.or_else(|| self.outbox.poll_transmit(now));
         let asked = pushed.or_else(|| self.questions.poll_transmit());
-        asked.or_else(|| self.fleeting.poll_transmit()).map(Transmit::Frame)
+        asked.or_else(|| self.poll_fleeting()).map(Transmit::Frame)
     }
 
-    /// Returns the result of the next push that has one.
-    pub(super) fn poll_settled(&mut self) -> Option<Settled> {
-        self.outbox.poll_settled()
+    fn poll_fleeting(&mut self) -> Option<FromClient> {
+        let message = self.fleeting.take()?;
+        self.fleeting_sent += 1;
+        // The key must be unique within the session: nodes of earlier versions take the message for a push.
+        let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());
+        Some(FromClient::Fleeting { key, message })
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) or [`poll_dial`](Self::poll_dial).
@@ -434,12 +399,7 @@ impl Machine {
     /// Returns the application's position in the route's topic, if a node accepts it.
     pub(super) fn position(&self) -> Option<String> {
         let position = self.inbox.position();
-        position.filter(|token| token.len() <= Self::MAX_POSITION_CHARS).map(str::to_owned)
-    }
-
-    /// Returns after how long a silence the node is pinged.
-    pub(super) const fn heartbeat(&self) -> Duration {
-        self.heartbeat
+        position.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS).map(str::to_owned)
     }
 
     /// Returns why the last node could not be reached, once all have been tried.
@@ -447,9 +407,12 @@ impl Machine {
         (self.backoff.has_tried_all() || self.is_ended()).then_some(self.lost.as_str())
     }
 
+    /// Handles the hello of a new connection, or of one that continues on another node or again on the same.
     fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, now: Instant) {
+        let is_new_connection = matches!(self.state, State::Greeting { .. });
         let is_renewed = self.renewal.finish();
-        match self.session {
+        self.connection += 1; // This node knows none of the earlier marks.
+        match self.session.replace((session, node)) {
             None => self.outbox.handle_connected(),
             Some((before, _)) if before != session || !resumed => {
                 self.outbox.handle_new_session(&mut self.dice);
@@ -458,61 +421,36 @@ impl Machine {
                 self.inbox.handle_event(Event::Expired { session, node });
             }
             Some((_, before)) => {
-                self.outbox.handle_connected();
-                self.questions.handle_connected();
-                match before == node {
-                    // The application was not told of an interruption, either.
-                    true if is_renewed => {}
-                    true => self.inbox.handle_event(Event::Resumed { node }),
-                    false => self.inbox.handle_event(Event::Moved { node }),
+                if before != node {
+                    self.inbox.handle_event(Event::Moved { node });
+                } else if is_new_connection && !is_renewed {
+                    // A renewal emits neither `Interrupted` nor `Resumed`.
+                    self.inbox.handle_event(Event::Resumed { node });
                 }
+                if !is_new_connection {
+                    return;
+                }
+                self.resend();
             }
         }
-        self.session = Some((session, node));
         self.is_refused = false;
         self.state = State::Live { since: now, heard: now, ping: Ping::NotNeeded };
     }
 
-    /// Handles whether the node answers questions, and accepts answers.
-    fn handle_ability(&mut self, answers: bool) {
-        self.is_old_node = !answers;
-        if self.is_old_node {
-            self.questions.handle_old_node();
-        }
-    }
-
-    /// Handles a connection that continues on another node, or again on the same. That node knows no mark
-    /// of the one before.
-    fn handle_hello_again(
-        &mut self,
-        session: SessionId,
-        node: NodeId,
-        resumed: bool,
-        now: Instant,
-    ) {
-        self.connection += 1;
-        match self.session {
-            Some((before, from)) if before == session && resumed => {
-                self.session = Some((session, node));
-                if from != node {
-                    self.inbox.handle_event(Event::Moved { node });
-                }
-            }
-            _ => self.handle_hello(session, node, resumed, now),
-        }
-    }
-
-    fn handle_frame(&mut self, said: FromNode, now: Instant) {
-        match said {
+    fn handle_frame(&mut self, frame: FromNode, now: Instant) {
+        match frame {
             FromNode::Hello { session, node, resumed, expires, answers, .. } => {
-                self.handle_hello_again(session, node, resumed, now);
-                self.handle_ability(answers);
+                self.handle_hello(session, node, resumed, now);
+                self.is_old_node = !answers;
+                if self.is_old_node {
+                    self.questions.handle_old_node();
+                }
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
             FromNode::Message { id, topic, cause, message, ask: Some(ask) }
                 if self.takes_questions =>
             {
-                if self.inbox.is_new(&topic, id, cause) {
+                if self.inbox.seen.record(&topic, id, cause) {
                     self.questions.handle_question(ask, message);
                 }
             }
@@ -556,14 +494,9 @@ impl Machine {
     }
 }
 
-/// The close code of a session that has ended normally.
-pub(super) const NORMAL: u16 = 1000;
-
-/// The close code for something that this client may not have.
-const FORBIDDEN: u16 = 4403;
-
-/// The close code for a session that another connection has taken over.
-const SUPERSEDED: u16 = 4409;
+/// The close codes after which the client does not reconnect.
+const FINAL_CODES: [u16; 3] =
+    [CloseCode::Normal.get(), CloseCode::Forbidden.get(), CloseCode::Superseded.get()];
 
 #[cfg(test)]
 mod tests;

@@ -40,10 +40,10 @@ pub(super) struct Outbox {
     tickets: Ticket,
     /// How long to wait for an acknowledgement.
     ack_interval: Duration,
-    /// The same time, as it has grown since the last acknowledgement.
-    grown: Duration,
-    /// The grown time, with some jitter.
-    patience: Duration,
+    /// `ack_interval`, doubled for each retry since the last acknowledgement.
+    backoff: Duration,
+    /// `backoff`, with some jitter.
+    retry_after: Duration,
     /// When to send again.
     due: Option<Instant>,
     settled: VecDeque<Settled>,
@@ -54,7 +54,7 @@ impl Outbox {
     pub(super) const WINDOW: u64 = 32;
 
     /// The longest wait for an acknowledgement before pushes are sent again.
-    pub(super) const LONGEST_PATIENCE: Duration = Duration::from_secs(60);
+    pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
     pub(super) fn new(ack_interval: Duration, dice: &mut Dice) -> Self {
         Self {
@@ -65,8 +65,8 @@ impl Outbox {
             sent: 1,
             tickets: 0,
             ack_interval,
-            grown: ack_interval,
-            patience: ack_interval,
+            backoff: ack_interval,
+            retry_after: ack_interval,
             due: None,
             settled: VecDeque::new(),
         }
@@ -82,14 +82,14 @@ impl Outbox {
 
     /// Handles a new connection to the same session, or the end of a post: all pushes are sent again.
     pub(super) fn handle_connected(&mut self) {
-        self.calm();
+        self.reset_backoff();
         self.rewind();
         self.check();
     }
 
     /// Handles a new connection to a new session, which knows no push: all pushes get new numbers.
     pub(super) fn handle_new_session(&mut self, dice: &mut Dice) {
-        self.calm();
+        self.reset_backoff();
         self.epoch = dice.roll();
         self.queue.retain(Option::is_some);
         self.oldest = 1;
@@ -129,8 +129,8 @@ impl Outbox {
     pub(super) fn handle_timeout(&mut self, dice: &mut Dice, now: Instant) {
         if self.due.is_some_and(|due| due <= now) {
             self.rewind();
-            self.grown = (self.grown * 2).min(Self::LONGEST_PATIENCE).max(self.ack_interval);
-            self.patience = (self.grown + dice.shorten(self.grown)) / 2;
+            self.backoff = (self.backoff * 2).min(Self::MAX_RETRY_AFTER).max(self.ack_interval);
+            self.retry_after = (self.backoff + dice.shorten(self.backoff)) / 2;
         }
         self.check();
     }
@@ -142,7 +142,7 @@ impl Outbox {
             let push = self.queue.get(self.at(number)?)?.clone();
             self.cursor += 1;
             self.sent = self.sent.max(self.cursor);
-            self.due.get_or_insert(now + self.patience);
+            self.due.get_or_insert(now + self.retry_after);
             self.check();
             if let Some((_, message)) = push {
                 let key = PushKey::Counted { epoch: self.epoch, number };
@@ -178,8 +178,8 @@ impl Outbox {
     fn handle_first_settled(&mut self, now: Instant) {
         self.oldest += 1;
         self.cursor = self.cursor.max(self.oldest);
-        self.calm();
-        self.due = (self.oldest < self.cursor).then(|| now + self.patience);
+        self.reset_backoff();
+        self.due = (self.oldest < self.cursor).then(|| now + self.retry_after);
     }
 
     fn drop_refused(&mut self, now: Instant) {
@@ -190,9 +190,9 @@ impl Outbox {
     }
 
     /// Resets the wait for an acknowledgement to its first length.
-    fn calm(&mut self) {
-        self.grown = self.ack_interval;
-        self.patience = self.ack_interval;
+    fn reset_backoff(&mut self) {
+        self.backoff = self.ack_interval;
+        self.retry_after = self.ack_interval;
     }
 
     fn rewind(&mut self) {
@@ -325,7 +325,7 @@ mod tests {
         assert_eq!(world.wait(), INTERVAL);
         for doubled in 1..8 {
             assert_eq!(world.numbers(), [1, 2]);
-            let longest = (INTERVAL * (1 << doubled)).min(Outbox::LONGEST_PATIENCE);
+            let longest = (INTERVAL * (1 << doubled)).min(Outbox::MAX_RETRY_AFTER);
             let waited = world.wait();
             assert!((longest * 3 / 4..longest).contains(&waited), "{waited:?} of {longest:?}");
         }

@@ -4,7 +4,7 @@
 //! these requests may reach another node, which then takes the session over. Its answer begins with a hello,
 //! which names a new *series*: the requests whose marks belong together. `postman.rs` describes the frames.
 
-use std::{fmt, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::http::StatusCode;
 use super::{
     connector::{Address, Connector, OwnHeader, POSITION, TRACKING_ID},
     machine::Transmit,
-    requests::{Answer, Requests},
+    requests::{HttpResponse, Requests},
     shared::Shared,
     task::{CLOSE_WITHIN, Lost},
 };
@@ -64,12 +64,6 @@ struct Series {
     answers: u64,
 }
 
-impl fmt::Display for Series {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.name, self.answers)
-    }
-}
-
 /// The confirmation of a mark, and the series of that mark.
 #[derive(Clone, Debug)]
 struct Confirmation {
@@ -104,9 +98,9 @@ impl<'a> Polls<'a> {
     pub(super) async fn read(&self) -> Lost {
         let mut requests = Requests::new(self.connector, self.address);
         // A bit less than the heartbeat, so that an idle connection needs no pings.
-        let heartbeat = self.shared.look(|machine| machine.heartbeat()).as_secs();
+        let heartbeat = self.shared.look(|machine| machine.heartbeat).as_secs();
         let seconds = heartbeat.saturating_sub(1).clamp(1, LONGEST_POLL_SECONDS);
-        let patience = Duration::from_secs(seconds) + ANSWER_WITHIN;
+        let within = Duration::from_secs(seconds) + ANSWER_WITHIN;
         loop {
             self.shared.wait_for_room().await;
             let own = [
@@ -114,9 +108,9 @@ impl<'a> Polls<'a> {
                 (POSITION, self.shared.look(|machine| machine.position())),
                 (TRANSPORT, Some("long-polling".to_owned())),
                 (HEARTBEAT, Some(seconds.to_string())),
-                (SERIES, self.series.lock().as_ref().map(Series::to_string)),
+                (SERIES, self.series()),
             ];
-            let answer = match requests.send(&own, None, patience).await {
+            let answer = match requests.send(&own, None, within).await {
                 Ok(answer) => answer,
                 Err(err) => return Lost::Failed(err.into()),
             };
@@ -177,13 +171,18 @@ impl<'a> Polls<'a> {
         let _ = requests.send(&own, Some(String::new()), CLOSE_WITHIN).await; // The node may be gone.
     }
 
+    /// Returns the value of the header [`SERIES`], once there is a series.
+    fn series(&self) -> Option<String> {
+        self.series.lock().as_ref().map(|Series { name, answers }| format!("{name}.{answers}"))
+    }
+
     fn session(&self) -> OwnHeader {
         let session = self.shared.look(|machine| machine.session());
         (TRACKING_ID, session.map(|(session, _)| session.to_string()))
     }
 
     /// Handles the answer to a poll. Returns whether it has messages, and begins another series than the last.
-    fn handle_answer(&self, answer: Answer) -> Result<bool, Lost> {
+    fn handle_answer(&self, answer: HttpResponse) -> Result<bool, Lost> {
         let frames: Vec<_> =
             answer.body.lines().filter_map(|line| line.strip_prefix("data:")).collect();
         match answer.status {
@@ -239,8 +238,7 @@ impl<'a> Polls<'a> {
             let frame = said.encode();
             match said {
                 FromClient::Confirm(_) => {
-                    let series = self.series.lock().as_ref().map(Series::to_string);
-                    *unconfirmed = series.map(|series| Confirmation { series, frame });
+                    *unconfirmed = self.series().map(|series| Confirmation { series, frame });
                 }
                 FromClient::Fleeting { .. } => post.add(&frame),
                 FromClient::Push { .. }
@@ -267,7 +265,7 @@ impl<'a> Polls<'a> {
     fn handle_posted<T: AsRef<str>>(&self, frames: impl IntoIterator<Item = T>) {
         self.shared.handle(|machine, now| {
             frames.into_iter().for_each(|frame| machine.handle_text(frame.as_ref(), now));
-            machine.handle_posted();
+            machine.resend();
         });
     }
 }

@@ -43,13 +43,10 @@ impl ClientBuilder {
 fn encode(people: Vec<String>) -> String {
     let json = serde_json::Value::from(people).to_string();
     let mut ascii = String::with_capacity(json.len());
-    for it in json.chars() {
-        match it {
-            ' '..='~' => ascii.push(it),
-            _ => {
-                let mut units = [0; 2];
-                ascii.extend(it.encode_utf16(&mut units).iter().map(|it| format!("\\u{it:04x}")));
-            }
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(printable @ b' '..=b'~') => ascii.push(printable.into()),
+            _ => ascii.push_str(&format!("\\u{unit:04x}")),
         }
     }
     ascii

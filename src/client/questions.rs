@@ -6,11 +6,11 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
-    future::Future,
-    pin::Pin,
     sync::Arc,
     time::Duration,
 };
+
+use futures_util::future::BoxFuture;
 
 use super::{
     backoff::Dice,
@@ -26,7 +26,7 @@ use crate::{
 pub(super) type Answer = Result<Option<Message>, AnswerError>;
 
 /// The questions of a client and to it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Questions {
     epoch: u64,
     asked: u64,
@@ -44,14 +44,7 @@ impl Questions {
     const MAX_INCOMING: usize = 64;
 
     pub(super) fn new(dice: &mut Dice) -> Self {
-        Self {
-            epoch: dice.roll(),
-            asked: 0,
-            open: BTreeMap::new(),
-            unstored: VecDeque::new(),
-            answered: VecDeque::new(),
-            incoming: VecDeque::new(),
-        }
+        Self { epoch: dice.roll(), ..Self::default() }
     }
 
     /// Queues a question to the handler.
@@ -235,30 +228,16 @@ impl ClientBuilder {
         F: Fn(Message) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Message, String>> + Send + 'static,
     {
-        self.answering = Some(Answering::new(answer));
+        self.answering = Some(Answering(Arc::new(move |message| Box::pin(answer(message)))));
         self
     }
 }
 
 /// The application's function that answers questions.
 #[derive(Clone)]
-pub(super) struct Answering(Arc<dyn Fn(Message) -> Answered + Send + Sync>);
+pub(super) struct Answering(pub(super) Arc<dyn Fn(Message) -> AnswerFuture + Send + Sync>);
 
-type Answered = Pin<Box<dyn Future<Output = Result<Message, String>> + Send>>;
-
-impl Answering {
-    pub(super) fn new<F, Fut>(answer: F) -> Self
-    where
-        F: Fn(Message) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<Message, String>> + Send + 'static,
-    {
-        Self(Arc::new(move |message| Box::pin(answer(message))))
-    }
-
-    pub(super) fn answer(&self, message: Message) -> Answered {
-        (self.0)(message)
-    }
-}
+type AnswerFuture = BoxFuture<'static, Result<Message, String>>;
 
 impl fmt::Debug for Answering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,13 +1,13 @@
 //! Sends HTTP requests to a node, one after the other, over one connection.
 
-use std::{fmt, io, pin::pin, time::Duration};
+use std::{io, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
-use tokio_tungstenite::tungstenite::http::{Request, Response, StatusCode};
+use tokio_tungstenite::tungstenite::http::{Request, StatusCode};
 
 use super::connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream};
 
@@ -35,14 +35,14 @@ impl<'a> Requests<'a> {
         &mut self,
         own: &[OwnHeader],
         body: Option<String>,
-        patience: Duration,
-    ) -> io::Result<Answer> {
+        within: Duration,
+    ) -> io::Result<HttpResponse> {
         let request = self.connector.request(self.address, own, body)?;
-        let answer = timeout(patience, self.exchange(request)).await;
+        let answer = timeout(within, self.exchange(request)).await;
         answer.unwrap_or_else(|_| Err(io::Error::other("a request is not answered")))
     }
 
-    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> io::Result<Answer> {
+    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> io::Result<HttpResponse> {
         let Connection { mut sender, mut io } = self.connection().await?;
         let (answer, is_open) = {
             let answer = async {
@@ -50,7 +50,7 @@ impl<'a> Requests<'a> {
                 let (head, body) = answer.into_parts();
                 let body = Limited::new(body, MAX_FRAME_BYTES).collect().await;
                 let body = body.map_err(io::Error::other)?.to_bytes();
-                Ok(Answer::new(head.status, &body))
+                Ok(HttpResponse::new(head.status, &body))
             };
             let mut answer = pin!(answer);
             tokio::select! {
@@ -91,33 +91,21 @@ impl Connection {
 
 /// The answer to a request, from a node or a proxy.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// How much of a refusal is passed on.
     const MAX_REASON_BYTES: usize = 500;
 
-    fn new(status: StatusCode, body: &[u8]) -> Self {
+    pub(super) fn new(status: StatusCode, body: &[u8]) -> Self {
         Self { status, body: String::from_utf8_lossy(body).into_owned() }
     }
 
     /// Returns the sentence with which a node explains a refusal.
     pub(super) fn reason(&self) -> &str {
         self.body[..self.body.floor_char_boundary(Self::MAX_REASON_BYTES)].trim()
-    }
-}
-
-impl From<&Response<Option<Vec<u8>>>> for Answer {
-    fn from(response: &Response<Option<Vec<u8>>>) -> Self {
-        Self::new(response.status(), response.body().as_deref().unwrap_or_default())
-    }
-}
-
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the node refuses this client: {}: {}", self.status, self.reason())
     }
 }

@@ -18,18 +18,24 @@ use crate::id::{MessageId, NodeId, Seq, TopicName};
 /// A record of the messages that have come before.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// What came of each topic and origin.
-    came: Recent<(TopicName, NodeId), Came>,
-    causes: Recent<String, ()>,
+    /// The progress of each topic and origin.
+    progress: LruMap<(TopicName, NodeId), Progress>,
+    causes: LruMap<String, ()>,
 }
 
-/// The messages that one node has published to one topic, as far as they came.
+/// How far the client has received the messages that one node has published to one topic.
 #[derive(Clone, Copy, Debug)]
-struct Came {
-    /// The first one that came by itself, in this session. From there on, all come by themselves.
+struct Progress {
+    /// The first message that this session's connection delivered. Pages of history end before it.
     live: Option<Seq>,
-    /// The next new one.
+    /// The lowest number that is new.
     next: Seq,
+}
+
+impl Default for Seen {
+    fn default() -> Self {
+        Self { progress: LruMap::new(Self::ORIGINS), causes: LruMap::new(Self::CAUSES) }
+    }
 }
 
 impl Seen {
@@ -39,29 +45,30 @@ impl Seen {
     /// How many causes are remembered.
     const CAUSES: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not zero");
 
-    pub(super) fn new() -> Self {
-        Self { came: Recent::new(Self::ORIGINS), causes: Recent::new(Self::CAUSES) }
-    }
-
     /// Records a message that came. Returns whether it is new.
-    pub(super) fn take(&mut self, topic: &TopicName, id: MessageId, cause: Option<String>) -> bool {
+    pub(super) fn record(
+        &mut self,
+        topic: &TopicName,
+        id: MessageId,
+        cause: Option<String>,
+    ) -> bool {
         self.is_next(topic, id) && cause.is_none_or(|cause| self.is_first_of(cause))
     }
 
     /// Records a message of a page of older messages. Returns whether the application gets it from this page only. If it
     /// is still on its way, it is not new any more when it comes.
-    pub(super) fn take_older(
+    pub(super) fn record_older(
         &mut self,
         topic: &TopicName,
         id: MessageId,
         cause: Option<String>,
     ) -> bool {
         let origin = (topic.clone(), id.origin);
-        match self.came.get_mut(&origin) {
-            Some(Came { live: Some(live), .. }) if *live <= id.seq => return false,
-            Some(Came { live: Some(_), .. }) => {}
-            Some(came) => came.next = came.next.max(id.seq.next()),
-            None => self.came.insert(origin, Came { live: None, next: id.seq.next() }),
+        match self.progress.get_mut(&origin) {
+            Some(Progress { live: Some(live), .. }) if *live <= id.seq => return false,
+            Some(Progress { live: Some(_), .. }) => {}
+            Some(progress) => progress.next = progress.next.max(id.seq.next()),
+            None => self.progress.insert(origin, Progress { live: None, next: id.seq.next() }),
         }
         if let Some(cause) = cause {
             self.is_first_of(cause); // So that a second copy is not new.
@@ -70,19 +77,21 @@ impl Seen {
     }
 
     /// Handles a new session, which begins to read at another place.
-    pub(super) fn begin_again(&mut self) {
-        self.came.values_mut().for_each(|came| came.live = None);
+    pub(super) fn handle_new_session(&mut self) {
+        self.progress.values_mut().for_each(|progress| progress.live = None);
     }
 
     fn is_next(&mut self, topic: &TopicName, id: MessageId) -> bool {
         let origin = (topic.clone(), id.origin);
-        match self.came.get_mut(&origin) {
-            Some(came) if id.seq < came.next => return false,
-            Some(came) => {
-                came.live.get_or_insert(id.seq);
-                came.next = id.seq.next();
+        match self.progress.get_mut(&origin) {
+            Some(progress) if id.seq < progress.next => return false,
+            Some(progress) => {
+                progress.live.get_or_insert(id.seq);
+                progress.next = id.seq.next();
             }
-            None => self.came.insert(origin, Came { live: Some(id.seq), next: id.seq.next() }),
+            None => {
+                self.progress.insert(origin, Progress { live: Some(id.seq), next: id.seq.next() })
+            }
         }
         true
     }
@@ -98,7 +107,7 @@ impl Seen {
 
 /// A map with a limit. At the limit, the entry that was unused for longest is removed.
 #[derive(Debug)]
-pub(super) struct Recent<K, V> {
+pub(super) struct LruMap<K, V> {
     limit: NonZeroUsize,
     /// Values, with when they were used last.
     values: HashMap<K, (u64, V)>,
@@ -108,7 +117,7 @@ pub(super) struct Recent<K, V> {
     uses: u64,
 }
 
-impl<K: Clone + Eq + Hash, V> Recent<K, V> {
+impl<K: Clone + Eq + Hash, V> LruMap<K, V> {
     pub(super) fn new(limit: NonZeroUsize) -> Self {
         Self { limit, values: HashMap::new(), used: BTreeMap::new(), uses: 0 }
     }
@@ -159,46 +168,46 @@ mod tests {
 
     #[test]
     fn a_message_is_new_once_for_each_topic_and_origin() {
-        let mut seen = Seen::new();
+        let mut seen = Seen::default();
         let (a, b) = (topic("a"), topic("b"));
-        assert!(seen.take(&a, id(1, 5), None));
-        assert!(!seen.take(&a, id(1, 5), None));
-        assert!(!seen.take(&a, id(1, 4), None), "an older message came before, or never will");
-        assert!(seen.take(&a, id(2, 4), None));
-        assert!(seen.take(&b, id(1, 4), None));
-        assert!(seen.take(&a, id(1, 9), None));
+        assert!(seen.record(&a, id(1, 5), None));
+        assert!(!seen.record(&a, id(1, 5), None));
+        assert!(!seen.record(&a, id(1, 4), None), "an older message came before, or never will");
+        assert!(seen.record(&a, id(2, 4), None));
+        assert!(seen.record(&b, id(1, 4), None));
+        assert!(seen.record(&a, id(1, 9), None));
     }
 
     #[test]
     fn a_message_comes_by_itself_or_on_a_page_of_older_ones() {
-        let (mut seen, topic) = (Seen::new(), topic("a"));
-        let older = |seen: &mut Seen, seq| seen.take_older(&topic, id(1, seq), None);
+        let (mut seen, topic) = (Seen::default(), topic("a"));
+        let older = |seen: &mut Seen, seq| seen.record_older(&topic, id(1, seq), None);
         assert!(older(&mut seen, 4) && older(&mut seen, 5), "nothing came yet");
-        assert!(!seen.take(&topic, id(1, 5), None), "it was on its way, and is on a page");
-        assert!(seen.take(&topic, id(1, 6), None));
+        assert!(!seen.record(&topic, id(1, 5), None), "it was on its way, and is on a page");
+        assert!(seen.record(&topic, id(1, 6), None));
         assert!(!older(&mut seen, 6) && !older(&mut seen, 7), "the latter is on its way");
         assert!(older(&mut seen, 3));
-        seen.begin_again();
+        seen.handle_new_session();
         assert!(older(&mut seen, 8));
-        assert!(!seen.take(&topic, id(1, 8), None) && seen.take(&topic, id(1, 9), None));
+        assert!(!seen.record(&topic, id(1, 8), None) && seen.record(&topic, id(1, 9), None));
     }
 
     #[test]
     fn of_two_messages_with_the_same_cause_only_the_first_is_new() {
-        let mut seen = Seen::new();
+        let mut seen = Seen::default();
         let cause = || Some("s/e.1/0".to_owned());
-        assert!(seen.take(&topic("a"), id(1, 5), cause()));
-        assert!(!seen.take(&topic("a"), id(2, 7), cause()));
-        assert!(!seen.take(&topic("a"), id(2, 7), None), "it has come before by now");
+        assert!(seen.record(&topic("a"), id(1, 5), cause()));
+        assert!(!seen.record(&topic("a"), id(2, 7), cause()));
+        assert!(!seen.record(&topic("a"), id(2, 7), None), "it has come before by now");
         for other in 0..16_384 {
-            assert!(seen.take(&topic("a"), id(3, other), Some(other.to_string())));
+            assert!(seen.record(&topic("a"), id(3, other), Some(other.to_string())));
         }
-        assert!(seen.take(&topic("a"), id(2, 8), cause()), "the oldest cause is forgotten");
+        assert!(seen.record(&topic("a"), id(2, 8), cause()), "the oldest cause is forgotten");
     }
 
     #[test]
     fn the_entry_that_was_unused_for_longest_is_removed() {
-        let mut recent = Recent::new(NonZeroUsize::new(2).unwrap());
+        let mut recent = LruMap::new(NonZeroUsize::new(2).unwrap());
         recent.insert("a", 1);
         recent.insert("b", 2);
         assert_eq!(recent.get_mut("a"), Some(&mut 1));

@@ -27,6 +27,7 @@ use crate::{
     id::PushKey,
     message::{AnswerError, Message},
     postman::FromClient,
+    proto::wire::MAX_MESSAGE_BYTES,
 };
 
 /// The state that the application's handles and the client's task share.
@@ -43,8 +44,8 @@ pub(super) struct Shared {
     pub(super) reading: Notify,
     /// Notified when the application on the node has asked something.
     asked: Notify,
-    /// Where the client is connected, or was last, for requests of their own.
-    pub(super) place: Mutex<Option<(Arc<Connector>, Address)>>,
+    /// Where the client is connected, or was last, for requests of history.
+    pub(super) last_node: Mutex<Option<(Arc<Connector>, Address)>>,
     /// Wakes the application, which waits in one place only: see [`poll_news`](Self::poll_news).
     pub(super) news: AtomicWaker,
 }
@@ -83,14 +84,14 @@ impl Shared {
             timer: Notify::new(),
             reading: Notify::new(),
             asked: Notify::new(),
-            place: Mutex::new(None),
+            last_node: Mutex::new(None),
             news: AtomicWaker::new(),
         }
     }
 
     /// Runs `act` on the machine for the task, and wakes all that wait for the machine.
     pub(super) fn handle<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
-        let done = self.lend(act);
+        let done = self.update(act);
         self.news.wake();
         self.transmit.notify_one();
         self.timer.notify_one();
@@ -98,8 +99,8 @@ impl Shared {
     }
 
     /// Runs `act` on the machine for the application, and wakes the task.
-    pub(super) fn ask<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
-        let done = self.lend(|machine, _| act(machine));
+    pub(super) fn command<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
+        let done = self.update(|machine, _| act(machine));
         self.reading.notify_one();
         self.transmit.notify_one();
         self.timer.notify_one();
@@ -133,10 +134,11 @@ impl Shared {
         at(&self.state.lock().machine)
     }
 
-    fn lend<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
+    /// Runs `act` on the machine, and passes the results of pushes and questions to their callers.
+    fn update<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let done = act(&mut state.machine, clock::now());
-        while let Some((ticket, result)) = state.machine.poll_settled() {
+        while let Some((ticket, result)) = state.machine.outbox.poll_settled() {
             if let Some(waiting) = state.waiting.remove(&ticket) {
                 let _ = waiting.result.send(result); // The caller may have stopped waiting.
             }
@@ -168,7 +170,7 @@ impl Shared {
             state.waiting.insert(ticket, Waiting { result, _room: room });
         }
         self.transmit.notify_one();
-        Ok(Pushed::new(settled))
+        Ok(Pushed(settled))
     }
 
     /// Asks the handler, and waits for its answer.
@@ -225,23 +227,19 @@ impl Drop for Asking<'_> {
     }
 }
 
-/// The longest push, as it is sent. A node refuses longer ones.
-const MAX_PUSH_BYTES: usize = 1 << 20;
-
-/// How much longer a push can be than its message: up to six characters for each byte, and a key.
-const LONGER: usize = 6;
-const MAX_KEY_BYTES: usize = 128;
+/// The most bytes that JSON needs for one byte of a message.
+const MAX_ESCAPED_BYTES: usize = 6;
 
 /// Returns an error if a node would refuse this message for its length.
 pub(super) fn check_length(message: &Message) -> Result<(), PushError> {
-    if message.len().saturating_mul(LONGER) <= MAX_PUSH_BYTES - MAX_KEY_BYTES {
+    if message.len().saturating_mul(MAX_ESCAPED_BYTES) <= MAX_MESSAGE_BYTES - PushKey::MAX_BYTES {
         return Ok(()); // However it is encoded.
     }
     let key = PushKey::Counted { epoch: u64::MAX, number: u64::MAX };
     let bytes = FromClient::Push { key, message: message.clone() }.encode().len();
-    match bytes <= MAX_PUSH_BYTES {
+    match bytes <= MAX_MESSAGE_BYTES {
         true => Ok(()),
-        false => Err(PushError::TooLarge { bytes, limit: MAX_PUSH_BYTES }),
+        false => Err(PushError::TooLarge { bytes, limit: MAX_MESSAGE_BYTES }),
     }
 }
 
@@ -253,7 +251,7 @@ impl Shared {
             nodes: std::num::NonZeroUsize::MIN,
             ack_interval: std::time::Duration::from_secs(5),
             heartbeat: std::time::Duration::from_secs(5),
-            is_deaf: false,
+            is_push_only: false,
             seed: 3,
         };
         let mut machine = Machine::new(&config, clock::now());

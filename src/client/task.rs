@@ -1,6 +1,6 @@
 //! The task of a client. It connects to one node after another, and does the machine's I/O.
 
-use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::{
     FutureExt, SinkExt, StreamExt,
@@ -18,10 +18,10 @@ use tracing::{Instrument, debug, debug_span};
 
 use super::{
     connector::{Address, Connector, Socket},
-    machine::{Dial, NORMAL, Transmit},
+    machine::{Dial, Transmit},
     polls::Polls,
     questions::Answering,
-    requests::Answer,
+    requests::HttpResponse,
     shared::Shared,
 };
 use crate::hub::clock;
@@ -35,23 +35,17 @@ const MAX_ANSWERED: usize = 16;
 /// The task of a client.
 #[derive(Debug)]
 pub(super) struct Task {
-    shared: Arc<Shared>,
-    addresses: Vec<Address>,
-    connector: Arc<Connector>,
-    /// Answers the questions of the application on the node, if the client's application does.
-    pub(super) answering: Option<Answering>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) addresses: Vec<Address>,
+    pub(super) connector: Arc<Connector>,
 }
 
 impl Task {
-    pub(super) fn new(shared: Arc<Shared>, addresses: Vec<Address>, connector: Connector) -> Self {
-        Self { shared, addresses, connector: Arc::new(connector), answering: None }
-    }
-
     /// Starts the task. `ended` is dropped when the task ends.
     #[expect(clippy::disallowed_methods, reason = "a client is no node: its one task ends with it")]
-    pub(super) fn spawn(self, ended: oneshot::Sender<()>) {
+    pub(super) fn spawn(self, answering: Option<Answering>, ended: oneshot::Sender<()>) {
         let task = async move {
-            match &self.answering {
+            match &answering {
                 None => self.run().await,
                 Some(answering) => tokio::select! {
                     () = self.run() => {}
@@ -79,12 +73,12 @@ impl Task {
         loop {
             tokio::select! {
                 (id, question) = self.shared.next_question(), if answers.len() < MAX_ANSWERED => {
-                    let answer = AssertUnwindSafe(async { answering.answer(question).await });
+                    let answer = AssertUnwindSafe(async { answering.0(question).await });
                     answers.push(answer.catch_unwind().map(move |answer| (id, answer)));
                 }
                 Some((id, answer)) = answers.next() => {
                     let answer = answer.unwrap_or_else(|_| Err("the client failed".to_owned()));
-                    self.shared.ask(|machine| machine.questions.answer(&id, answer));
+                    self.shared.command(|machine| machine.questions.answer(&id, answer));
                 }
             }
         }
@@ -98,23 +92,28 @@ impl Task {
         let opened = tokio::select! {
             biased;
             opened = self.connector.connect(address, dial) => opened,
-            () = self.clock() => return,
+            () = self.run_timers() => return,
         };
         let lost = match opened {
             Ok(socket) => {
                 debug!(node = %address, polls = socket.is_none(), "connected");
-                *self.shared.place.lock() = Some((Arc::clone(&self.connector), address.clone()));
+                *self.shared.last_node.lock() =
+                    Some((Arc::clone(&self.connector), address.clone()));
                 self.shared.handle(|machine, _| machine.handle_open());
                 match socket {
                     Some(socket) => self.exchange(socket).await,
                     None => self.poll(address).await,
                 }
             }
-            Err(err) => Lost::from(err),
+            Err(tungstenite::Error::Http(response)) => {
+                let body = response.body().as_deref().unwrap_or_default();
+                Lost::Refused(HttpResponse::new(response.status(), body))
+            }
+            Err(err) => Lost::Failed(err),
         };
         debug!(node = %address, reason = %lost, "not connected");
         self.shared.handle(|machine, now| match &lost {
-            Lost::Refused(Answer { status, .. }) if matches!(status.as_u16(), 401 | 403) => {
+            Lost::Refused(HttpResponse { status, .. }) if matches!(status.as_u16(), 401 | 403) => {
                 machine.handle_refused(status.as_u16(), &lost, now);
             }
             _ => machine.handle_lost(&lost, now),
@@ -126,7 +125,7 @@ impl Task {
         let polls = Polls::new(&self.shared, &self.connector, address);
         let lost = tokio::select! {
             biased;
-            () = self.clock() => Lost::GivenUp,
+            () = self.run_timers() => Lost::GivenUp,
             lost = polls.read() => lost,
             lost = polls.write() => lost,
         };
@@ -141,12 +140,12 @@ impl Task {
         let (mut sink, stream) = socket.split();
         let lost = tokio::select! {
             biased;
-            () = self.clock() => Lost::GivenUp,
+            () = self.run_timers() => Lost::GivenUp,
             lost = self.read(stream) => lost,
             lost = self.write(&mut sink) => lost,
         };
         if self.shared.look(|machine| machine.is_ended()) {
-            let frame = CloseFrame { code: CloseCode::from(NORMAL), reason: "".into() };
+            let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
             let farewell = async {
                 sink.send(Message::Close(Some(frame))).await?;
                 sink.close().await
@@ -202,7 +201,7 @@ impl Task {
     }
 
     /// Handles the machine's timeouts until it gives up the connection.
-    async fn clock(&self) {
+    async fn run_timers(&self) {
         while self.shared.look(|machine| machine.is_connected()) {
             self.wait().await;
             self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
@@ -223,35 +222,19 @@ impl Task {
 }
 
 /// The reason why a connection ended, or was not made.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Lost {
     /// The node ended it without a reason.
+    #[error("the connection was closed")]
     Closed,
+    #[error(transparent)]
     Failed(tungstenite::Error),
     /// The machine gave it up, and knows the reason.
+    #[error("the connection was given up")]
     GivenUp,
     /// The node, or a proxy in front of it, refused a request.
-    Refused(Answer),
-}
-
-impl From<tungstenite::Error> for Lost {
-    fn from(err: tungstenite::Error) -> Self {
-        match err {
-            tungstenite::Error::Http(response) => Self::Refused(Answer::from(&*response)),
-            err => Self::Failed(err),
-        }
-    }
-}
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Closed => f.write_str("the connection was closed"),
-            Self::Failed(err) => err.fmt(f),
-            Self::GivenUp => f.write_str("the connection was given up"),
-            Self::Refused(answer) => answer.fmt(f),
-        }
-    }
+    #[error("the node refuses this client: {}: {}", .0.status, .0.reason())]
+    Refused(HttpResponse),
 }
 
 #[cfg(test)]
@@ -264,13 +247,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_application_that_waits_for_news_sleeps() {
         let shared = Arc::new(Shared::dialing());
-        let task = Task::new(
-            Arc::clone(&shared),
-            Vec::new(),
-            Connector::new(&[], Vec::new(), None).unwrap(),
-        );
+        let connector = Arc::new(Connector::new(&[], Vec::new(), None).unwrap());
+        let task = Task { shared: Arc::clone(&shared), addresses: Vec::new(), connector };
         let (_ended, ended) = oneshot::channel();
-        let mut client = Client::new(shared, ended);
+        let mut client = Client { shared, ended };
         let mut next = pin!(client.next());
         let mut polls = 0;
         let next = poll_fn(|cx| {
@@ -281,7 +261,7 @@ mod tests {
         tokio::select! {
             biased;
             event = next => panic!("there is no news, but {event:?}"),
-            () = task.clock() => {} // No node answers in time.
+            () = task.run_timers() => {} // No node answers in time.
         }
     }
 }

@@ -21,7 +21,7 @@ impl World {
             nodes: nodes.try_into().unwrap(),
             ack_interval: Duration::from_secs(5),
             heartbeat: HEARTBEAT,
-            is_deaf: false,
+            is_push_only: false,
             seed: 3,
         };
         Self { machine: Machine::new(&config, now), now }
@@ -94,7 +94,7 @@ impl World {
 
     /// Returns the texts of the messages that the application receives.
     fn texts(&mut self) -> Vec<String> {
-        let events = std::iter::from_fn(|| self.machine.next_event());
+        let events = std::iter::from_fn(|| self.machine.inbox.next());
         let text = |event| match event {
             Event::Message(received) => Some(received.message.as_text().unwrap().to_owned()),
             _ => None,
@@ -121,8 +121,8 @@ fn a_session_continues_on_another_node_where_the_application_is() {
     world.hear(&FromNode::Mark { number: 1, position: Some("one".to_owned()) });
     world.hear_message(2);
     world.hear(&FromNode::Mark { number: 2, position: Some("two".to_owned()) });
-    assert!(matches!(world.machine.next_event(), Some(Event::Message(_))));
-    assert!(matches!(world.machine.next_event(), Some(Event::Message(_))));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Message(_))));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Message(_))));
     assert_eq!(world.said(), [FromClient::Confirm(1)]);
     world.lose();
     let dial = world.connect(1, 2, true);
@@ -132,8 +132,8 @@ fn a_session_continues_on_another_node_where_the_application_is() {
     world.hear_message(3);
     world.hear(&FromNode::Mark { number: 1, position: None });
     let node = NodeId::from_bits(2);
-    assert!(matches!(world.machine.next_event(), Some(Event::Interrupted { .. })));
-    assert_eq!(world.machine.next_event(), Some(Event::Moved { node }));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
+    assert_eq!(world.machine.inbox.next(), Some(Event::Moved { node }));
     assert_eq!(world.said(), [], "a mark of the first connection is not confirmed to this one");
     assert_eq!(world.texts(), ["3"]);
     assert_eq!(world.said(), [FromClient::Confirm(1)]);
@@ -171,7 +171,7 @@ fn unacknowledged_pushes_go_to_the_next_node_in_order() {
     assert_eq!(numbers, [1, 2, 3]);
     let key = PushKey::Counted { epoch: pushes[0].0, number: 1 };
     world.hear(&FromNode::Acknowledged { key, level: Level::Local, nodes: 1 });
-    assert!(matches!(world.machine.poll_settled(), Some((1, Ok(_)))));
+    assert!(matches!(world.machine.outbox.poll_settled(), Some((1, Ok(_)))));
     world.lose();
     world.machine.push("d".into());
     assert_eq!(world.said(), []);
@@ -194,9 +194,9 @@ fn a_new_session_gets_unacknowledged_pushes_under_new_keys() {
     let again = world.pushes();
     assert_ne!(again[0].0, pushes[0].0);
     assert_eq!((again[0].1, again[0].2.as_str()), (1, "b"));
-    assert!(matches!(world.machine.next_event(), Some(Event::Interrupted { .. })));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     let (session, node) = (SessionId::from_bits(2), NodeId::from_bits(1));
-    assert_eq!(world.machine.next_event(), Some(Event::Expired { session, node }));
+    assert_eq!(world.machine.inbox.next(), Some(Event::Expired { session, node }));
     assert_eq!(world.machine.session(), Some((session, node)));
 }
 
@@ -264,17 +264,17 @@ fn a_client_whose_credentials_are_refused_tries_again_seldom() {
         world.machine.handle_refused(401, &"no", world.now);
     }
     assert!(wait > Backoff::LONGEST, "{wait:?}");
-    assert!(matches!(world.machine.next_event(), Some(Event::Interrupted { .. })));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     let refused = Event::Refused { status: 401, reason: "no".to_owned() };
-    assert_eq!(world.machine.next_event(), Some(refused.clone()));
+    assert_eq!(world.machine.inbox.next(), Some(refused.clone()));
     world.dial();
     world.machine.handle_refused(401, &"no", world.now);
-    assert_eq!(world.machine.next_event(), None, "the application knows it");
+    assert_eq!(world.machine.inbox.next(), None, "the application knows it");
     world.connect(1, 1, true);
-    assert!(matches!(world.machine.next_event(), Some(Event::Resumed { .. })));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Resumed { .. })));
     world.machine.handle_refused(401, &"no", world.now);
-    assert!(matches!(world.machine.next_event(), Some(Event::Interrupted { .. })));
-    assert_eq!(world.machine.next_event(), Some(refused));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
+    assert_eq!(world.machine.inbox.next(), Some(refused));
 }
 
 /// Goal: a connection that continues on another node sends no push again, and confirms no mark of the first node.
@@ -312,7 +312,7 @@ fn a_connection_can_continue_on_another_node() {
     });
     let pushes = world.pushes();
     assert!(pushes[0].0 != epoch && pushes[0].2 == "a", "the new session knows no push");
-    assert_eq!(world.machine.next_event(), Some(Event::Expired { session, node }));
+    assert_eq!(world.machine.inbox.next(), Some(Event::Expired { session, node }));
 }
 
 #[test]
@@ -334,16 +334,16 @@ fn an_invalid_frame_costs_only_the_connection() {
 
 #[test]
 fn a_final_close_ends_the_session() {
-    for code in [NORMAL, FORBIDDEN, SUPERSEDED] {
+    for code in [1000, 4403, 4409] {
         let mut world = World::connected(1);
         world.hear_message(1);
         world.machine.handle_closed(code, "so", world.now);
         assert!(world.machine.is_ended());
         assert_eq!(world.machine.push("a".into()), None);
-        assert!(matches!(world.machine.next_event(), Some(Event::Message(_))));
+        assert!(matches!(world.machine.inbox.next(), Some(Event::Message(_))));
         let ended = Event::Ended { code, reason: "so".to_owned() };
-        assert_eq!(world.machine.next_event(), Some(ended));
-        assert_eq!(world.machine.next_event(), None);
+        assert_eq!(world.machine.inbox.next(), Some(ended));
+        assert_eq!(world.machine.inbox.next(), None);
     }
     let mut world = World::connected(1);
     world.machine.handle_closed(1001, "", world.now);
@@ -360,8 +360,8 @@ fn a_gap_is_reported_in_its_place() {
     world.hear_message(1);
     world.hear(&FromNode::Gap { topic: topic.clone(), from: from.clone(), to: to.clone() });
     world.hear_message(9);
-    assert!(matches!(world.machine.next_event(), Some(Event::Message(_))));
-    assert_eq!(world.machine.next_event(), Some(Event::Gap { topic, from, to }));
+    assert!(matches!(world.machine.inbox.next(), Some(Event::Message(_))));
+    assert_eq!(world.machine.inbox.next(), Some(Event::Gap { topic, from, to }));
     assert_eq!(world.texts(), ["9"]);
 }
 
@@ -391,7 +391,7 @@ fn a_credential_is_renewed_in_time_and_only_once_in_vain() {
     assert_eq!(world.dial().session, Some(session));
     world.machine.handle_open();
     hear(&mut world, 400);
-    assert_eq!(world.machine.next_event(), None);
+    assert_eq!(world.machine.inbox.next(), None);
     world.now += Duration::from_millis(390);
     world.machine.handle_timeout(world.now);
     assert_eq!(world.machine.poll_dial(world.now), None);
