@@ -20,6 +20,7 @@ use crate::{
     id::PushKey,
     message::{AnswerError, Message},
     postman::FromClient,
+    proto::wire::MAX_MESSAGE_BYTES,
 };
 
 /// The result of a question of the client: what the handler has answered, if anything.
@@ -65,7 +66,15 @@ impl Questions {
     /// Queues the answer to a question of the application, or the reason for a refusal.
     pub(super) fn answer(&mut self, id: &str, answer: Result<Message, String>) {
         let key = PushKey::answer(id, answer.is_err());
-        self.unstored.push_back((key, answer.unwrap_or_else(Message::text), false));
+        let message = answer.unwrap_or_else(Message::text);
+        let bytes = FromClient::Push { key: key.clone(), message: message.clone() }.encode().len();
+        if bytes <= MAX_MESSAGE_BYTES {
+            self.unstored.push_back((key, message, false));
+        } else {
+            // A node would close each connection on which the client sends this.
+            let reason = format!("the answer has {bytes} bytes; the limit is 1 MiB");
+            self.unstored.push_back((PushKey::answer(id, true), reason.into(), false));
+        }
     }
 
     /// Handles a new connection, or the end of a post: what is not stored is sent again.
@@ -93,12 +102,12 @@ impl Questions {
         }
     }
 
-    /// Handles the answer to a question.
+    /// Handles the answer to a question, or the refusal of a question or of an answer.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
         if self.open.contains_key(key) {
-            self.forget(key);
             self.answered.push_back((key.clone(), answer));
         }
+        self.forget(key);
     }
 
     /// Handles a question of the application.
@@ -284,5 +293,26 @@ mod tests {
         questions.handle_old_node();
         assert!(sent(&mut questions).is_empty());
         assert_eq!(questions.poll_answered(), Some((asked, Err(AnswerError::NoNode))));
+    }
+
+    #[test]
+    fn an_answer_that_is_too_long_becomes_a_refusal() {
+        let mut questions = Questions::default();
+        questions.answer("1.2", Ok("x".repeat(MAX_MESSAGE_BYTES).into()));
+        let Some(FromClient::Push { key, message }) = questions.poll_transmit() else {
+            panic!("nothing is sent")
+        };
+        assert_eq!(key, PushKey::answer("1.2", true));
+        assert!(message.as_text().unwrap().ends_with("the limit is 1 MiB"));
+    }
+
+    #[test]
+    fn a_refused_answer_is_not_sent_again() {
+        let mut questions = Questions::default();
+        questions.answer("1.2", Ok("a".into()));
+        let refused = AnswerError::Refused { reason: "413".to_owned() };
+        questions.handle_answer(&PushKey::answer("1.2", false), Err(refused));
+        questions.handle_connected();
+        assert!(sent(&mut questions).is_empty());
     }
 }
