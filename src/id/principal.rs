@@ -138,7 +138,7 @@ impl Serialize for Principal {
 
 impl<'de> Deserialize<'de> for Principal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::new(<&str>::deserialize(deserializer)?).map_err(de::Error::custom)
+        Self::new(&String::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 
@@ -174,5 +174,12 @@ mod tests {
         assert_eq!(left(now + second), Some(second));
         assert_eq!(left(now), Some(Duration::ZERO));
         assert_eq!(left(UNIX_EPOCH - second), Some(Duration::ZERO));
+    }
+
+    #[cfg(feature = "node")]
+    #[test]
+    fn a_principal_is_read_from_json_with_escapes() {
+        let principal: Principal = serde_json::from_str(r#""office\\ana""#).unwrap();
+        assert_eq!(principal.as_str(), r"office\ana");
     }
 }
