@@ -18,53 +18,20 @@ use rules::{
     long_functions, no_ascii, no_head, random_order, unexplained,
 };
 
-/// The parts of `src`, each with the parts that it may import. Data flows down this list: each part imports
-/// only parts that come before it.
-///
-/// Input arrives in `server` from clients and in `cluster` from other nodes. Neither imports the other.
-/// `app` is what an application writes and holds, and `node` combines all parts.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("id", &[]),
-    ("message", &[]),
-    ("connection", &[]),
-    ("path", &["id"]),
-    ("proto", &["id", "message"]),
-    ("report", &["proto"]),
-    ("license", &["proto"]),
-    ("postman", &["id", "message", "proto"]),
-    ("store", &["id", "message", "proto"]),
-    ("hub", &["connection", "id", "message", "proto", "store"]),
-    ("cluster", &["hub", "id", "license", "message", "proto"]),
-    ("server", &["connection", "hub", "id", "message", "path", "postman", "proto"]),
-    ("client", &["hub", "id", "message", "postman", "proto", "server"]),
-    ("app", &["connection", "hub", "id", "message", "path", "proto", "server"]),
-    ("socketio", &["app", "connection", "hub", "id", "message", "proto", "server"]),
-    (
-        "bridge",
-        &["app", "cluster", "hub", "id", "message", "proto", "report", "server", "socketio"],
-    ),
-    ("sim", &["app", "connection", "hub", "id", "message", "proto"]),
-    (
-        "node",
-        &[
-            "app",
-            "bridge",
-            "cluster",
-            "connection",
-            "hub",
-            "id",
-            "license",
-            "proto",
-            "report",
-            "server",
-            "socketio",
-            "store",
-        ],
-    ),
-    ("control", &["app", "hub", "id", "license", "message", "node", "proto", "report", "server"]),
-    ("error", &["app", "control", "hub", "id", "message", "node"]),
-    ("bin", &[]),
-    ("fuzz", &["cluster", "license", "server", "store"]),
+/// The top-level modules of the library, the lowest layer first. A module may import only from lower layers,
+/// and not from its own. So there can be no import cycle.
+const LAYERS: &[&[&str]] = &[
+    &["id", "message"],
+    &["proto"],
+    &["connection", "license", "path", "postman", "report", "store"],
+    &["hub"],
+    &["cluster", "server"],
+    &["app", "client"],
+    &["socketio"],
+    &["bridge", "sim"],
+    &["node"],
+    &["control"],
+    &["error", "fuzz"],
 ];
 
 /// The files and folders allowed at the top level of the repository.
@@ -123,29 +90,28 @@ impl File {
 
 #[test]
 fn imports_flow_one_way() {
-    hold(|file| imports_against_the_flow(file, LAYERS));
-    let wrong = |path: &str, text: &str| {
-        imports_against_the_flow(&File::new(path, text), LAYERS).into_iter().collect::<Vec<_>>()
-    };
-    let told = wrong("src/proto/core.rs", "use crate::{\n    id::NodeId,\n    hub::Tasks,\n};\n");
-    assert_eq!(told, ["`proto` may not use `hub`"]);
-    assert_eq!(wrong("src/server.rs", "fn f() {\n    crate::cluster::go();\n}\n").len(), 1);
-    assert_eq!(wrong("src/cluster/link.rs", "use crate::server::Writer;\n").len(), 1);
-    assert_eq!(wrong("src/cluster.rs", "use super::server::Writer;\n").len(), 1);
-    assert_eq!(wrong("src/hub/x.rs", "use crate::{proto::{Op, Seq}, node};\n").len(), 1);
-    assert_eq!(wrong("src/novelty.rs", "").len(), 1, "an unknown part breaks the rule");
-    let fine = "//! See [`crate::node::Node`].\nuse crate::{Message, proto::{Op, node}, id};\n";
-    assert!(wrong("src/hub/x.rs", fine).is_empty());
-}
-
-#[test]
-fn the_table_of_layers_has_no_cycle() {
-    for (at, (part, uses)) in LAYERS.iter().enumerate() {
-        let below: Vec<_> = LAYERS[..at].iter().map(|(name, _)| name).collect();
-        for used in *uses {
-            assert!(below.contains(&used), "`{part}` uses `{used}`, which does not come before it");
-        }
+    let lib = fs::read_to_string(root().join("src/lib.rs")).expect("there is a library");
+    let rule = |file: &File| imports_against_the_flow(file, LAYERS, &lib);
+    hold(rule);
+    for (path, text) in [
+        ("src/proto/core.rs", "use crate::{\n    id::NodeId,\n    hub::Tasks,\n};\n"),
+        ("src/server.rs", "fn f() {\n    crate::cluster::go();\n}\n"),
+        ("src/cluster/link.rs", "use crate::server::Writer;\n"),
+        ("src/cluster.rs", "use super::{\n    server::Writer,\n};\n"),
+        ("src/hub.rs", "mod inner {\n}\nfn f() {\n    super::node::go();\n}\n"),
+        ("src/hub.rs", "mod tests {\n    use super::super::node;\n}\n"),
+        ("src/hub/x.rs", "use super::super::node::Node;\n"),
+        ("src/hub/x.rs", "use crate::{proto::{Op, Seq}, node};\n"),
+        ("src/hub/x.rs", "use crate::*;\n"),
+        ("src/hub/x.rs", "use crate::{self as root};\n"),
+        ("src/novelty.rs", ""),
+    ] {
+        assert_broken(rule, path, text);
     }
+    let exported = rule(&File::new("src/hub/x.rs", "use crate::Node;\n"));
+    assert_eq!(exported.as_deref(), Some("`hub` may not use `node`"));
+    let fine = "//! See [`crate::node::Node`].\nuse crate::{Message, proto::{Op, node}, id};\n";
+    assert_eq!(rule(&File::new("src/hub/x.rs", fine)), None);
 }
 
 #[test]

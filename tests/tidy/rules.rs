@@ -10,27 +10,49 @@ const MAX_LINES: usize = 600;
 /// Maximum length of a function, from `fn` to its closing brace.
 const MAX_FUNCTION_LINES: usize = 70;
 
-/// Finds imports that the layer of a part of `src` does not allow.
-pub(crate) fn imports_against_the_flow(file: &File, layers: &[(&str, &[&str])]) -> Option<String> {
+/// Finds an import from another top-level module that is not in a lower layer. `lib` is the text of `lib.rs`: a
+/// name that it re-exports counts as the module that the name comes from. Any other name breaks the rule.
+pub(crate) fn imports_against_the_flow(
+    file: &File,
+    layers: &[&[&str]],
+    lib: &str,
+) -> Option<String> {
     let part = part_of(file)?;
-    let Some((_, allowed)) = layers.iter().find(|(name, _)| *name == part) else {
+    let layer_of = |name: &str| layers.iter().position(|layer| layer.contains(&name));
+    let Some(own) = layer_of(part) else {
         return Some(format!("`{part}` is missing from the table of layers"));
     };
-    let code = code_of(&file.text);
-    // `super` leads to another part only in a file at the top level of `src`.
-    let supers = match file.path.iter().count() == 2 {
-        true => code.lines().filter_map(|line| line.strip_prefix("use super::")).collect(),
-        false => Vec::new(),
-    };
-    let crates = code.split("crate::").skip(1);
-    let used = crates.chain(supers).flat_map(parts_named);
-    let is_part = |name: &&str| layers.iter().any(|(part, _)| part == name);
-    let mut wrong: Vec<_> = used
-        .filter(|name| is_part(name) && *name != part && !allowed.contains(name))
-        .map(|name| format!("`{part}` may not use `{name}`"))
-        .collect();
-    wrong.dedup();
-    (!wrong.is_empty()).then(|| wrong.join(", "))
+    let code = with_absolute_paths(file);
+    let names = code.split("crate::").skip(1).flat_map(parts_named);
+    let mut used = names.map(|name| match layer_of(name) {
+        Some(_) => name,
+        None => exporter_of(name, lib).unwrap_or(name),
+    });
+    let wrong =
+        used.find(|&used| used != part && layer_of(used).is_none_or(|layer| layer >= own))?;
+    Some(format!("`{part}` may not use `{wrong}`"))
+}
+
+/// Returns the module from which `lib.rs` re-exports a name.
+fn exporter_of<'a>(name: &str, lib: &'a str) -> Option<&'a str> {
+    let mut exports = lib.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next());
+    let has_name =
+        |export: &&str| export.split([':', '{', '}', ',']).any(|word| word.trim() == name);
+    exports.find(has_name).map(first_ident)
+}
+
+/// Returns the code of a file, with `crate::` for each chain of `super::` that reaches the crate's root.
+fn with_absolute_paths(file: &File) -> String {
+    let depth = file.path.iter().skip(1).filter(|name| *name != "mod.rs").count();
+    let mut is_in_module = false;
+    let mut code = String::new();
+    for line in code_of(&file.text).split_inclusive('\n') {
+        if !line.starts_with(char::is_whitespace) {
+            is_in_module = line.split(' ').any(|word| word == "mod") && line.ends_with("{\n");
+        }
+        code += &line.replace(&"super::".repeat(depth + usize::from(is_in_module)), "crate::");
+    }
+    code
 }
 
 /// Finds the first line that is not ASCII.
@@ -140,11 +162,11 @@ pub(crate) fn unexplained(manifest: &str) -> Vec<&str> {
     wrong.filter_map(|line| line.split(' ').next()).collect()
 }
 
-/// Returns the part of `src` that a file belongs to: `proto` for `src/proto/core.rs`.
+/// Returns the part of `src` that a file belongs to: `proto` for `src/proto/core.rs`. `bin` is a crate of its own.
 fn part_of(file: &File) -> Option<&str> {
     let first = file.path.strip_prefix("src").ok()?.iter().next()?.to_str()?;
     let part = first.strip_suffix(".rs").unwrap_or(first);
-    (file.is_rust() && part != "lib").then_some(part)
+    (file.is_rust() && !["lib", "bin"].contains(&part)).then_some(part)
 }
 
 /// Returns the text without its comment lines.
@@ -157,7 +179,7 @@ fn code_of(text: &str) -> String {
 fn parts_named(rest: &str) -> Vec<&str> {
     match rest.strip_prefix('{') {
         Some(group) => top_level(group.split(';').next().unwrap_or_default()),
-        None => vec![first_ident(rest)],
+        None => vec![first_name(rest)],
     }
 }
 
@@ -167,7 +189,7 @@ fn top_level(group: &str) -> Vec<&str> {
     let mut names = Vec::new();
     for item in group.split_inclusive([',', '{', '}']) {
         if depth == 0 {
-            names.push(first_ident(item.trim_start()));
+            names.push(first_name(item.trim_start()));
         }
         match item.chars().last() {
             Some('{') => depth += 1,
@@ -178,7 +200,13 @@ fn top_level(group: &str) -> Vec<&str> {
             break;
         }
     }
+    names.retain(|name| !name.is_empty());
     names
+}
+
+/// Returns the identifier or the glob at the start of a path.
+fn first_name(path: &str) -> &str {
+    if path.starts_with('*') { "*" } else { first_ident(path) }
 }
 
 /// Returns the name of the function that begins on this line.
