@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use crate::{conversation::name_of, sign_in::Tokens, store::Store};
 
+const STYLES: &str = concat!(include_str!("../theme.css"), include_str!("buddies.css"));
+
 /// What the page may do: nothing but what it came with, and talk to other nodes.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
      connect-src 'self' http: https: ws: wss:; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'";
@@ -29,7 +31,7 @@ pub(crate) fn pages(node: Node, store: Store, tokens: Tokens) -> Router {
     let text = |kind: &'static str, text: &'static str| get(async move || page(kind, text));
     Router::new()
         .route("/", text("text/html; charset=utf-8", include_str!("index.html")))
-        .route("/buddies.css", text("text/css", include_str!("buddies.css")))
+        .route("/buddies.css", text("text/css", STYLES))
         .route("/buddies.js", text("text/javascript", include_str!("buddies.js")))
         .route("/view.js", text("text/javascript", include_str!("view.js")))
         .route("/sign-in", post(sign_in))

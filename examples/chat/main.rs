@@ -83,6 +83,8 @@ struct Arguments {
 const HTTP_PORT: u16 = 8080;
 const HTTP_PORTS: u16 = 100;
 
+const STYLES: &str = concat!(include_str!("../theme.css"), include_str!("chat.css"));
+
 /// What the page may do: nothing but what it came with, and talk to other nodes.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
      connect-src 'self' http: https: ws: wss:; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'";
@@ -223,7 +225,7 @@ fn pages(node: Node) -> Router {
     let asked = node.clone();
     Router::new()
         .route("/", text("text/html; charset=utf-8", include_str!("index.html")))
-        .route("/chat.css", text("text/css", include_str!("chat.css")))
+        .route("/chat.css", text("text/css", STYLES))
         .route("/chat.js", text("text/javascript", include_str!("chat.js")))
         .route("/node", get(move || async move { Json(describe(&asked)) }))
         .fallback_service(node.service())
