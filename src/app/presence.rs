@@ -99,7 +99,7 @@ impl Presence {
         let changes = stream::unfold(following, async |mut following| {
             following.next().await.map(|change| (change, following))
         });
-        PresenceChanges(changes.boxed())
+        PresenceChanges(changes.fuse().boxed())
     }
 }
 
@@ -130,7 +130,7 @@ impl ClusterHandle {
         let changes = stream::unfold(watching, async |mut watching| {
             watching.next().await.map(|change| (change, watching))
         });
-        OnlineChanges(changes.boxed())
+        OnlineChanges(changes.fuse().boxed())
     }
 }
 

@@ -3,13 +3,14 @@
 use std::{
     collections::VecDeque,
     fmt,
-    future::{Future, poll_fn},
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
-use futures_core::Stream;
+use futures_core::{FusedFuture, Stream};
+use futures_util::FutureExt;
 
 use super::topic::{Topic, Topics};
 use crate::{
@@ -61,7 +62,7 @@ pub struct Subscription {
     read: VecDeque<Reading>,
     position: Position,
     /// Ends with the node.
-    end: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+    end: Pin<Box<dyn FusedFuture<Output = ()> + Send + Sync>>,
 }
 
 /// What a [`Subscription`] returns.
@@ -103,7 +104,7 @@ impl PublishedMessage {
 impl Subscription {
     fn new(hub: &Arc<Hub>, (key, position): (SubscriptionKey, Position)) -> Self {
         let tasks = hub.tasks().clone();
-        let end = Box::pin(async move { tasks.cancelled().await });
+        let end = Box::pin(async move { tasks.cancelled().await }.fuse());
         Self { hub: Arc::clone(hub), key, read: VecDeque::new(), position, end }
     }
 
@@ -145,7 +146,7 @@ impl Stream for Subscription {
             if let Some(reading) = this.read.pop_front() {
                 return Poll::Ready(Some(this.advance(reading)));
             }
-            if this.end.as_mut().poll(cx).is_ready() {
+            if this.end.as_mut().poll(cx).is_ready() || this.end.is_terminated() {
                 return Poll::Ready(None);
             }
             match ready!(this.hub.poll_subscription(this.key, cx)) {
@@ -219,5 +220,26 @@ impl Topics {
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
         let topics = Selection::Pattern(self.pattern.clone());
         Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{hub::Tasks, id::NodeId, proto::Limits};
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_of_a_topic_keep_returning_none_after_shutdown() {
+        let tasks = Tasks::default();
+        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
+        let topic = Topic::new(TopicName::parse("/a").unwrap(), Arc::new(hub));
+        let mut messages = topic.subscribe(StartAt::Now);
+        let mut people = topic.presence().changes();
+        assert!(people.next().await.is_some());
+        tasks.cancel();
+        for _ in 0..2 {
+            assert_eq!(messages.next().await, None);
+            assert!(people.next().await.is_none());
+        }
     }
 }
