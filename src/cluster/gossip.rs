@@ -23,7 +23,7 @@ use std::{
     net::SocketAddr,
     sync::Arc,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -39,7 +39,7 @@ use tokio::{
 use tracing::{Dispatch, debug, debug_span, dispatcher};
 
 use self::{
-    carrier::{Carrier, Farewell, Incoming},
+    carrier::{Activity, Carrier, Incoming},
     precheck::{GENERATION, Member, Precheck},
     roster::{Known, Roster},
 };
@@ -50,7 +50,6 @@ use crate::{
     proto::{Announcement, licensing::Papers},
 };
 
-use self::carrier::Counts;
 pub(crate) use carrier::GossipTraffic;
 pub(crate) use precheck::{MAX_MESSAGE_BYTES, Refusal};
 
@@ -61,8 +60,7 @@ pub(crate) struct Gossip {
     incoming: mpsc::Sender<Incoming>,
     precheck: Precheck,
     known: Arc<Mutex<Known>>,
-    farewell: Arc<Farewell>,
-    counts: Arc<Counts>,
+    activity: Arc<Activity>,
     members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
     news: watch::Receiver<News>,
 }
@@ -88,23 +86,34 @@ impl Gossip {
     ) -> io::Result<Self> {
         let own = (node, addr);
         let (incoming, arriving) = mpsc::channel(MAX_WAITING);
-        let farewell = Arc::<Farewell>::default();
-        let counts = Arc::<Counts>::default();
-        let carrier = Carrier::new(arriving, outgoing, farewell.clone(), counts.clone());
-        let starting = start_chitchat(config(own, cluster), first_entries(announcement), carrier);
+        let activity = Arc::<Activity>::default();
+        let carrier = Carrier::new(arriving, outgoing, activity.clone());
+        let entries = announcement.entries().into_iter();
+        let entries = entries.map(|(key, value)| (key.to_owned(), value)).collect();
+        let config = config(own, cluster);
+        let starting = async move {
+            let started = spawn_chitchat(config, entries, &carrier).await;
+            started.expect("a carrier always opens, and there are no seeds to resolve")
+        };
         let chitchat = match log {
-            Some(log) => start_apart(starting, log).await?,
+            Some(log) => start_in_thread(starting, log).await?,
             None => starting.await,
         };
         let chitchat = Arc::new(chitchat);
         let (shown, members) = watch::channel(BTreeMap::from([own]));
         let (news_out, news) = watch::channel(News::default());
-        let keeper = Keeper::new(own, chitchat.clone(), shown, news_out);
-        let known = keeper.known.clone();
+        let known = Arc::<Mutex<Known>>::default();
+        let watcher = Watcher {
+            own,
+            chitchat: chitchat.clone(),
+            known: known.clone(),
+            shown,
+            news: news_out,
+        };
         let span = debug_span!("gossip", node = %node.short());
-        tasks.spawn_essential("gossip", span, keeper.run(tasks.clone()));
+        tasks.spawn_essential("gossip", span, watcher.run(tasks.clone()));
         let precheck = Precheck::new(own, cluster.to_owned());
-        Ok(Self { own, chitchat, incoming, precheck, known, farewell, counts, members, news })
+        Ok(Self { own, chitchat, incoming, precheck, known, activity, members, news })
     }
 
     /// Stops sending and receiving.
@@ -114,12 +123,10 @@ impl Gossip {
 
     /// Returns how much gossip there was.
     pub(crate) fn traffic(&self) -> GossipTraffic {
-        self.counts.read()
+        *self.activity.traffic.lock()
     }
-}
 
-impl Gossip {
-    async fn say(&self, entries: &[(&str, String)]) {
+    async fn set_entries(&self, entries: &[(&str, String)]) {
         let state = |chitchat: &mut chitchat::Chitchat| {
             let own = chitchat.self_node_state();
             for (key, value) in entries {
@@ -141,7 +148,10 @@ impl Membership for Gossip {
     }
 
     fn handle(&self, from_addr: SocketAddr, from: NodeId, bytes: Bytes) -> Result<(), Refusal> {
-        self.counts.handle_received(bytes.len());
+        let mut traffic = self.activity.traffic.lock();
+        traffic.received += 1;
+        traffic.received_bytes += bytes.len() as u64;
+        drop(traffic);
         let named = self.precheck.check((from, from_addr), &bytes)?;
         let message =
             ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| Refusal::Malformed)?;
@@ -158,47 +168,37 @@ impl Membership for Gossip {
     }
 
     async fn announce(&self, announcement: &Announcement) {
-        self.say(&announcement.entries()).await;
+        self.set_entries(&announcement.entries()).await;
     }
 
     async fn present(&self, papers: &Papers) {
-        self.say(&papers.entries()).await;
+        self.set_entries(&papers.entries()).await;
     }
 
     async fn leave(&self) {
-        let peers: BTreeSet<SocketAddr> = {
-            let members = self.members.borrow();
-            members.values().copied().filter(|addr| *addr != self.own.1).collect()
-        };
+        let mut peers: BTreeSet<_> = self.members.borrow().values().copied().collect();
+        peers.remove(&self.own.1);
         let state = |chitchat: &mut chitchat::Chitchat| {
-            chitchat.self_node_state().set(key::LEFT, "1");
-            self.farewell.begin(peers.clone())
+            chitchat.self_node_state().set(LEFT, "1");
+            self.activity.untold.send_replace(peers.clone());
         };
-        let told = self.chitchat.with_chitchat(state).await;
+        self.chitchat.with_chitchat(state).await;
         // Gossip itself would reach only some of them in this time.
         for addr in &peers {
             self.meet(*addr);
         }
-        if timeout(GOSSIP_INTERVAL * 2, told).await.is_err() {
+        let mut untold = self.activity.untold.subscribe();
+        if timeout(GOSSIP_INTERVAL * 2, untold.wait_for(BTreeSet::is_empty)).await.is_err() {
             debug!("some members were not notified that this node leaves");
         }
     }
-}
-
-async fn start_chitchat(
-    config: ChitchatConfig,
-    entries: Vec<(String, String)>,
-    carrier: Carrier,
-) -> ChitchatHandle {
-    let started = spawn_chitchat(config, entries, &carrier).await;
-    started.expect("a carrier always opens, and there are no seeds to resolve")
 }
 
 /// Starts chitchat in a thread of its own, whose subscriber is `log`.
 ///
 /// chitchat logs in a task that it spawns itself, to the subscriber of the thread. If that is the
 /// application's, and panics, it ends gossip, and the node with it.
-async fn start_apart(
+async fn start_in_thread(
     starting: impl Future<Output = ChitchatHandle> + Send + 'static,
     log: Dispatch,
 ) -> io::Result<ChitchatHandle> {
@@ -223,34 +223,24 @@ async fn start_apart(
     starts.await.map_err(io::Error::other)?
 }
 
-/// The task that watches chitchat.
-struct Keeper {
+/// The task that publishes what chitchat believes about the members.
+struct Watcher {
+    own: Member,
     chitchat: Arc<ChitchatHandle>,
     known: Arc<Mutex<Known>>,
-    roster: Roster,
     shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     news: watch::Sender<News>,
-    refresh_at: Instant,
 }
 
-impl Keeper {
-    fn new(
-        own: Member,
-        chitchat: Arc<ChitchatHandle>,
-        shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
-        news: watch::Sender<News>,
-    ) -> Self {
-        let now = clock::now();
-        let roster = Roster::new(own, TICK * 4, now);
-        Self { chitchat, known: Arc::default(), roster, shown, news, refresh_at: now }
-    }
-
-    async fn run(mut self, tasks: Tasks) {
+impl Watcher {
+    async fn run(self, tasks: Tasks) {
+        let mut roster = Roster::new(self.own, TICK * 4, clock::now());
+        let mut refresh_at = clock::now();
         let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(self.chitchat.termination_watcher());
         loop {
             // Alone, there is nobody whose death a stopped process could declare.
-            let pause = if self.roster.is_alone() { REFRESH_INTERVAL } else { TICK };
+            let pause = if roster.is_alone() { REFRESH_INTERVAL } else { TICK };
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => break,
@@ -261,48 +251,28 @@ impl Keeper {
                 }
                 Ok(()) = live.changed() => {
                     let (alive, news) = read_live(&live.borrow_and_update());
-                    self.roster.handle_alive(alive, news.left.clone(), clock::now());
-                    self.tell(news);
+                    roster.handle_alive(alive, news.left.clone(), clock::now());
+                    send_if_changed(&self.news, &news);
                 }
-                () = sleep(pause) => self.roster.handle_timeout(clock::now()),
+                () = sleep(pause) => roster.handle_timeout(clock::now()),
             }
-            self.show();
-            self.refresh(clock::now()).await;
+            send_if_changed(&self.shown, roster.shown());
+            if clock::now() >= refresh_at {
+                refresh_at = clock::now() + REFRESH_INTERVAL;
+                let chitchat = self.chitchat.chitchat().lock_owned().await;
+                let members = chitchat.node_states().keys().filter_map(read_member).collect();
+                self.known.lock().refresh(members);
+            }
         }
         if self.chitchat.initiate_shutdown().is_ok() {
             let _ = ended.await;
         }
     }
+}
 
-    fn tell(&self, news: News) {
-        self.news.send_if_modified(|told| {
-            let is_new = *told != news;
-            if is_new {
-                *told = news;
-            }
-            is_new
-        });
-    }
-
-    fn show(&self) {
-        self.shown.send_if_modified(|shown| {
-            let changed = shown != self.roster.shown();
-            if changed {
-                shown.clone_from(self.roster.shown());
-            }
-            changed
-        });
-    }
-
-    async fn refresh(&mut self, now: Instant) {
-        if now < self.refresh_at {
-            return;
-        }
-        self.refresh_at = now + REFRESH_INTERVAL;
-        let chitchat = self.chitchat.chitchat();
-        let chitchat = chitchat.lock().await;
-        let members = chitchat.node_states().keys().filter_map(read_member).collect();
-        self.known.lock().refresh(members);
+fn send_if_changed<T: Clone + PartialEq>(sender: &watch::Sender<T>, value: &T) {
+    if *sender.borrow() != *value {
+        sender.send_replace(value.clone());
     }
 }
 
@@ -313,7 +283,7 @@ fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, Socket
         // chitchat knows only members that passed the check, so every id can be read.
         let Some((node, addr)) = read_member(id) else { continue };
         alive.insert(node, addr);
-        if entries.get(key::LEFT).is_some() {
+        if entries.get(LEFT).is_some() {
             news.left.insert(node);
         } else {
             news.told.insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
@@ -349,16 +319,8 @@ fn config((node, addr): Member, cluster: &str) -> ChitchatConfig {
     }
 }
 
-fn first_entries(announcement: &Announcement) -> Vec<(String, String)> {
-    let told = announcement.entries().into_iter();
-    told.map(|(key, value)| (key.to_owned(), value)).collect()
-}
-
-/// The entries of a member in addition to those of its [`Announcement`].
-mod key {
-    /// The member leaves.
-    pub(super) const LEFT: &str = "left";
-}
+/// The entry by which a member announces that it leaves.
+const LEFT: &str = "left";
 
 /// How often a node gossips, each time with three others. All members notice a crash within two seconds.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
@@ -367,10 +329,10 @@ const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 /// partition, so a member that is cut off soon after one would otherwise be noticed late.
 const LONGEST_INTERVAL: Duration = Duration::from_millis(1_500);
 
-/// How often the keeper checks the clock, to notice whether this process was stopped.
+/// How often the watcher checks the clock, to notice whether this process was stopped.
 const TICK: Duration = GOSSIP_INTERVAL;
 
-/// How often the keeper checks which members chitchat has forgotten.
+/// How often the watcher checks which members chitchat has forgotten.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many messages may wait for chitchat. At the limit, further ones are refused.

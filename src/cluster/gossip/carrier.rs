@@ -3,15 +3,7 @@
 //! chitchat sends and receives in the same task in which it decides who is alive. So a carrier must never
 //! make it wait for a peer. A message that finds no room is dropped: gossip repeats itself.
 
-use std::{
-    collections::BTreeSet,
-    future::{Future, pending},
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-};
+use std::{collections::BTreeSet, future::pending, net::SocketAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,7 +12,7 @@ use chitchat::{
     transport::{Socket, Transport},
 };
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{mpsc, watch};
 use tracing::trace;
 
 /// A message for chitchat, with the address that its sender advertises.
@@ -34,10 +26,9 @@ impl Carrier {
     pub(super) fn new(
         incoming: mpsc::Receiver<Incoming>,
         outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
-        farewell: Arc<Farewell>,
-        counts: Arc<Counts>,
+        activity: Arc<Activity>,
     ) -> Self {
-        Self(Mutex::new(Some(Channels { incoming, outgoing, farewell, counts })))
+        Self(Mutex::new(Some(Channels { incoming, outgoing, activity })))
     }
 }
 
@@ -52,27 +43,34 @@ impl Transport for Carrier {
 struct Channels {
     incoming: mpsc::Receiver<Incoming>,
     outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
-    farewell: Arc<Farewell>,
-    counts: Arc<Counts>,
+    activity: Arc<Activity>,
+}
+
+impl Channels {
+    /// Passes a message to the mesh, and counts it. Returns false if there is no room.
+    fn enqueue(&self, to: SocketAddr, message: Vec<u8>) -> bool {
+        let bytes = message.len() as u64;
+        if self.outgoing.try_send((to, message.into())).is_err() {
+            trace!(%to, "gossip message dropped: no room");
+            return false;
+        }
+        let mut traffic = self.activity.traffic.lock();
+        traffic.sent += 1;
+        traffic.sent_bytes += bytes;
+        true
+    }
 }
 
 #[async_trait]
 impl Socket for Channels {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let bytes: Bytes = message.serialize_to_vec().into();
-        let sent_bytes = bytes.len();
-        match self.outgoing.try_send((to, bytes)) {
-            // A `SynAck` and an `Ack` both contain this node's own state.
-            Ok(()) => {
-                self.counts.handle_sent(sent_bytes);
-                match message {
-                    ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. } => {
-                        self.farewell.handle_told(to);
-                    }
-                    ChitchatMessage::Syn { .. } | ChitchatMessage::BadCluster => {}
-                }
-            }
-            Err(_) => trace!(%to, "gossip message dropped: no room"),
+        let bytes = message.serialize_to_vec();
+        let is_sent = self.enqueue(to, bytes);
+        // These two contain all that the receiver lacks of this node's own state.
+        if is_sent
+            && matches!(message, ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. })
+        {
+            self.activity.untold.send_if_modified(|untold| untold.remove(&to));
         }
         Ok(())
     }
@@ -86,64 +84,12 @@ impl Socket for Channels {
     }
 }
 
-/// The members that have yet to learn that this node leaves.
-#[derive(Debug, Default)]
-pub(super) struct Farewell {
-    untold: Mutex<BTreeSet<SocketAddr>>,
-    told: Notify,
-}
-
-impl Farewell {
-    /// Sets the members to notify. The future is ready once all of them have been.
-    pub(super) fn begin(&self, untold: BTreeSet<SocketAddr>) -> impl Future<Output = ()> + Send {
-        *self.untold.lock() = untold;
-        async {
-            loop {
-                let told = self.told.notified();
-                if self.untold.lock().is_empty() {
-                    return;
-                }
-                told.await;
-            }
-        }
-    }
-
-    fn handle_told(&self, addr: SocketAddr) {
-        let mut untold = self.untold.lock();
-        if untold.remove(&addr) && untold.is_empty() {
-            self.told.notify_waiters();
-        }
-    }
-}
-
-/// How much gossip there is, counted as it comes and goes.
-#[derive(Debug, Default)]
-pub(super) struct Counts {
-    sent: AtomicU64,
-    sent_bytes: AtomicU64,
-    received: AtomicU64,
-    received_bytes: AtomicU64,
-}
-
-impl Counts {
-    pub(super) fn handle_sent(&self, bytes: usize) {
-        self.sent.fetch_add(1, Relaxed);
-        self.sent_bytes.fetch_add(bytes as u64, Relaxed);
-    }
-
-    pub(super) fn handle_received(&self, bytes: usize) {
-        self.received.fetch_add(1, Relaxed);
-        self.received_bytes.fetch_add(bytes as u64, Relaxed);
-    }
-
-    pub(super) fn read(&self) -> GossipTraffic {
-        GossipTraffic {
-            sent: self.sent.load(Relaxed),
-            sent_bytes: self.sent_bytes.load(Relaxed),
-            received: self.received.load(Relaxed),
-            received_bytes: self.received_bytes.load(Relaxed),
-        }
-    }
+/// What a carrier records about the messages that pass it.
+#[derive(Default)]
+pub(super) struct Activity {
+    pub(super) traffic: Mutex<GossipTraffic>,
+    /// The members that have yet to learn that this node leaves.
+    pub(super) untold: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
 /// How much gossip there was since the node started, measured before compression.
@@ -167,7 +113,7 @@ mod tests {
     async fn a_full_channel_never_makes_chitchat_wait() {
         let (_sender, incoming) = mpsc::channel(1);
         let (outgoing, mut sent) = mpsc::channel(1);
-        let carrier = Carrier::new(incoming, outgoing, Arc::default(), Arc::default());
+        let carrier = Carrier::new(incoming, outgoing, Arc::default());
         let mut socket = carrier.open(addr(1)).await.unwrap();
         for to in 1..=3 {
             socket.send(addr(to), ChitchatMessage::BadCluster).await.unwrap();
@@ -178,15 +124,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_farewell_is_over_once_all_members_are_notified() {
-        let farewell = Farewell::default();
-        farewell.begin(BTreeSet::new()).await;
-        let over = farewell.begin(BTreeSet::from([addr(1), addr(2)]));
-        let told = async {
-            farewell.handle_told(addr(3));
-            farewell.handle_told(addr(1));
-            assert_eq!(farewell.untold.lock().len(), 1);
-            farewell.handle_told(addr(2));
-        };
-        tokio::join!(over, told);
+        let (_sender, incoming) = mpsc::channel(1);
+        let (outgoing, _sent) = mpsc::channel(8);
+        let mut socket = Channels { incoming, outgoing, activity: Arc::default() };
+        socket.activity.untold.send_replace(BTreeSet::from([addr(1), addr(2)]));
+        for (to, left) in [(3, 2), (1, 1), (2, 0)] {
+            socket.send(addr(to), empty_ack()).await.unwrap();
+            assert_eq!(socket.activity.untold.borrow().len(), left);
+        }
+    }
+
+    fn empty_ack() -> ChitchatMessage {
+        ChitchatMessage::Ack { delta: Default::default() }
     }
 }

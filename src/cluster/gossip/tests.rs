@@ -2,6 +2,8 @@
 
 mod licensed;
 
+use std::time::Instant;
+
 use super::{forge::*, *};
 use crate::proto::MemberState;
 
