@@ -6,7 +6,7 @@
 //! with a stateless reset, so the peers know at once.
 
 use std::{
-    io,
+    io::{self, ErrorKind::AddrInUse},
     net::{IpAddr, SocketAddr, UdpSocket},
     ops::Range,
     pin::Pin,
@@ -20,14 +20,13 @@ use quinn::{
 };
 use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
-use thiserror::Error;
 use tracing::{Dispatch, debug, instrument::WithSubscriber};
 
 use crate::cluster::{
     address::Address,
     identity::{Identity, IdentityError},
     keys::Keys,
-    network::{Network, OwnSocket, Played},
+    network::{Network, OwnSocket, QuicSocket},
 };
 use crate::hub::logging;
 
@@ -37,11 +36,12 @@ pub(crate) struct Binder {
     server: ServerConfig,
     client: ClientConfig,
     keys: Keys,
-    address: Address,
+    /// The address at which peers reach the endpoint, if it is not the bound one.
+    pub(super) address: Address,
     /// The network that replaces the system's, if there is one.
     network: Option<Arc<dyn Network>>,
     /// The application's own socket, if it has opened one.
-    socket: Option<OwnSocket>,
+    pub(super) socket: Option<OwnSocket>,
 }
 
 /// The runtime of `tokio`, protected from the application's subscriber: if that panics, no task ends.
@@ -70,35 +70,26 @@ impl Runtime for GuardedRuntime {
 }
 
 impl Binder {
-    /// Returns a binder for the node with this identity.
-    pub(crate) fn new(identity: &Identity, keys: &Keys) -> Result<Self, IdentityError> {
-        let (server, client) = configs(identity, None)?;
-        let (keys, address) = (keys.clone(), Address::default());
-        Ok(Self { server, client, keys, address, network: None, socket: None })
+    /// Returns a binder for the node with this identity, on `network` or on that of the system.
+    pub(crate) fn new(
+        identity: &Identity,
+        keys: &Keys,
+        network: Option<Arc<dyn Network>>,
+    ) -> Result<Self, IdentityError> {
+        let (server, client) = configs(identity, network.as_deref())?;
+        let address = Address::default();
+        Ok(Self { server, client, keys: keys.clone(), address, network, socket: None })
     }
 
-    /// Opens endpoints on `network`, if there is one, instead of the system's.
-    pub(crate) fn on(mut self, network: Option<Arc<dyn Network>>) -> Self {
-        self.network = network;
-        let transport = Arc::new(transport_config(self.longest_datagram()));
-        self.server.transport_config(Arc::clone(&transport));
-        self.client.transport_config(transport);
-        self
-    }
-
-    /// Returns how long datagrams may be, if the network carries longer ones than the Internet does.
-    pub(crate) fn longest_datagram(&self) -> Option<u16> {
-        self.network.as_ref()?.longest_datagram()
-    }
-
-    /// Opens endpoints on the application's `socket`, if there is one, which is bound already.
-    pub(crate) fn on_socket(self, socket: Option<OwnSocket>) -> Self {
-        Self { socket, ..self }
-    }
-
-    /// Sets the address at which peers reach the endpoints, if it is not the bound one.
-    pub(crate) fn reached_at(self, address: Address) -> Self {
-        Self { address, ..self }
+    /// Shows another identity from now on: to the nodes that dial `endpoint`, and to those that it dials.
+    pub(crate) fn renew(
+        &mut self,
+        endpoint: &Endpoint,
+        identity: &Identity,
+    ) -> Result<(), IdentityError> {
+        (self.server, self.client) = configs(identity, self.network.as_deref())?;
+        endpoint.set_server_config(Some(self.server.clone()));
+        Ok(())
     }
 
     /// Returns the configuration with which the endpoints dial.
@@ -107,11 +98,13 @@ impl Binder {
     }
 
     /// Opens the endpoint at `addr`. Port 0 means any free port.
-    pub(crate) fn bind(&self, addr: SocketAddr) -> Result<Endpoint, BindError> {
+    pub(crate) fn bind(&self, addr: SocketAddr) -> io::Result<Endpoint> {
         let bound = self.socket(addr).and_then(|socket| self.endpoint(socket));
-        bound.map_err(|source| match source.kind() {
-            io::ErrorKind::AddrInUse => BindError::Taken { addr },
-            _ => BindError::Io { addr, source },
+        bound.map_err(|error| match error.kind() {
+            AddrInUse => {
+                io::Error::new(AddrInUse, format!("another process listens on UDP {addr}"))
+            }
+            _ => error,
         })
     }
 
@@ -121,23 +114,24 @@ impl Binder {
         ip: IpAddr,
         first: u16,
         ports: u16,
-    ) -> Result<Endpoint, BindError> {
+    ) -> io::Result<Endpoint> {
         for port in first..=first.saturating_add(ports.saturating_sub(1)) {
             match self.bind(SocketAddr::new(ip, port)) {
-                Err(BindError::Taken { .. }) => {}
+                Err(error) if error.kind() == AddrInUse => {}
                 other => return other,
             }
         }
-        Err(BindError::AllTaken { ip, first, ports })
+        let taken = format!("all {ports} UDP ports of {ip} from {first} on are taken");
+        Err(io::Error::new(AddrInUse, taken))
     }
 
     fn socket(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         match (&self.network, &self.socket) {
-            (Some(network), _) => Ok(Arc::new(Played(network.bind(addr)?))),
+            (Some(network), _) => Ok(Arc::new(QuicSocket(network.bind(addr)?))),
             (None, Some(OwnSocket::Udp(socket))) => {
                 TokioRuntime.wrap_udp_socket(socket.try_clone()?)
             }
-            (None, Some(OwnSocket::Other(socket))) => Ok(Arc::new(Played(Arc::clone(socket)))),
+            (None, Some(OwnSocket::Other(socket))) => Ok(Arc::new(QuicSocket(Arc::clone(socket)))),
             (None, None) => TokioRuntime.wrap_udp_socket(open(addr)?),
         }
     }
@@ -157,25 +151,13 @@ impl Binder {
         let addr = self.address.of(addr);
         let connection_ids = self.keys.connection_ids(addr);
         let mut config = EndpointConfig::new(Arc::new(self.keys.reset(addr)));
-        if let Some(longest) = self.longest_datagram() {
+        if let Some(longest) = self.network.as_deref().and_then(Network::longest_datagram) {
             config.max_udp_payload_size(longest).expect("no network carries less than QUIC needs");
         }
         config
             .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_ids)));
         config
     }
-}
-
-/// Makes `endpoint` show another identity to the nodes that dial it from now on. Returns the configuration
-/// for dialing with it. For `longest`, see [`Binder::longest_datagram`].
-pub(crate) fn renew(
-    endpoint: &Endpoint,
-    identity: &Identity,
-    longest: Option<u16>,
-) -> Result<ClientConfig, IdentityError> {
-    let (server, client) = configs(identity, longest)?;
-    endpoint.set_server_config(Some(server));
-    Ok(client)
 }
 
 /// Returns whether a connection failed because one end does not accept the certificate of the other.
@@ -237,9 +219,9 @@ fn open(addr: SocketAddr) -> io::Result<UdpSocket> {
 /// Returns how a node is dialed and dials.
 fn configs(
     identity: &Identity,
-    longest: Option<u16>,
+    network: Option<&dyn Network>,
 ) -> Result<(ServerConfig, ClientConfig), IdentityError> {
-    let transport = Arc::new(transport_config(longest));
+    let transport = Arc::new(transport_config(network.and_then(Network::longest_datagram)));
     let mut server = ServerConfig::with_crypto(Arc::new(identity.server_config()?));
     server
         .transport_config(Arc::clone(&transport))
@@ -277,35 +259,6 @@ fn transport_config(longest: Option<u16>) -> TransportConfig {
             .congestion_controller_factory(Arc::new(congestion));
     }
     config
-}
-
-/// Why a node has no endpoint. Nothing is bound, and the node was not started.
-#[derive(Debug, Error)]
-pub(crate) enum BindError {
-    /// Trying again helps once the other process has ended.
-    #[error("another process listens on UDP {addr}")]
-    Taken {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// Trying again helps once one of those processes has ended, or with a higher first port.
-    #[error("all {ports} UDP ports of {ip} from {first} on are taken")]
-    AllTaken {
-        /// The address.
-        ip: IpAddr,
-        /// The first port that was tried.
-        first: u16,
-        /// How many were tried.
-        ports: u16,
-    },
-    /// Trying again helps only once this machine has the address.
-    #[error("cannot listen on UDP {addr}")]
-    Io {
-        /// The address.
-        addr: SocketAddr,
-        /// The error of the system.
-        source: io::Error,
-    },
 }
 
 /// The port that a node tries first, and the first one of a seed without a port.
@@ -381,7 +334,7 @@ mod tests {
     fn binder(secret: u8, cluster: &str) -> Binder {
         let keys = keys(secret, cluster);
         let identity = Identity::derive(std::slice::from_ref(&keys), &[]).unwrap();
-        Binder::new(&identity, &keys).unwrap()
+        Binder::new(&identity, &keys, None).unwrap()
     }
 
     async fn connect(from: &Endpoint, to: &Endpoint) -> Result<Connection, ConnectionError> {
@@ -416,7 +369,7 @@ mod tests {
         let binder = |secrets: &[u8]| {
             let keys: Vec<_> = secrets.iter().map(|&secret| keys(secret, "chat")).collect();
             let identity = Identity::derive(&keys[..1], &keys[1..]).unwrap();
-            Binder::new(&identity, &keys[0]).unwrap().bind(LOCAL).unwrap()
+            Binder::new(&identity, &keys[0], None).unwrap().bind(LOCAL).unwrap()
         };
         let (old, both, new) = (binder(&[1]), binder(&[1, 2]), binder(&[2, 1]));
         for (from, to, is_one) in [
@@ -457,7 +410,7 @@ mod tests {
         ];
         for (at, change) in changes.into_iter().enumerate() {
             let (keys, good) = (keys(1, "chat"), binder(1, "chat").bind(LOCAL).unwrap());
-            let bad = Binder::new(&Identity::for_tests(&keys, change), &keys).unwrap();
+            let bad = Binder::new(&Identity::for_tests(&keys, change), &keys, None).unwrap();
             let bad = bad.bind(LOCAL).unwrap();
             let (dialed, accepted) = tokio::join!(connect(&good, &bad), accept(&bad));
             assert!(dialed.as_ref().is_err_and(is_unacceptable) && accepted.is_err(), "{at}");
@@ -505,9 +458,8 @@ mod tests {
         let binder = binder(1, "chat");
         let first = binder.bind(LOCAL).unwrap();
         let addr = first.local_addr().unwrap();
-        assert!(
-            matches!(binder.bind(addr), Err(BindError::Taken { addr: taken }) if taken == addr)
-        );
+        let error = binder.bind(addr).unwrap_err();
+        assert_eq!(error.to_string(), format!("another process listens on UDP {addr}"));
     }
 
     #[tokio::test]
@@ -518,7 +470,7 @@ mod tests {
         let found = binder.bind_first_free(taken.ip(), taken.port(), 50).unwrap();
         assert!(found.local_addr().unwrap().port() > taken.port());
         let none = binder.bind_first_free(taken.ip(), taken.port(), 1);
-        assert!(matches!(none, Err(BindError::AllTaken { ports: 1, .. })));
+        assert!(none.unwrap_err().to_string().starts_with("all 1 UDP ports"));
     }
 
     /// Goal: if a node is killed and comes back at its address, its peers know at once that it was gone.

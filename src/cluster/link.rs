@@ -2,18 +2,20 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
-use quinn::{Connection, ConnectionError, RecvStream, SendStream};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use thiserror::Error;
 use tokio::{sync::watch, task::JoinSet};
 use tracing::{debug, instrument::WithSubscriber};
 
 use super::{
+    endpoint::Binder,
     gossip::{self, Gossip, MAX_MESSAGE_BYTES},
-    identity::{Binding, PeerIdentityError, check_peer, verify_node},
+    identity::{Binding, NodeKey, PeerIdentityError, check_peer, verify_node},
     lanes::{self, Frames, LinkError},
     membership::Membership,
-    questions::Questions,
+    questions::{Questions, read_to_end},
     warnings::{Offence, Warnings},
 };
 use crate::{
@@ -40,8 +42,22 @@ const MALFORMED: u32 = 0x30;
 /// The code with which a connection is closed if the peer is certified for something else.
 const NO_IDENTITY: u32 = 0x22;
 
+/// This node's end of all its links, which the tasks of the mesh share.
+pub(super) struct LocalNode {
+    pub(super) hub: Arc<Hub>,
+    pub(super) endpoint: Endpoint,
+    /// The configuration of the endpoint, which changes with the node's certificate.
+    pub(super) binder: Mutex<Binder>,
+    pub(super) cluster: String,
+    pub(super) key: NodeKey,
+    pub(super) addr: SocketAddr,
+    pub(super) protocol: ProtocolRange,
+    pub(super) gossip: Gossip,
+    pub(super) questions: Questions,
+    pub(super) warnings: Arc<Warnings>,
+}
+
 /// A connection on which both nodes have said hello.
-#[derive(Debug)]
 pub(super) struct Greeted {
     pub(super) connection: Connection,
     /// The greeting of the peer.
@@ -49,21 +65,23 @@ pub(super) struct Greeted {
     /// True if this node opened the connection.
     pub(super) dialed: bool,
     control_out: SendStream,
-    control_in: FramesDebug,
+    control_in: Frames,
 }
 
 /// Says hello, and waits until the peer does.
 pub(super) async fn greet(
+    local: &LocalNode,
     connection: Connection,
-    own: Hello,
-    cluster: &str,
     dialed: bool,
 ) -> Result<Greeted, GreetError> {
-    check_peer(&connection, cluster).inspect_err(|_| {
+    check_peer(&connection, &local.cluster).inspect_err(|_| {
         connection.close(NO_IDENTITY.into(), b"no node");
     })?;
-    let greeting = exchange(&connection, &own);
-    let greeting = tokio::time::timeout(HELLO_PATIENCE, greeting).await;
+    let proof = local.key.prove(&Binding::of(&connection, dialed));
+    let have = local.hub.with(|core, _| core.replica().applied().clone());
+    let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
+    let own = own.speaking(local.protocol);
+    let greeting = tokio::time::timeout(HELLO_PATIENCE, exchange(&connection, &own)).await;
     let greeting = greeting.map_or(Err(GreetError::Silent), |said| Ok(said?));
     let (control_out, control_in, hello) = greeting.inspect_err(|error| {
         if !matches!(error, GreetError::Link(LinkError::Connection(_))) {
@@ -75,7 +93,6 @@ pub(super) async fn greet(
         connection.close(refusal.code().into(), refusal.to_string().as_bytes());
         return Err(refusal.into());
     }
-    let control_in = FramesDebug(control_in);
     Ok(Greeted { connection, hello, dialed, control_out, control_in })
 }
 
@@ -98,21 +115,18 @@ async fn exchange(
 
 /// Serves a connection until it is gone. Returns how the peer has gone, if the peer said so.
 pub(super) async fn run(
+    local: Arc<LocalNode>,
     greeted: Greeted,
-    hub: Arc<Hub>,
-    gossip: Arc<Gossip>,
-    questions: Arc<Questions>,
-    warnings: Arc<Warnings>,
     mut sending: watch::Receiver<usize>,
-    protocol: ProtocolRange,
 ) -> Option<Departure> {
+    let LocalNode { hub, warnings, protocol, .. } = &*local;
     let Greeted { connection, hello, control_out, control_in, .. } = greeted;
     let peer = hello.node;
     let mut readers = JoinSet::new();
     let mut writers = JoinSet::new();
     let mut control_out = Some(control_out);
     // Each task that is spawned here logs to the subscriber of this one.
-    readers.spawn(lanes::receive(Arc::clone(&hub), peer, control_in.0).with_current_subscriber());
+    readers.spawn(lanes::receive(Arc::clone(hub), peer, control_in).with_current_subscriber());
     let mut is_sending = false;
     loop {
         let should_send = *sending.borrow_and_update() == connection.stable_id();
@@ -120,7 +134,7 @@ pub(super) async fn run(
             for lane in Lane::ALL {
                 let stream = if lane == Lane::Control { control_out.take() } else { None };
                 let (hub, connection, chosen) = (hub.clone(), connection.clone(), sending.clone());
-                let send = lanes::send(hub, peer, connection, lane, stream, chosen, protocol);
+                let send = lanes::send(hub, peer, connection, lane, stream, chosen, *protocol);
                 writers.spawn(send.with_current_subscriber());
             }
         } else if is_sending && !should_send {
@@ -142,26 +156,25 @@ pub(super) async fn run(
                 connection.close(FAILED.into(), b"failed");
                 return None;
             },
-            Some(ended) = readers.join_next() => handle_end(&connection, ended, &warnings),
+            Some(ended) = readers.join_next() => handle_end(&connection, ended, warnings),
             Some(ended) = writers.join_next() => {
                 if let Ok(Err(error)) = &ended {
                     debug!(%error, "cannot write to a lane; closing its link");
                     connection.close(MALFORMED.into(), b"a lane ended");
                 }
-                handle_end(&connection, ended, &warnings);
+                handle_end(&connection, ended, warnings);
             }
             Ok(stream) = connection.accept_bi() => {
-                let questions = Arc::clone(&questions);
+                let local = Arc::clone(&local);
                 let answering = async move {
-                    questions.answer(peer, stream).await;
+                    // The peer sees each failure too, and then knows that there is no answer.
+                    let _ = local.questions.answer(peer, stream).await;
                     Ok(())
                 };
                 readers.spawn(answering.with_current_subscriber());
             },
             accepted = connection.accept_uni() => if let Ok(stream) = accepted {
-                let from = (peer, hello.addr);
-                let (hub, gossip) = (Arc::clone(&hub), Arc::clone(&gossip));
-                let reading = read(hub, gossip, Arc::clone(&warnings), from, stream);
+                let reading = read(Arc::clone(&local), peer, hello.addr, stream);
                 readers.spawn(reading.with_current_subscriber());
             },
         }
@@ -180,43 +193,32 @@ fn departure(reason: &ConnectionError) -> Option<Departure> {
 
 /// Reads one stream to its end.
 async fn read(
-    hub: Arc<Hub>,
-    gossip: Arc<Gossip>,
-    warnings: Arc<Warnings>,
-    (peer, addr): (NodeId, std::net::SocketAddr),
+    local: Arc<LocalNode>,
+    peer: NodeId,
+    addr: SocketAddr,
     mut stream: RecvStream,
 ) -> Result<(), LinkError> {
     match read_code(&mut stream).await? {
         Some(lanes::GOSSIP) => {
-            let read = read_gossip(&mut stream).await?;
-            match read.and_then(|message| gossip.handle(addr, peer, message)) {
+            let packed = read_to_end(&mut stream, MAX_MESSAGE_BYTES).await?;
+            let read = packed.ok_or(gossip::Refusal::TooLong).and_then(|it| decompress(&it));
+            match read.and_then(|message| local.gossip.handle(addr, peer, message)) {
                 Ok(()) => {}
                 Err(gossip::Refusal::Busy) => debug!("gossip message dropped: too many wait"),
-                Err(refusal) => warnings.note(Offence::Gossip, peer.short(), refusal),
+                Err(refusal) => local.warnings.note(Offence::Gossip, peer.short(), refusal),
             }
             Ok(())
         }
         Some(code) if Lane::ALL.iter().any(|&lane| lanes::code(lane) == code) => {
-            lanes::receive(hub, peer, Frames::new(stream)).await
+            lanes::receive(Arc::clone(&local.hub), peer, Frames::new(stream)).await
         }
         _ => Ok(()), // A lane of a later version.
     }
 }
 
-/// Reads the rest of a stream, in order: one compressed message.
-///
-/// It does not use `read_to_end`, which takes chunks in any order. The first byte was read in order. If its
-/// packet is lost, and comes again in a longer one, `read_to_end` gets that byte twice, and never the end.
-async fn read_gossip(stream: &mut RecvStream) -> Result<Result<Bytes, gossip::Refusal>, LinkError> {
-    let mut packed = BytesMut::new();
-    while let Some(chunk) = stream.read_chunk(MAX_MESSAGE_BYTES, true).await? {
-        packed.extend_from_slice(&chunk.bytes);
-        if packed.len() > MAX_MESSAGE_BYTES {
-            return Ok(Err(gossip::Refusal::TooLong));
-        }
-    }
-    let message = zstd::bulk::decompress(&packed, MAX_MESSAGE_BYTES);
-    Ok(message.map(Bytes::from).map_err(|_| gossip::Refusal::Malformed))
+fn decompress(packed: &[u8]) -> Result<Bytes, gossip::Refusal> {
+    let message = zstd::bulk::decompress(packed, MAX_MESSAGE_BYTES);
+    message.map(Bytes::from).map_err(|_| gossip::Refusal::Malformed)
 }
 
 async fn read_code(stream: &mut RecvStream) -> Result<Option<u8>, LinkError> {
@@ -241,15 +243,6 @@ fn handle_end(
             connection.close(MALFORMED.into(), b"failed");
         }
         Err(_) => {}
-    }
-}
-
-/// A stream of frames, with a debug form that shows nothing.
-pub(super) struct FramesDebug(Frames);
-
-impl std::fmt::Debug for FramesDebug {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Frames")
     }
 }
 

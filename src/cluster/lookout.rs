@@ -13,44 +13,34 @@ use std::{
 };
 
 use tokio::{net::UdpSocket, time};
-use tracing::{Span, debug};
+use tracing::debug;
 
-use super::questions::Questions;
-use crate::{hub::Hub, proto::Core};
+use super::link::LocalNode;
+use crate::proto::Core;
 
-/// How long a peer may take to answer before it is looked at.
+/// How long a peer may take to answer before its port is probed.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
 
 /// How long to wait until a datagram is refused.
 const REFUSED_WITHIN: Duration = Duration::from_millis(50);
 
-/// Starts to look after peers whose answers clients wait for, until the node ends. Does nothing if the addresses
-/// of peers are not those of the system's network.
-pub(super) fn start(hub: &Arc<Hub>, questions: &Arc<Questions>, is_real: bool) {
-    if !is_real {
-        return;
-    }
-    let (hub, questions) = (Arc::clone(hub), Arc::clone(questions));
-    let tasks = hub.tasks().clone();
-    tasks.spawn(Span::current(), async move {
-        loop {
-            tokio::select! {
-                biased;
-                () = hub.tasks().cancelled() => return,
-                () = hub.asked() => {}
-            }
-            time::sleep(ANSWERS_WITHIN).await;
-            look(&hub, &questions).await;
+/// Probes the peers whose answers clients wait for, until the node ends. The addresses of peers must be those of
+/// the system's network.
+pub(super) async fn run(local: Arc<LocalNode>) {
+    let LocalNode { hub, questions, .. } = &*local;
+    loop {
+        tokio::select! {
+            biased;
+            () = hub.tasks().cancelled() => return,
+            () = hub.asked() => {}
         }
-    });
-}
-
-async fn look(hub: &Hub, questions: &Questions) {
-    let asked = hub.look(Core::asked);
-    for (peer, connection) in questions.links() {
-        if asked.contains(&peer) && is_refused(connection.remote_address()).await {
-            debug!(peer = %peer.short(), "peer is gone, its clients continue here");
-            hub.with(|core, _| core.handle_unreachable(peer));
+        time::sleep(ANSWERS_WITHIN).await;
+        let asked = hub.look(Core::asked);
+        for (peer, connection) in questions.links() {
+            if asked.contains(&peer) && is_refused(connection.remote_address()).await {
+                debug!(peer = %peer.short(), "peer is gone, its clients continue here");
+                hub.with(|core, _| core.handle_unreachable(peer));
+            }
         }
     }
 }

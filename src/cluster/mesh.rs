@@ -21,28 +21,27 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use quinn::{ClientConfig, Endpoint};
+use quinn::Endpoint;
 use thiserror::Error;
 use tokio::sync::{broadcast, mpsc, watch};
 use tracing::{Span, debug, info, info_span, warn};
 
-use self::run::start_renewal;
 use super::{
-    Discover, Discovery, NodeKey, Security, Sighting,
+    Discover, Discovery, NodeKey, Security,
     address::{Address, Interfaces},
     backplane::{Backplane, BackplaneError, Plane},
     beacon,
     discovery::{Boxed, Scout, Way},
-    endpoint::{BindError, Binder, FIRST_PORT, PORTS},
+    endpoint::{Binder, FIRST_PORT, PORTS},
     gossip::{Gossip, GossipTraffic},
     identity::Identity,
     keys::Keys,
-    link::{FAILED, LEFT, LinkStats},
+    link::{FAILED, LEFT, LinkStats, LocalNode},
     lookout,
     membership::Membership,
     network::{Network, OwnSocket},
     questions::{Answerer, AskError, Questions},
-    security::{Credentials, SecurityError},
+    security::{Credentials, PkiError, PkiFiles, SecurityError},
     seeds::{self, InvalidSeed, Seed, Source},
     warden::{Licensed, Permit, Warden},
     warnings::Warnings,
@@ -51,24 +50,23 @@ use crate::{
     hub::{Hub, clock, logging, message_of},
     id::NodeId,
     license::{License, Terms},
-    proto::{
-        Announcement, Departure, InvalidAnnouncement, Member, MemberEvent, MemberState, Position,
-        Roster,
-        wire::{Hello, Proof, ProtocolRange},
-    },
+    proto::{Announcement, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
 };
 
 /// How long a starting node waits for its first peer.
 const FIRST_PEER_PATIENCE: Duration = Duration::from_millis(400);
 
-/// The address that a node listens on by default.
-const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// The address that a node tries first by default.
+const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), FIRST_PORT);
 
 /// How many events of each kind may wait for the mesh.
 const MAX_WAITING: usize = 256;
 
+/// How many events of members may wait for one receiver. At the limit, it loses the oldest ones.
+const MAX_WAITING_EVENTS: usize = 1024;
+
 /// How peers reach a node, and how it finds them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct MeshConfig {
     pub(crate) cluster: String,
     pub(crate) bind: Option<SocketAddr>,
@@ -88,19 +86,7 @@ pub(crate) struct MeshConfig {
 impl MeshConfig {
     /// Returns the defaults for a node of `cluster`.
     pub(crate) fn new(cluster: String) -> Self {
-        Self {
-            cluster,
-            bind: None,
-            advertise: None,
-            socket: None,
-            backplane: None,
-            discoveries: Vec::new(),
-            seeds: Vec::new(),
-            security: Security::default(),
-            announcement: Announcement::default(),
-            licensing: Terms::default(),
-            network: None,
-        }
+        Self { cluster, ..Self::default() }
     }
 
     /// Returns the interfaces for beacons, and the sources to look up.
@@ -145,9 +131,8 @@ impl MeshConfig {
     /// Returns the address at which peers reach the node. It is an error if other machines can reach the node
     /// and there is no shared secret.
     async fn address(&self, sources: &[Source]) -> Result<Address, MeshError> {
-        let bound = self.bind.map_or(LOCAL, |addr| addr.ip());
-        let exposed = [self.bind, self.advertise].into_iter().flatten();
-        let exposed = exposed.into_iter().find(|addr| !addr.ip().is_loopback());
+        let bound = self.bind.unwrap_or(LOCAL);
+        let exposed = self.bind.into_iter().chain(self.advertise).find(|it| !it.ip().is_loopback());
         if let Some(addr) = exposed.filter(|_| !self.security.is_shared()) {
             return Err(MeshError::NoSecret { addr });
         }
@@ -156,10 +141,8 @@ impl MeshConfig {
             Source::Own(_) => None,
         });
         let seeds: Vec<_> = seeds.collect();
-        let unspecified = self.advertise.or(self.bind);
-        let unspecified = unspecified.unwrap_or(SocketAddr::new(LOCAL, FIRST_PORT));
-        let found = Address::find(bound, self.advertise, &seeds).await;
-        found.ok_or(MeshError::Unspecified { addr: unspecified })
+        let found = Address::find(bound.ip(), self.advertise, &seeds).await;
+        found.ok_or_else(|| MeshError::Unspecified { addr: self.advertise.unwrap_or(bound) })
     }
 
     /// Opens the endpoint: on the backplane, on the application's socket, or on one of its own.
@@ -170,9 +153,15 @@ impl MeshConfig {
         plane: Option<&Plane>,
     ) -> Result<(Binder, Endpoint), MeshError> {
         let network = plane.map(Plane::network).or_else(|| self.network.clone());
-        let binder = Binder::new(identity, keys).map_err(transport)?.reached_at(address);
-        let binder = binder.on(network).on_socket(self.socket.clone());
-        let endpoint = bind(&binder, self.bind)?;
+        let mut binder = Binder::new(identity, keys, network).map_err(transport)?;
+        binder.address = address;
+        binder.socket = self.socket.clone();
+        let bound = match self.bind {
+            Some(addr) => binder.bind(addr),
+            None => binder.bind_first_free(LOCAL.ip(), LOCAL.port(), PORTS),
+        };
+        let addr = self.bind.unwrap_or(LOCAL);
+        let endpoint = bound.map_err(|source| MeshError::Bind { addr, source })?;
         Ok((binder, endpoint))
     }
 
@@ -208,6 +197,7 @@ impl MeshConfig {
         let loading = tokio::task::spawn_blocking(move || security.load(&cluster));
         Ok(loading.await.map_err(transport)??)
     }
+
     /// Returns what keeps `node` to its licences, if the node is under a limit.
     fn warden(&self, node: NodeId) -> Option<Warden> {
         let (now, calendar) = (clock::now(), clock::calendar());
@@ -251,12 +241,12 @@ pub(crate) enum MeshError {
     #[error("peers cannot dial {addr}")]
     Unspecified { addr: SocketAddr },
     #[error("the transport cannot be set up")]
-    Transport(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Transport(#[source] Box<dyn Error + Send + Sync>),
 }
 
 /// The links of a node.
 pub(crate) struct Mesh {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     announcement: Mutex<Announcement>,
     roster: watch::Receiver<Roster>,
     events: broadcast::Receiver<MemberEvent>,
@@ -266,31 +256,6 @@ pub(crate) struct Mesh {
     security: &'static str,
     /// The backplane that carries the links, if there is one.
     plane: Mutex<Option<Plane>>,
-}
-
-/// The state that the tasks of the mesh share.
-struct Shared {
-    hub: Arc<Hub>,
-    endpoint: Endpoint,
-    /// How the node dials peers, which changes with its certificate.
-    dialing: Mutex<ClientConfig>,
-    /// See [`Binder::longest_datagram`].
-    longest_datagram: Option<u16>,
-    cluster: String,
-    key: NodeKey,
-    addr: SocketAddr,
-    protocol: ProtocolRange,
-    gossip: Arc<Gossip>,
-    questions: Arc<Questions>,
-    warnings: Arc<Warnings>,
-}
-
-impl Shared {
-    /// Returns the greeting that this node sends when a link begins.
-    fn hello(&self, proof: Proof) -> Hello {
-        let have: Position = self.hub.with(|core, _| core.replica().applied().clone());
-        Hello::new(&self.cluster, self.key.id(), self.addr, have, proof).speaking(self.protocol)
-    }
 }
 
 impl Mesh {
@@ -311,8 +276,8 @@ impl Mesh {
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
 
         let tasks = hub.tasks();
-        let (sightings, sighted) = mpsc::channel::<Sighting>(MAX_WAITING);
-        let (outgoing, gossip_out) = mpsc::channel::<(SocketAddr, Bytes)>(MAX_WAITING);
+        let (sightings, sighted) = mpsc::channel(MAX_WAITING);
+        let (outgoing, gossip_out) = mpsc::channel(MAX_WAITING);
         let warden = config.warden(hub.id());
         let mut announcement = config.announcement;
         if warden.is_some() {
@@ -323,7 +288,7 @@ impl Mesh {
         let log = logging::guarded().filter(|_| config.network.is_none());
         let (own, cluster) = (hub.id(), &config.cluster);
         let gossip = Gossip::start(own, cluster, addr, &announcement, outgoing, tasks, log).await;
-        let gossip = Arc::new(gossip.map_err(transport)?);
+        let gossip = gossip.map_err(transport)?;
         let warnings = Arc::<Warnings>::default();
         let scout = Scout {
             sightings,
@@ -340,39 +305,42 @@ impl Mesh {
 
         let security = config.security.name();
         let limit = warden.as_ref().map(Warden::licensed);
-        let shared = Arc::new(Shared {
+        let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
             endpoint,
-            dialing: Mutex::new(binder.dialing()),
-            longest_datagram: binder.longest_datagram(),
+            binder: Mutex::new(binder),
             cluster: config.cluster,
             key,
             addr,
             protocol: announcement.protocol,
             gossip,
-            questions: Arc::new(Questions::new()),
+            questions: Questions::new(),
             warnings,
         });
-        files.into_iter().for_each(|files| start_renewal(&shared, files));
-        lookout::start(&hub, &shared.questions, is_real);
+        files.into_iter().for_each(|files| start_renewal(Arc::clone(&local), files));
+        if is_real {
+            tasks.spawn(Span::current(), lookout::run(Arc::clone(&local)));
+        }
         let this = Member::new(hub.id(), addr, Some(Arc::new(announcement.clone())));
-        let shown = Shown::new(Roster::new(this, []));
-        let (mut roster, events) = (shown.roster(), shown.events());
-        let running = run::run(Arc::clone(&shared), sighted, gossip_out, shown, warden);
+        let first = Roster::new(this, []);
+        info!("{first}");
+        let (shown, mut roster) = watch::channel(first);
+        let (member_events, events) = broadcast::channel(MAX_WAITING_EVENTS);
+        let running = run::run(local.clone(), sighted, gossip_out, shown, member_events, warden);
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let (announcement, plane) = (Mutex::new(announcement), Mutex::new(plane));
-        Ok(Self { shared, announcement, roster, events, limit, cookie_keys, security, plane })
+        Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
     }
 
     /// Returns the address at which peers reach this node.
     pub(crate) fn addr(&self) -> SocketAddr {
-        self.shared.addr
+        self.local.addr
     }
 
     /// Returns the cluster's name.
     pub(crate) fn cluster(&self) -> &str {
-        &self.shared.cluster
+        &self.local.cluster
     }
 
     /// Returns how nodes prove that they belong together, in one word.
@@ -398,7 +366,7 @@ impl Mesh {
 
     /// Sets what answers the questions of peers from now on.
     pub(crate) fn set_answerer(&self, answerer: Arc<dyn Answerer>) {
-        self.shared.questions.set_answerer(answerer);
+        self.local.questions.set_answerer(answerer);
     }
 
     /// Asks a peer, and returns its answer. See [`Answerer`].
@@ -407,19 +375,19 @@ impl Mesh {
     ///
     /// Dropping the future takes nothing back: the peer may still do what it was asked for.
     pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
-        self.shared.questions.ask(peer, question).await
+        self.local.questions.ask(peer, question).await
     }
 
     /// Returns the state of the links to peers.
     pub(crate) fn links(&self) -> Vec<LinkStats> {
-        let links = self.shared.questions.links();
+        let links = self.local.questions.links();
         links.into_iter().map(|(peer, connection)| LinkStats::of(peer, &connection)).collect()
     }
 
     /// Returns how much gossip there was.
     #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only `control` reads it"))]
     pub(crate) fn gossip_traffic(&self) -> GossipTraffic {
-        self.shared.gossip.traffic()
+        self.local.gossip.traffic()
     }
 
     /// Returns what this node announces about itself.
@@ -450,60 +418,46 @@ impl Mesh {
             announcement.state = state;
             announcement.clone()
         };
-        self.shared.gossip.announce(&announcement).await;
+        self.local.gossip.announce(&announcement).await;
     }
 
     /// Accepts nothing more, hands over what peers lack, and announces that the node leaves. Handing over and
     /// announcing take `patience` each at most.
     pub(crate) async fn leave(&self, patience: Duration) {
-        let view = self.shared.hub.with(|core, _| {
+        let view = self.local.hub.with(|core, _| {
             core.begin_leaving();
             core.replica().applied().clone()
         });
-        let handed_over = self.shared.hub.until(|core| core.has_handed_over(&view));
+        let handed_over = self.local.hub.until(|core| core.has_handed_over(&view));
         if tokio::time::timeout(patience, handed_over).await.is_err() {
             warn!("shutdown: replication incomplete; some operations are on no other live node");
         }
-        self.shared.hub.with(|core, _| core.say_goodbye());
-        let _ = tokio::time::timeout(patience, self.shared.gossip.leave()).await;
+        self.local.hub.with(|core, _| core.say_goodbye());
+        let _ = tokio::time::timeout(patience, self.local.gossip.leave()).await;
     }
 
     /// Closes every connection at once, because the node has failed. Peers take over its sessions.
     pub(crate) fn abandon(&self) {
-        self.shared.gossip.abort();
+        self.local.gossip.abort();
         // The failure may be in the transport itself.
-        logging::quietly(|| self.shared.endpoint.close(FAILED.into(), b"failed"));
+        logging::quietly(|| self.local.endpoint.close(FAILED.into(), b"failed"));
     }
 
     /// Closes every connection, and waits until peers have learned of it.
     pub(crate) async fn close(&self) {
-        self.shared.endpoint.close(LEFT.into(), b"left");
+        self.local.endpoint.close(LEFT.into(), b"left");
         self.closed().await;
     }
 
     /// Waits until peers have learned that every connection was closed, but only for a moment.
     pub(crate) async fn closed(&self) {
-        let _ = tokio::time::timeout(FIRST_PEER_PATIENCE, self.shared.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(FIRST_PEER_PATIENCE, self.local.endpoint.wait_idle()).await;
         self.plane.lock().take();
     }
 }
 
 fn parse_seed(seed: &str) -> Result<Seed, MeshError> {
     seed.parse().map_err(|source| MeshError::Seed { seed: seed.to_owned(), source })
-}
-
-fn bind(binder: &Binder, addr: Option<SocketAddr>) -> Result<Endpoint, MeshError> {
-    let bound = match addr {
-        Some(addr) => binder.bind(addr),
-        None => binder.bind_first_free(LOCAL, FIRST_PORT, PORTS),
-    };
-    bound.map_err(|err| match err {
-        BindError::Io { addr, source } => MeshError::Bind { addr, source },
-        taken @ (BindError::Taken { .. } | BindError::AllTaken { .. }) => {
-            let addr = addr.unwrap_or_else(|| SocketAddr::new(LOCAL, FIRST_PORT));
-            MeshError::Bind { addr, source: io::Error::new(io::ErrorKind::AddrInUse, taken) }
-        }
-    })
 }
 
 /// Gives a starting node a moment to find its cluster.
@@ -513,54 +467,34 @@ async fn wait_for_a_peer(roster: &mut watch::Receiver<Roster>) {
     }
 }
 
-fn transport(err: impl std::error::Error + Send + Sync + 'static) -> MeshError {
-    MeshError::Transport(Box::new(err))
-}
-
-/// How many events may wait for one receiver. At the limit, it loses the oldest ones.
-const MAX_WAITING_EVENTS: usize = 1024;
-
-/// The members that the node shows, and the events about them.
-#[derive(Debug)]
-struct Shown {
-    roster: watch::Sender<Roster>,
-    events: broadcast::Sender<MemberEvent>,
-}
-
-impl Shown {
-    /// Shows the first members, and logs them like all later ones.
-    fn new(roster: Roster) -> Self {
-        info!("{roster}");
-        Self {
-            roster: watch::Sender::new(roster),
-            events: broadcast::Sender::new(MAX_WAITING_EVENTS),
-        }
-    }
-
-    /// Returns the members, now and after every change.
-    fn roster(&self) -> watch::Receiver<Roster> {
-        self.roster.subscribe()
-    }
-
-    /// Returns the events of members from now on.
-    fn events(&self) -> broadcast::Receiver<MemberEvent> {
-        self.events.subscribe()
-    }
-
-    /// Shows the current members. `departure` returns why a member is gone.
-    fn show(&self, roster: Roster, departure: impl Fn(&Member) -> Departure) {
-        let mut events = Vec::new();
-        self.roster.send_if_modified(|shown| {
-            let is_news = *shown != roster;
-            if is_news {
-                events = MemberEvent::between(shown, &roster, departure);
-                info!("{roster}");
-                *shown = roster;
+/// Starts to watch the certificate files. Without renewal, a node is cut off once its certificate expires.
+fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
+    let span = info_span!(parent: Span::current(), "certificate");
+    local.hub.tasks().clone().spawn_essential("certificate", span, async move {
+        let mut stamps = files.stamps();
+        loop {
+            tokio::select! {
+                biased;
+                () = local.hub.tasks().cancelled() => return,
+                () = local.hub.tasks().look_due() => {}
             }
-            is_news
-        });
-        for event in events {
-            let _ = self.events.send(event); // There may be no receiver.
+            if std::mem::replace(&mut stamps, files.stamps()) == stamps {
+                continue;
+            }
+            let renewed = files.load(&local.cluster).and_then(|identity| {
+                local.binder.lock().renew(&local.endpoint, &identity).map_err(PkiError::Made)
+            });
+            match renewed {
+                Ok(()) => info!("new certificate in use for links to peers"),
+                Err(error) => {
+                    let error: &dyn Error = &error;
+                    warn!(error, "cannot use the new certificate; keeping the old one");
+                }
+            }
         }
-    }
+    });
+}
+
+fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {
+    MeshError::Transport(Box::new(err))
 }

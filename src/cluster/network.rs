@@ -73,11 +73,11 @@ pub(crate) enum OwnSocket {
     Other(Arc<dyn Socket>),
 }
 
-/// A socket of such a network, in the form that QUIC needs.
+/// A [`Socket`] in the form that QUIC needs.
 #[derive(Debug)]
-pub(super) struct Played(pub(super) Arc<dyn Socket>);
+pub(super) struct QuicSocket(pub(super) Arc<dyn Socket>);
 
-impl AsyncUdpSocket for Played {
+impl AsyncUdpSocket for QuicSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(Writable)
     }

@@ -2,14 +2,18 @@
 //!
 //! Sessions need nothing that travels here, so these streams give way to all others.
 
-use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
-use std::sync::OnceLock;
 use thiserror::Error;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
 use crate::id::NodeId;
 
@@ -85,40 +89,32 @@ impl Questions {
             return Err(AskError::TooLong);
         }
         let link = self.links.lock().get(&peer).cloned().ok_or(AskError::NoLink)?;
-        let asked = tokio::time::timeout(PATIENCE, exchange(&link, question));
-        asked.await.map_err(|_| AskError::Late)?
+        timeout(PATIENCE, exchange(&link, question)).await.map_err(|_| AskError::Late)?
     }
 
     /// Answers the question that `peer` asks on a stream.
-    pub(super) async fn answer(&self, peer: NodeId, stream: (SendStream, RecvStream)) {
-        let (mut send, mut receive) = stream;
-        // A failure here is also one at the peer, which then knows that there is no answer.
-        let _: Result<(), AskError> = async {
-            let Some(answerer) = self.answerer.get() else {
-                let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
-                return Ok(());
-            };
-            let patience = tokio::time::timeout(PATIENCE, read(&mut receive, MAX_QUESTION_BYTES));
-            let mut question = patience.await.map_err(|_| AskError::Late)??;
-            if question.is_empty() || question.split_to(1)[0] != QUESTION {
-                let _ = send.reset(NOBODY.into()); // A later version sent it.
-                return Ok(());
-            }
-            let permit = self.answering.acquire().await;
-            let answer = answerer.answer(peer, question).await;
-            drop(permit);
-            let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
-            send.write_all_chunks(&mut [answer]).await?;
-            let _ = send.finish();
-            Ok(())
+    pub(super) async fn answer(
+        &self,
+        peer: NodeId,
+        (mut send, mut receive): (SendStream, RecvStream),
+    ) -> Result<(), AskError> {
+        let Some(answerer) = self.answerer.get() else {
+            let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
+            return Ok(());
+        };
+        let read = timeout(PATIENCE, read_to_end(&mut receive, MAX_QUESTION_BYTES)).await;
+        let question = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
+        if question.first() != Some(&QUESTION) {
+            let _ = send.reset(NOBODY.into()); // A later version sent it.
+            return Ok(());
         }
-        .await;
-    }
-}
-
-impl fmt::Debug for Questions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Questions").finish_non_exhaustive()
+        let permit = self.answering.acquire().await;
+        let answer = answerer.answer(peer, question.slice(1..)).await;
+        drop(permit);
+        let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
+        send.write_all_chunks(&mut [answer]).await?;
+        let _ = send.finish();
+        Ok(())
     }
 }
 
@@ -127,19 +123,25 @@ async fn exchange(link: &Connection, question: Bytes) -> Result<Bytes, AskError>
     let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
     send.write_all_chunks(&mut [Bytes::from_static(&[QUESTION]), question]).await?;
     let _ = send.finish();
-    read(&mut receive, MAX_ANSWER_BYTES).await
+    read_to_end(&mut receive, MAX_ANSWER_BYTES).await?.ok_or(AskError::TooLong)
 }
 
-/// Reads a stream to its end, in order.
-async fn read(stream: &mut RecvStream, limit: usize) -> Result<Bytes, AskError> {
+/// Reads the rest of a stream, in order. Returns `None` if that is longer than `limit`.
+///
+/// `RecvStream::read_to_end` takes chunks in any order, which fails after a first byte was read in order: if the
+/// packet of that byte comes again in a longer one, it gets the byte twice, and never the end.
+pub(super) async fn read_to_end(
+    stream: &mut RecvStream,
+    limit: usize,
+) -> Result<Option<Bytes>, ReadError> {
     let mut whole = BytesMut::new();
     while let Some(chunk) = stream.read_chunk(limit, true).await? {
         whole.extend_from_slice(&chunk.bytes);
         if whole.len() > limit {
-            return Err(AskError::TooLong);
+            return Ok(None);
         }
     }
-    Ok(whole.freeze())
+    Ok(Some(whole.freeze()))
 }
 
 /// Why a node did not answer. It may still do what it was asked for.

@@ -59,7 +59,7 @@ impl Place {
     async fn certified(&self, to: &Mesh, change: impl FnOnce(&mut CertificateParams)) -> Peer {
         let security = Security::secret_file(self.secret());
         let Credentials { own, .. } = security.load(CLUSTER).unwrap();
-        let binder = Binder::new(&Identity::for_tests(&own, change), &own).unwrap();
+        let binder = Binder::new(&Identity::for_tests(&own, change), &own, None).unwrap();
         let endpoint = binder.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
         let addr = endpoint.local_addr().unwrap();

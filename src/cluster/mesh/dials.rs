@@ -83,10 +83,7 @@ impl Dials {
 }
 
 fn backoff(failures: u32) -> Duration {
-    match failures {
-        0 => FIRST_BACKOFF,
-        _ => MAX_BACKOFF.min(FIRST_BACKOFF * 2_u32.saturating_pow(failures.min(10))),
-    }
+    MAX_BACKOFF.min(FIRST_BACKOFF * 2_u32.pow(failures.min(10)))
 }
 
 #[cfg(test)]

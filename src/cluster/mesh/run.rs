@@ -1,5 +1,4 @@
-//! The task that owns the links of a node. It dials peers, decides which of them are dead, and renews the
-//! node's certificates.
+//! The task that owns the links of a node. It dials peers, and decides which of them are dead.
 
 mod licensed;
 
@@ -13,32 +12,31 @@ use std::{
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError, Incoming};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{broadcast, mpsc, watch},
     time::sleep_until,
 };
-use tracing::{Instrument, Span, debug, info, info_span, warn};
+use tracing::{Span, debug, info, info_span};
 
 use self::licensed::Licensed;
 use super::{
-    MAX_WAITING, Shared, Shown,
+    MAX_WAITING,
     dials::Dials,
     peers::{Established, Next, Peers},
 };
 use crate::{
     cluster::{
         Sighting,
-        endpoint::{self, Admission, is_unacceptable},
-        identity::{Binding, SERVER_NAME},
+        endpoint::{Admission, is_unacceptable},
+        identity::SERVER_NAME,
         lanes,
-        link::{self, Greeted},
+        link::{self, Greeted, LocalNode},
         membership::{Membership, News},
-        security::{PkiError, PkiFiles},
         warden::Warden,
         warnings::Offence,
     },
-    hub::{Stamps, clock},
+    hub::clock,
     id::NodeId,
-    proto::{Announcement, Departure, Member, Roster},
+    proto::{Announcement, Departure, Member, MemberEvent, Roster},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -84,17 +82,32 @@ enum Event {
 
 /// Runs the mesh until the node ends.
 pub(super) async fn run(
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     mut sighted: mpsc::Receiver<Sighting>,
     mut gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
-    shown: Shown,
+    shown: watch::Sender<Roster>,
+    member_events: broadcast::Sender<MemberEvent>,
     warden: Option<Warden>,
 ) {
-    let tasks = shared.hub.tasks().clone();
-    let endpoint = shared.endpoint.clone();
-    let (mut live, mut news) = (shared.gossip.members(), shared.gossip.news());
+    let tasks = local.hub.tasks().clone();
+    let endpoint = local.endpoint.clone();
+    let (mut live, mut news) = (local.gossip.members(), local.gossip.news());
     let (events, mut happened) = mpsc::channel(MAX_WAITING);
-    let mut mesh = Run::new(shared, events, shown, warden);
+    let mut mesh = Run {
+        local,
+        events,
+        shown,
+        member_events,
+        told: BTreeMap::new(),
+        peers: Peers::default(),
+        dials: Dials::default(),
+        live: BTreeMap::new(),
+        known: BTreeSet::new(),
+        departed: BTreeMap::new(),
+        sending: BTreeMap::new(),
+        handshakes: 0,
+        licensed: warden.map(Licensed::new),
+    };
     let mut ticked = None;
     loop {
         let pause = if mesh.is_settled() { TIDY_EVERY } else { REDIAL_EVERY };
@@ -127,9 +140,11 @@ pub(super) async fn run(
 }
 
 struct Run {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     events: mpsc::Sender<Event>,
-    shown: Shown,
+    /// The members that the application sees.
+    shown: watch::Sender<Roster>,
+    member_events: broadcast::Sender<MemberEvent>,
     /// The announcement of each member.
     told: BTreeMap<NodeId, Arc<Announcement>>,
     peers: Peers<Connection>,
@@ -148,28 +163,6 @@ struct Run {
 }
 
 impl Run {
-    fn new(
-        shared: Arc<Shared>,
-        events: mpsc::Sender<Event>,
-        shown: Shown,
-        warden: Option<Warden>,
-    ) -> Self {
-        Self {
-            shared,
-            events,
-            shown,
-            told: BTreeMap::new(),
-            peers: Peers::default(),
-            dials: Dials::default(),
-            live: BTreeMap::new(),
-            known: BTreeSet::new(),
-            departed: BTreeMap::new(),
-            sending: BTreeMap::new(),
-            handshakes: 0,
-            licensed: warden.map(Licensed::new),
-        }
-    }
-
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Closed { peer, stable_id, gone } => {
@@ -187,7 +180,7 @@ impl Run {
     /// Starts to serve a connection on which both nodes have said hello.
     fn handle_greeted(&mut self, greeted: Greeted) {
         let (peer, addr) = (greeted.hello.node, greeted.hello.addr);
-        let own = self.shared.hub.id();
+        let own = self.local.hub.id();
         let initiator = if greeted.dialed { own } else { peer };
         let connection = greeted.connection.clone();
         if self.turns_away(peer, &connection) {
@@ -204,25 +197,20 @@ impl Run {
         }
         let next = self.peers.add(peer, addr, established, own);
         let sending = self.sending.entry(peer).or_insert_with(|| watch::channel(0).0);
-        let (shared, events, is_sending) =
-            (Arc::clone(&self.shared), self.events.clone(), sending.subscribe());
+        let (local, events, is_sending) =
+            (Arc::clone(&self.local), self.events.clone(), sending.subscribe());
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
         self.follow(peer, next); // Before anything is read: the core drops frames of a peer without a link.
-        self.shared.hub.tasks().spawn(span, async move {
-            let (hub, gossip) = (Arc::clone(&shared.hub), Arc::clone(&shared.gossip));
-            let warnings = Arc::clone(&shared.warnings);
-            let (questions, protocol) = (Arc::clone(&shared.questions), shared.protocol);
-            let running =
-                link::run(greeted, hub, gossip, questions, warnings, is_sending, protocol);
-            let gone = running.await;
+        self.local.hub.tasks().spawn(span, async move {
+            let gone = link::run(local, greeted, is_sending).await;
             let closed = Event::Closed { peer, stable_id, gone };
             let _ = events.send(closed).await; // The mesh may be gone.
         });
         for spare in self.peers.spare(peer).iter().filter(|spare| spare.initiator == own) {
             self.close_later(spare.connection.clone());
         }
-        self.shared.gossip.meet(addr);
+        self.local.gossip.meet(addr);
         self.show();
     }
 
@@ -231,22 +219,21 @@ impl Run {
         match next {
             Next::Same => {}
             Next::SendOn(stable_id) => {
-                let have = self.peers.active(peer).map(|active| active.have.clone());
-                let have = have.unwrap_or_default();
+                let active = self.peers.active(peer).expect("a linked peer has a connection");
+                let have = active.have.clone();
                 if let Some(sending) = self.sending.get(&peer) {
                     sending.send_replace(stable_id);
                 }
                 // Only now, so that the last connection takes none of the frames with which the core starts over.
-                self.shared.hub.with(|core, now| core.handle_link_up(peer, have, now));
-                let link = self.peers.active(peer).map(|active| active.connection.clone());
-                self.shared.questions.set_link(peer, link);
+                self.local.hub.with(|core, now| core.handle_link_up(peer, have, now));
+                self.local.questions.set_link(peer, Some(active.connection.clone()));
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
             Next::Unlinked => {
                 self.sending.remove(&peer);
-                self.shared.questions.set_link(peer, None);
+                self.local.questions.set_link(peer, None);
                 let is_dead = !self.live.contains_key(&peer);
-                self.shared.hub.with(|core, now| {
+                self.local.hub.with(|core, now| {
                     core.handle_link_down(peer);
                     if is_dead {
                         core.handle_dead(peer, now);
@@ -280,7 +267,7 @@ impl Run {
 
     /// Updates the members that gossip believes to be alive.
     fn handle_members(&mut self, mut members: BTreeMap<NodeId, SocketAddr>) {
-        let (own, own_addr) = (self.shared.hub.id(), self.shared.addr);
+        let (own, own_addr) = (self.local.hub.id(), self.local.addr);
         // Any node that had this address before is gone, though the others may not have noticed.
         let former = members.iter().filter(|&(&node, &addr)| node != own && addr == own_addr);
         for node in former.map(|(&node, _)| node).collect::<Vec<_>>() {
@@ -293,7 +280,7 @@ impl Run {
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
         self.known.extend(self.live.keys());
-        self.shared.hub.with(|core, now| {
+        self.local.hub.with(|core, now| {
             for &node in self.live.keys().filter(|&&node| node != own) {
                 core.handle_live(node, now);
             }
@@ -309,7 +296,7 @@ impl Run {
     fn depart(&mut self, node: NodeId, departure: Departure) {
         self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
         self.live.remove(&node);
-        self.shared.hub.with(|core, now| core.handle_dead(node, now));
+        self.local.hub.with(|core, now| core.handle_dead(node, now));
     }
 
     /// Handles the claim of `node` that it is at `addr`. Returns false if the claim is refused.
@@ -324,8 +311,8 @@ impl Run {
         let before: Vec<_> = others.filter(|&(_, at)| at == addr).map(|(other, _)| other).collect();
         if is_seen {
             before.into_iter().for_each(|other| self.depart(other, Departure::Replaced));
-        } else if addr == self.shared.addr || before.into_iter().any(|it| self.peers.has(it)) {
-            self.shared.warnings.note(Offence::Greeting, from, "it claims another node's address");
+        } else if addr == self.local.addr || before.into_iter().any(|it| self.peers.has(it)) {
+            self.local.warnings.note(Offence::Greeting, from, "it claims another node's address");
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
         }
@@ -337,7 +324,7 @@ impl Run {
         match self.peers.at(to) {
             Some(active) => {
                 let send = lanes::send_gossip(active.connection.clone(), message);
-                self.shared.hub.tasks().spawn(Span::current(), send);
+                self.local.hub.tasks().spawn(Span::current(), send);
             }
             // Gossip repeats the message once there is a link.
             None => self.handle_sighting(Sighting { node: None, addr: to, is_announced: false }),
@@ -354,28 +341,22 @@ impl Run {
             }
         }
         self.handshakes += 1;
-        let (shared, events) = (Arc::clone(&self.shared), self.events.clone());
-        let who = incoming.remote_address();
+        let (local, events) = (Arc::clone(&self.local), self.events.clone());
         let accept = async move {
-            let patience = tokio::time::timeout(DIAL_PATIENCE, incoming.into_future()).await;
-            match patience.unwrap_or(Err(ConnectionError::TimedOut)) {
-                Ok(connection) => {
-                    greet(&shared, connection, false, &events).await;
-                }
-                Err(error) => note_unconnected(&shared, who, &error),
-            }
+            let addr = incoming.remote_address();
+            establish(&local, addr, incoming.into_future(), false, &events).await;
             let _ = events.send(Event::HandshakeEnded).await; // The mesh may be gone.
         };
-        self.shared.hub.tasks().spawn(Span::current(), accept);
+        self.local.hub.tasks().spawn(Span::current(), accept);
     }
 
     fn handle_sighting(&mut self, Sighting { node, addr, is_announced }: Sighting) {
-        let own = self.shared.hub.id();
+        let own = self.local.hub.id();
         let is_linked =
             node.is_some_and(|node| self.peers.has(node)) || self.peers.at(addr).is_some();
         let licensed = self.licensed.as_ref();
         let is_refused = licensed.is_some_and(|licensed| licensed.refuses_at(addr));
-        if is_linked || is_refused || node == Some(own) || addr == self.shared.addr {
+        if is_linked || is_refused || node == Some(own) || addr == self.local.addr {
             return;
         }
         if is_announced {
@@ -388,20 +369,19 @@ impl Run {
             Some(node) if own > node => YIELD_TO_LOWER,
             _ => Duration::ZERO,
         };
-        let (shared, events) = (Arc::clone(&self.shared), self.events.clone());
+        let (local, events) = (Arc::clone(&self.local), self.events.clone());
         let dial = async move {
             tokio::time::sleep(wait).await;
-            let is_linked =
-                node.is_some_and(|node| shared.hub.with(|core, _| core.is_linked(node)));
-            let succeeded = is_linked || dial(&shared, addr, &events).await;
+            let is_linked = node.is_some_and(|node| local.hub.with(|core, _| core.is_linked(node)));
+            let succeeded = is_linked || dial(&local, addr, &events).await;
             let _ = events.send(Event::Dialed { addr, succeeded }).await; // The mesh may be gone.
         };
-        self.shared.hub.tasks().spawn(Span::current(), dial);
+        self.local.hub.tasks().spawn(Span::current(), dial);
     }
 
     /// Returns whether all members have a link, and none needs a licence.
     fn is_settled(&self) -> bool {
-        let own = self.shared.hub.id();
+        let own = self.local.hub.id();
         self.licensed.is_none() && self.live.keys().all(|&it| it == own || self.peers.has(it))
     }
 
@@ -414,14 +394,8 @@ impl Run {
         self.departed.retain(|&node, (since, _)| {
             is_refused(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
         });
-        let unlinked: Vec<_> = self
-            .live
-            .iter()
-            .filter(|(node, _)| !self.peers.has(**node))
-            .map(|(&node, &addr)| Sighting { node: Some(node), addr, is_announced: false })
-            .collect();
-        for sighting in unlinked {
-            self.handle_sighting(sighting);
+        for (node, addr) in self.live.clone() {
+            self.handle_sighting(Sighting { node: Some(node), addr, is_announced: false });
         }
     }
 
@@ -435,21 +409,23 @@ impl Run {
         let linked = self.peers.iter().filter(|(node, _)| is_new(node));
         let nodes: BTreeMap<_, _> = live.chain(linked).collect();
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
-        let this = self.describe(self.shared.hub.id(), self.shared.addr);
+        let this = self.describe(self.local.hub.id(), self.local.addr);
         let roster = Roster::new(this, members.collect::<Vec<_>>());
-        self.shown.show(roster, |member| self.departure(member));
+        if *self.shown.borrow() == roster {
+            return;
+        }
+        let events = MemberEvent::between(&self.shown.borrow(), &roster, |member| {
+            self.departed.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
+        });
+        info!("{roster}");
+        self.shown.send_replace(roster);
+        for event in events {
+            let _ = self.member_events.send(event); // There may be no receiver.
+        }
     }
 
     fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
         Member::new(node, addr, self.told.get(&node).cloned())
-    }
-
-    /// Returns why a member is gone.
-    fn departure(&self, member: &Member) -> Departure {
-        match self.departed.get(&member.id) {
-            Some(&(_, departure)) => departure,
-            None => Departure::Died,
-        }
     }
 
     fn close_later(&self, connection: Connection) {
@@ -457,108 +433,41 @@ impl Run {
             tokio::time::sleep(LINGER).await;
             connection.close(DUPLICATE.into(), b"duplicate");
         };
-        self.shared.hub.tasks().spawn(Span::current(), close);
+        self.local.hub.tasks().spawn(Span::current(), close);
     }
 }
 
-async fn dial(shared: &Arc<Shared>, addr: SocketAddr, events: &mpsc::Sender<Event>) -> bool {
-    let config = shared.dialing.lock().clone();
-    let connecting = match shared.endpoint.connect_with(config, addr, SERVER_NAME) {
-        Ok(connecting) => connecting,
+async fn dial(local: &LocalNode, addr: SocketAddr, events: &mpsc::Sender<Event>) -> bool {
+    let config = local.binder.lock().dialing();
+    match local.endpoint.connect_with(config, addr, SERVER_NAME) {
+        Ok(connecting) => establish(local, addr, connecting, true, events).await,
         Err(error) => {
             debug!(%addr, %error, "cannot dial peer");
-            return false;
-        }
-    };
-    match tokio::time::timeout(DIAL_PATIENCE, connecting).await {
-        Ok(Ok(connection)) => greet(shared, connection, true, events).await,
-        Ok(Err(error)) => {
-            note_unconnected(shared, addr, &error);
-            false
-        }
-        Err(_) => {
-            debug!(%addr, "dial timed out");
             false
         }
     }
 }
 
-/// Exchanges greetings on a connection. Returns whether the node accepts the peer.
-async fn greet(
-    shared: &Arc<Shared>,
-    connection: Connection,
+/// Completes a handshake, and exchanges greetings. Returns whether the node accepts the peer.
+async fn establish(
+    local: &LocalNode,
+    addr: SocketAddr,
+    handshake: impl Future<Output = Result<Connection, ConnectionError>>,
     dialed: bool,
     events: &mpsc::Sender<Event>,
 ) -> bool {
-    let who = connection.remote_address();
-    let own = shared.hello(shared.key.prove(&Binding::of(&connection, dialed)));
-    let greeted = link::greet(connection, own, &shared.cluster, dialed);
-    match greeted.instrument(Span::current()).await {
-        Ok(greeted) => {
-            let _ = events.send(Event::Greeted(Box::new(greeted))).await; // The mesh may be gone.
-            true
+    let connected = tokio::time::timeout(DIAL_PATIENCE, handshake).await;
+    match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
+        Ok(connection) => match link::greet(local, connection, dialed).await {
+            // Sending fails only if the mesh is gone.
+            Ok(greeted) => return events.send(Event::Greeted(Box::new(greeted))).await.is_ok(),
+            Err(error) if error.is_offence() => local.warnings.note(Offence::Greeting, addr, error),
+            Err(error) => debug!(%error, "greeting failed"),
+        },
+        Err(error) if is_unacceptable(&error) => {
+            local.warnings.note(Offence::Handshake, addr, error)
         }
-        Err(error) => {
-            match error.is_offence() {
-                true => shared.warnings.note(Offence::Greeting, who, error),
-                false => debug!(%error, "greeting failed"),
-            }
-            false
-        }
+        Err(error) => debug!(%addr, %error, "cannot connect to peer"),
     }
-}
-
-/// Logs why there is no connection with the node at `addr`.
-fn note_unconnected(shared: &Shared, addr: SocketAddr, error: &ConnectionError) {
-    match is_unacceptable(error) {
-        true => shared.warnings.note(Offence::Handshake, addr, error),
-        false => debug!(%addr, %error, "cannot connect to peer"),
-    }
-}
-
-/// Starts to watch the certificate files. Without renewal, a node is cut off once its certificate expires.
-pub(super) fn start_renewal(shared: &Arc<Shared>, files: PkiFiles) {
-    let span = info_span!(parent: Span::current(), "certificate");
-    shared.hub.tasks().spawn_essential(
-        "certificate",
-        span,
-        renew_when_changed(Arc::clone(shared), files),
-    );
-}
-
-/// Uses the files whenever they have changed, until the node ends.
-async fn renew_when_changed(shared: Arc<Shared>, files: PkiFiles) {
-    let tasks = shared.hub.tasks().clone();
-    let mut stamps = files.stamps();
-    loop {
-        tokio::select! {
-            biased;
-            () = tasks.cancelled() => return,
-            () = tasks.look_due() => {}
-        }
-        look(&shared, &files, &mut stamps);
-    }
-}
-
-/// Loads the files if they have changed.
-fn look(shared: &Shared, files: &PkiFiles, stamps: &mut Stamps) {
-    let now = files.stamps();
-    if now == *stamps {
-        return;
-    }
-    *stamps = now;
-    match renew(shared, files) {
-        Ok(()) => info!("new certificate in use for links to peers"),
-        Err(error) => {
-            let error: &dyn std::error::Error = &error;
-            warn!(error, "cannot use the new certificate; keeping the old one");
-        }
-    }
-}
-
-fn renew(shared: &Shared, files: &PkiFiles) -> Result<(), PkiError> {
-    let identity = files.load(&shared.cluster)?;
-    let dialing = endpoint::renew(&shared.endpoint, &identity, shared.longest_datagram);
-    *shared.dialing.lock() = dialing.map_err(PkiError::Made)?;
-    Ok(())
+    false
 }

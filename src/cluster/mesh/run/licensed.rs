@@ -107,7 +107,7 @@ impl Run {
             self.refuse(node);
         }
         if let Some(papers) = news {
-            self.shared.gossip.present(&papers).await;
+            self.local.gossip.present(&papers).await;
         }
     }
 
