@@ -47,7 +47,7 @@ use super::{
     warnings::Warnings,
 };
 use crate::{
-    hub::{Hub, clock, logging, message_of},
+    hub::{Hub, logging, message_of},
     id::NodeId,
     license::{License, Terms},
     proto::{Announcement, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
@@ -197,13 +197,6 @@ impl MeshConfig {
         let loading = tokio::task::spawn_blocking(move || security.load(&cluster));
         Ok(loading.await.map_err(transport)??)
     }
-
-    /// Returns what keeps `node` to its licences, if the node is under a limit.
-    fn warden(&self, node: NodeId) -> Option<Warden> {
-        let (now, calendar) = (clock::now(), clock::calendar());
-        let terms = self.licensing.limits().then(|| self.licensing.clone())?;
-        Some(Warden::new(node, terms, &self.cluster, now, calendar))
-    }
 }
 
 /// The application's own way to find nodes. A panic in it becomes an error.
@@ -265,8 +258,10 @@ impl Mesh {
         key: NodeKey,
         hub: Arc<Hub>,
     ) -> Result<Self, MeshError> {
+        let id = hub.id();
+        let security = config.security.name();
         let (interfaces, sources) = config.ways()?;
-        let mut plane = config.plane(hub.id())?;
+        let mut plane = config.plane(id)?;
         let address = config.address(&sources).await?;
         config.announcement.check()?;
         let Credentials { identity, shared: keys, own, files } = config.credentials().await?;
@@ -278,7 +273,8 @@ impl Mesh {
         let tasks = hub.tasks();
         let (sightings, sighted) = mpsc::channel(MAX_WAITING);
         let (outgoing, gossip_out) = mpsc::channel(MAX_WAITING);
-        let warden = config.warden(hub.id());
+        let terms = config.licensing;
+        let warden = terms.limits().then(|| Warden::new(id, terms, &config.cluster));
         let mut announcement = config.announcement;
         if warden.is_some() {
             announcement.state = MemberState::Joining;
@@ -286,9 +282,8 @@ impl Mesh {
         let is_real = config.network.is_none() && plane.is_none();
         // Virtual time does not wait for other threads.
         let log = logging::guarded().filter(|_| config.network.is_none());
-        let (own, cluster) = (hub.id(), &config.cluster);
-        let gossip = Gossip::start(own, cluster, addr, &announcement, outgoing, tasks, log).await;
-        let gossip = gossip.map_err(transport)?;
+        let gossip = Gossip::start(id, &config.cluster, addr, &announcement, outgoing, tasks, log);
+        let gossip = gossip.await.map_err(transport)?;
         let warnings = Arc::<Warnings>::default();
         let scout = Scout {
             sightings,
@@ -298,12 +293,11 @@ impl Mesh {
             network: config.network,
         };
         for on in interfaces {
-            beacon::start(hub.id(), addr, keys.clone(), on, scout.clone());
+            beacon::start(id, addr, keys.clone(), on, scout.clone());
         }
         seeds::start(sources, &scout);
         plane.iter_mut().for_each(|plane| plane.start(&scout));
 
-        let security = config.security.name();
         let limit = warden.as_ref().map(Warden::licensed);
         let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
@@ -321,7 +315,7 @@ impl Mesh {
         if is_real {
             tasks.spawn(Span::current(), lookout::run(Arc::clone(&local)));
         }
-        let this = Member::new(hub.id(), addr, Some(Arc::new(announcement.clone())));
+        let this = Member::new(id, addr, Some(Arc::new(announcement.clone())));
         let first = Roster::new(this, []);
         info!("{first}");
         let (shown, mut roster) = watch::channel(first);

@@ -2,7 +2,8 @@
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
+    net::SocketAddr,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::{
+    hub::clock,
     id::NodeId,
     license::{Grant, License, Licenses, NotInForce, Terms},
     proto::licensing::{Licensing, Papers, Standing},
@@ -56,26 +58,42 @@ pub(super) struct Warden {
     licenses: Licenses,
     permit: watch::Sender<Permit>,
     license: watch::Sender<Option<License>>,
+    /// The last warning about the licence, and when it was logged.
     warned: Option<(String, Instant)>,
+    /// The papers that the nodes under the limit announce now.
+    pub(super) heard: BTreeMap<NodeId, Papers>,
+    /// The last papers of each node that is still there, even if gossip has lost it for a moment.
+    told: BTreeMap<NodeId, Papers>,
+    /// The current or last addresses of the nodes that matter to the limit.
+    addrs: BTreeMap<NodeId, SocketAddr>,
+    /// The nodes that should have given way by now, and get no links, with their last addresses.
+    refused: BTreeMap<NodeId, Option<SocketAddr>>,
+    /// The papers that this node has announced.
+    presented: Option<Papers>,
 }
 
 impl Warden {
     /// Returns the warden of node `own` of `cluster`, which starts now.
-    pub(super) fn new(
-        own: NodeId,
-        terms: Terms,
-        cluster: &str,
-        now: Instant,
-        wall: SystemTime,
-    ) -> Self {
+    pub(super) fn new(own: NodeId, terms: Terms, cluster: &str) -> Self {
+        let now = clock::now();
+        let wall = clock::calendar();
         let waits = terms.waits;
         let licenses = Licenses::new(terms, cluster.to_owned(), wall);
         let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let started = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let rule = Licensing::new(own, licenses.allowance(wall), waits, started, now);
-        let permit = watch::Sender::new(Permit::Pending);
-        let license = watch::Sender::new(licenses.in_force(wall).cloned());
-        Self { rule, licenses, permit, license, warned: None }
+        Self {
+            rule,
+            permit: watch::Sender::new(Permit::Pending),
+            license: watch::Sender::new(licenses.in_force(wall).cloned()),
+            licenses,
+            warned: None,
+            heard: BTreeMap::new(),
+            told: BTreeMap::new(),
+            addrs: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            presented: None,
+        }
     }
 
     /// Returns the permit and the licence, to be watched.
@@ -83,21 +101,58 @@ impl Warden {
         Licensed { permits: self.permit.subscribe(), license: self.license.subscribe() }
     }
 
-    /// Applies the limit to the live members that are under it. For those that are gone, `has_left` returns
-    /// whether that is certain. Must be called several times a second.
+    pub(super) fn refuses(&self, node: NodeId) -> bool {
+        self.refused.contains_key(&node)
+    }
+
+    pub(super) fn refuses_at(&self, addr: SocketAddr) -> bool {
+        self.refused.values().any(|&at| at == Some(addr))
+    }
+
+    /// Applies the limit, given the nodes that are there. For the others, `has_left` returns whether they are
+    /// gone for certain. Returns the nodes that are refused from now on.
     pub(super) fn handle_members(
         &mut self,
-        members: &BTreeMap<NodeId, Papers>,
+        there: &BTreeMap<NodeId, SocketAddr>,
         has_left: impl Fn(NodeId) -> bool,
-        now: Instant,
-        wall: SystemTime,
-    ) {
-        let tokens = members.values().filter_map(|told| told.token.clone()).collect();
+    ) -> Vec<NodeId> {
+        let now = clock::now();
+        let wall = clock::calendar();
+        self.told.extend(self.heard.iter().map(|(&node, papers)| (node, papers.clone())));
+        self.told.retain(|node, _| there.contains_key(node));
+        let told = &self.told;
+        self.addrs.extend(there.iter().filter(|(node, _)| told.contains_key(node)));
+        let addrs = &self.addrs;
+        // A node is gone for good if another one has its address.
+        let is_replaced = |node: NodeId| {
+            let at = addrs.get(&node);
+            there.iter().any(|(&other, addr)| other != node && Some(addr) == at)
+        };
+        let is_gone = |node| has_left(node) || is_replaced(node);
+        let tokens = told.values().filter_map(|papers| papers.token.clone()).collect();
         self.licenses.handle_shown(&tokens, wall);
-        let claims = members.iter().map(|(&node, told)| (node, told.claim.clone())).collect();
-        self.rule.handle_members(&claims, has_left, now);
+        let claims = told.iter().map(|(&node, papers)| (node, papers.claim.clone())).collect();
+        self.rule.handle_members(&claims, is_gone, now);
         self.rule.set_allowance(self.licenses.allowance(wall));
         self.rule.handle_timeout(now);
+        self.publish(wall);
+        self.warn(now, wall);
+        let refused = self.rule.refused(now).into_iter();
+        let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
+        let before = std::mem::replace(&mut self.refused, refused);
+        self.addrs.retain(|&node, _| there.contains_key(&node) || self.rule.knows(node));
+        self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
+    }
+
+    /// Returns what this node has to announce, if that has changed.
+    pub(super) fn poll_papers(&mut self) -> Option<Papers> {
+        let papers = Papers::new(self.rule.claim().clone(), self.licenses.token(clock::calendar()));
+        let is_news = self.presented.as_ref() != Some(&papers);
+        is_news.then(|| self.presented.insert(papers).clone())
+    }
+
+    /// Updates the permit and the licence that others watch.
+    fn publish(&self, wall: SystemTime) {
         let permit = self.decide(wall);
         if *self.permit.borrow() != permit {
             self.log(&permit, wall);
@@ -107,22 +162,6 @@ impl Warden {
         if self.license.borrow().as_ref() != in_force {
             self.license.send_replace(in_force.cloned());
         }
-        self.warn(now, wall);
-    }
-
-    /// Returns what to announce to the other nodes.
-    pub(super) fn papers(&self, wall: SystemTime) -> Papers {
-        Papers::new(self.rule.claim().clone(), self.licenses.token(wall))
-    }
-
-    /// Returns whether it matters to this node what becomes of another.
-    pub(super) fn knows(&self, node: NodeId) -> bool {
-        self.rule.knows(node)
-    }
-
-    /// Returns the members to have no links with, because they should have given way by now.
-    pub(super) fn refused(&self, now: Instant) -> BTreeSet<NodeId> {
-        self.rule.refused(now)
     }
 
     fn decide(&self, wall: SystemTime) -> Permit {

@@ -1,7 +1,5 @@
 //! The task that owns the links of a node. It dials peers, and decides which of them are dead.
 
-mod licensed;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -15,9 +13,8 @@ use tokio::{
     sync::{broadcast, mpsc, watch},
     time::sleep_until,
 };
-use tracing::{Span, debug, info, info_span};
+use tracing::{Span, debug, info, info_span, warn};
 
-use self::licensed::Licensed;
 use super::{
     MAX_WAITING,
     dials::Dials,
@@ -64,6 +61,9 @@ const DUPLICATE: u32 = 0x11;
 /// The code with which a connection is closed if the peer claims the address of another node.
 const ELSEWHERE: u32 = 0x24;
 
+/// The code with which connections are closed if their node is one too many.
+const ONE_TOO_MANY: u32 = 0x25;
+
 /// An event of a connection.
 enum Event {
     /// `gone` is how the peer has gone, if it said that it ends.
@@ -93,7 +93,7 @@ pub(super) async fn run(
     let endpoint = local.endpoint.clone();
     let (mut live, mut news) = (local.gossip.members(), local.gossip.news());
     let (events, mut happened) = mpsc::channel(MAX_WAITING);
-    let mut mesh = Run {
+    let mut mesh = MeshTask {
         local,
         events,
         shown,
@@ -106,7 +106,7 @@ pub(super) async fn run(
         departed: BTreeMap::new(),
         sending: BTreeMap::new(),
         handshakes: 0,
-        licensed: warden.map(Licensed::new),
+        warden,
     };
     let mut ticked = None;
     loop {
@@ -139,7 +139,7 @@ pub(super) async fn run(
     }
 }
 
-struct Run {
+struct MeshTask {
     local: Arc<LocalNode>,
     events: mpsc::Sender<Event>,
     /// The members that the application sees.
@@ -159,10 +159,10 @@ struct Run {
     /// The connection to send on, for each peer.
     sending: BTreeMap<NodeId, watch::Sender<usize>>,
     handshakes: usize,
-    licensed: Option<Licensed>,
+    warden: Option<Warden>,
 }
 
-impl Run {
+impl MeshTask {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Closed { peer, stable_id, gone } => {
@@ -183,7 +183,8 @@ impl Run {
         let own = self.local.hub.id();
         let initiator = if greeted.dialed { own } else { peer };
         let connection = greeted.connection.clone();
-        if self.turns_away(peer, &connection) {
+        if self.warden.as_ref().is_some_and(|warden| warden.refuses(peer)) {
+            connection.close(ONE_TOO_MANY.into(), b"one node too many");
             return;
         }
         let established = Established {
@@ -259,8 +260,8 @@ impl Run {
                 self.told.entry(node).or_insert(announcement);
             }
         }
-        if let Some(licensed) = &mut self.licensed {
-            licensed.handle_news(news.papers);
+        if let Some(warden) = &mut self.warden {
+            warden.heard = news.papers;
         }
         self.show();
     }
@@ -354,8 +355,7 @@ impl Run {
         let own = self.local.hub.id();
         let is_linked =
             node.is_some_and(|node| self.peers.has(node)) || self.peers.at(addr).is_some();
-        let licensed = self.licensed.as_ref();
-        let is_refused = licensed.is_some_and(|licensed| licensed.refuses_at(addr));
+        let is_refused = self.warden.as_ref().is_some_and(|warden| warden.refuses_at(addr));
         if is_linked || is_refused || node == Some(own) || addr == self.local.addr {
             return;
         }
@@ -382,21 +382,46 @@ impl Run {
     /// Returns whether all members have a link, and none needs a licence.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
-        self.licensed.is_none() && self.live.keys().all(|&it| it == own || self.peers.has(it))
+        self.warden.is_none() && self.live.keys().all(|&it| it == own || self.peers.has(it))
     }
 
     /// Dials the members without a link.
     fn handle_tick(&mut self) {
         let now = clock::now();
         self.dials.sweep(now);
-        let licensed = self.licensed.as_ref();
-        let is_refused = |node| licensed.is_some_and(|licensed| licensed.refuses(node));
+        let is_refused = |node| self.warden.as_ref().is_some_and(|warden| warden.refuses(node));
         self.departed.retain(|&node, (since, _)| {
             is_refused(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
         });
         for (node, addr) in self.live.clone() {
             self.handle_sighting(Sighting { node: Some(node), addr, is_announced: false });
         }
+    }
+
+    /// Applies the limit to the current members at the current time. Must be called several times a second.
+    async fn handle_licenses(&mut self) {
+        let Some(warden) = &mut self.warden else { return };
+        let mut there: BTreeMap<_, _> = self.peers.iter().collect();
+        there.extend(&self.live);
+        let departed = &self.departed;
+        there.retain(|node, _| !departed.contains_key(node));
+        let refused = warden.handle_members(&there, |node| departed.contains_key(&node));
+        let news = warden.poll_papers();
+        for node in refused {
+            self.refuse(node);
+        }
+        if let Some(papers) = news {
+            self.local.gossip.present(&papers).await;
+        }
+    }
+
+    fn refuse(&mut self, node: NodeId) {
+        warn!(peer = %node.short(), "node limit exceeded; closed the links to the node that is one too many");
+        let connections = self.peers.active(node).into_iter().chain(self.peers.spare(node));
+        for established in connections {
+            established.connection.close(ONE_TOO_MANY.into(), b"one node too many");
+        }
+        self.depart(node, Departure::Died);
     }
 
     /// Shows who is a member: the nodes that gossip believes to be alive, and those that have a link and that

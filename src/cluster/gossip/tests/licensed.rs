@@ -21,17 +21,18 @@ impl Licensed {
         let (license, unlicensed) = (nodes.map(issue), 1.try_into().ok());
         let vendors = vec![vendor.public_key()];
         let terms = Terms { license, vendors, unlicensed, waits: false };
-        let warden = Warden::new(member(id).0, terms, "chat", now(), clock::calendar());
+        let warden = Warden::new(member(id).0, terms, "chat");
         Self { gossip, warden }
     }
 
     async fn look(&mut self) {
         let news = self.gossip.news().borrow().clone();
-        let mut told = news.papers;
-        told.retain(|node, _| self.gossip.members().borrow().contains_key(node));
-        let has_left = |node| news.left.contains(&node);
-        self.warden.handle_members(&told, has_left, now(), clock::calendar());
-        self.gossip.present(&self.warden.papers(clock::calendar())).await;
+        self.warden.heard = news.papers;
+        let members = self.gossip.members().borrow().clone();
+        self.warden.handle_members(&members, |node| news.left.contains(&node));
+        if let Some(papers) = self.warden.poll_papers() {
+            self.gossip.present(&papers).await;
+        }
     }
 
     fn permit(&self) -> Permit {
