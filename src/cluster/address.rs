@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Buf;
 use if_addrs::{IfAddr, Interface, get_if_addrs};
 use tokio::time::timeout;
 
@@ -98,12 +99,23 @@ fn source(bound: IpAddr, to: SocketAddr) -> Option<IpAddr> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let asked = || -> io::Result<IpAddr> {
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect(to)?;
-        Ok(socket.local_addr()?.ip())
-    };
-    asked().ok().filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(to).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
+}
+
+/// Reads an IP address as beacons and gossip encode it: the byte 4 or 6, and then its octets.
+pub(super) fn read_ip(bytes: &mut &[u8]) -> Option<IpAddr> {
+    match bytes.try_get_u8().ok()? {
+        4 => Some(bytes.try_get_u32().ok()?.to_be_bytes().into()),
+        6 => Some(bytes.try_get_u128().ok()?.to_be_bytes().into()),
+        _ => None,
+    }
+}
+
+/// Returns whether a node can have this address.
+pub(super) fn is_dialable(addr: SocketAddr) -> bool {
+    !addr.ip().is_unspecified() && !addr.ip().is_multicast() && addr.port() != 0
 }
 
 /// How long a starting node waits for the address of a seed. A resolver takes five seconds until it asks
@@ -153,11 +165,11 @@ pub(super) fn reachable(must_be_v4: bool) -> Vec<IpAddr> {
     found.sort_by_key(|interface| interface.ip().is_ipv6());
     let is_reachable = |interface: &&Interface| {
         let ip = interface.ip();
-        let is_local = match ip {
-            IpAddr::V4(ip) => ip.is_link_local(),
-            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        let is_usable = match ip {
+            IpAddr::V4(ip) => !ip.is_link_local(),
+            IpAddr::V6(ip) => !ip.is_unicast_link_local() && !must_be_v4,
         };
-        interface.is_oper_up() && !ip.is_loopback() && !is_local && (ip.is_ipv4() || !must_be_v4)
+        interface.is_oper_up() && !ip.is_loopback() && is_usable
     };
     found.iter().filter(is_reachable).map(Interface::ip).collect()
 }

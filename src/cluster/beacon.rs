@@ -21,11 +21,11 @@ use bytes::{Buf, BufMut};
 use ring::aead::{Aad, MAX_TAG_LEN, NONCE_LEN, Nonce};
 use thiserror::Error;
 
-use super::keys::random_bytes;
-use crate::{
-    cluster::keys::{Keys, TAG_BYTES},
-    id::NodeId,
+use super::{
+    address::{is_dialable, read_ip},
+    keys::{Keys, TAG_BYTES, random_bytes},
 };
+use crate::id::NodeId;
 
 pub(crate) use sockets::GROUP;
 pub(crate) use task::start;
@@ -62,7 +62,8 @@ impl Beacon {
         let mut sealed = sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = keys.beacon().open_in_place(nonce, Aad::from(head), &mut sealed);
-        Self::read_sealed(kind, opened.map_err(|_| BeaconError::Forged)?)
+        let opened = opened.map_err(|_| BeaconError::Forged)?;
+        Self::read_sealed(kind, opened).ok_or(BeaconError::Malformed)
     }
 
     /// Returns the sealed beacon. No two are alike, since each has a random nonce.
@@ -74,7 +75,7 @@ impl Beacon {
 
     /// Seals any text, even one that is not a valid beacon.
     pub(crate) fn seal_text(keys: &Keys, kind: Kind, mut sealed: Vec<u8>) -> Vec<u8> {
-        let mut head = [MAGIC, &[VERSION, kind.code()], &keys.tag()].concat();
+        let mut head = [MAGIC, &[VERSION, kind as u8], &keys.tag()].concat();
         let nonce = random_bytes::<NONCE_LEN>();
         keys.beacon()
             .seal_in_place_append_tag(
@@ -88,22 +89,13 @@ impl Beacon {
         head
     }
 
-    fn read_sealed(kind: Kind, mut sealed: &[u8]) -> Result<Self, BeaconError> {
-        let malformed = |_| BeaconError::Malformed;
-        let node = NodeId::from_bits(sealed.try_get_u64().map_err(malformed)?);
-        let proto_min = sealed.try_get_u16().map_err(malformed)?;
-        let proto_max = sealed.try_get_u16().map_err(malformed)?;
-        let ip: IpAddr = match sealed.try_get_u8().map_err(malformed)? {
-            4 => sealed.try_get_u32().map_err(malformed)?.to_be_bytes().into(),
-            6 => sealed.try_get_u128().map_err(malformed)?.to_be_bytes().into(),
-            _ => return Err(BeaconError::Malformed),
-        };
-        let addr = SocketAddr::new(ip, sealed.try_get_u16().map_err(malformed)?);
-        let reachable = !ip.is_unspecified() && !ip.is_multicast() && addr.port() != 0;
-        match reachable && proto_min <= proto_max {
-            true => Ok(Self { kind, node, addr, proto_min, proto_max }),
-            false => Err(BeaconError::Malformed),
-        }
+    fn read_sealed(kind: Kind, mut sealed: &[u8]) -> Option<Self> {
+        let node = NodeId::from_bits(sealed.try_get_u64().ok()?);
+        let proto_min = sealed.try_get_u16().ok()?;
+        let proto_max = sealed.try_get_u16().ok()?;
+        let addr = SocketAddr::new(read_ip(&mut sealed)?, sealed.try_get_u16().ok()?);
+        let is_valid = is_dialable(addr) && proto_min <= proto_max;
+        is_valid.then_some(Self { kind, node, addr, proto_min, proto_max })
     }
 
     fn write_sealed(&self, sealed: &mut Vec<u8>) {
@@ -128,21 +120,11 @@ impl Beacon {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
     /// The node is here and looks for others, which should answer.
-    Query,
+    Query = 1,
     /// The node is here.
-    Announce,
+    Announce = 2,
     /// The node leaves.
-    Bye,
-}
-
-impl Kind {
-    const fn code(self) -> u8 {
-        match self {
-            Self::Query => 1,
-            Self::Announce => 2,
-            Self::Bye => 3,
-        }
-    }
+    Bye = 3,
 }
 
 /// Reads the part in clear text, which shows whether the rest concerns this cluster.
@@ -155,12 +137,9 @@ fn read_head(keys: &Keys, mut head: &[u8]) -> Result<Kind, BeaconError> {
     if version != VERSION {
         return Err(BeaconError::UnknownVersion(version));
     }
-    let kind = match head.get_u8() {
-        1 => Kind::Query,
-        2 => Kind::Announce,
-        3 => Kind::Bye,
-        unknown => return Err(BeaconError::UnknownKind(unknown)),
-    };
+    let code = head.get_u8();
+    let kind = [Kind::Query, Kind::Announce, Kind::Bye].into_iter().find(|&it| it as u8 == code);
+    let kind = kind.ok_or(BeaconError::UnknownKind(code))?;
     match head == keys.tag() {
         true => Ok(kind),
         false => Err(BeaconError::OtherCluster),

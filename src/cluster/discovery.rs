@@ -1,13 +1,18 @@
 //! The ways in which a node finds the other nodes of its cluster.
 
 use std::{
-    collections::BTreeMap, error::Error, fmt, future::Future, net::SocketAddr, pin::Pin, sync::Arc,
+    collections::BTreeMap, error::Error, fmt, net::SocketAddr, panic::AssertUnwindSafe, pin::Pin,
+    sync::Arc,
 };
 
+use futures_util::FutureExt;
 use tokio::sync::{mpsc, watch};
 
 use super::{address::Interfaces, network::Network, warnings::Warnings};
-use crate::{hub::Tasks, id::NodeId};
+use crate::{
+    hub::{Tasks, message_of},
+    id::NodeId,
+};
 
 /// A way to find the other nodes of a cluster. [`Builder::discover`](crate::Builder::discover) takes
 /// several.
@@ -15,22 +20,22 @@ use crate::{hub::Tasks, id::NodeId};
 /// Each continues for as long as the node runs, so that a cluster that was split becomes one again. An
 /// address that is found is only a hint: the node there must prove that it belongs to the cluster.
 #[derive(Clone, Debug)]
-pub struct Discovery(pub(super) Way);
+pub struct Discovery(pub(super) Method);
 
-#[derive(Clone)]
-pub(super) enum Way {
+#[derive(Clone, Debug)]
+pub(super) enum Method {
     Loopback,
     Multicast(Interfaces),
     Seeds(Vec<String>),
     Dns(String),
-    Own(Arc<dyn Boxed>),
+    Own(Arc<dyn DynDiscover>),
 }
 
 impl Discovery {
     /// Finds nodes on this machine, by beacons on its loopback interface, which do not leave it. This is the
     /// default for a node that listens on a loopback address.
     pub fn loopback() -> Self {
-        Self(Way::Loopback)
+        Self(Method::Loopback)
     }
 
     /// Finds nodes on this network, by beacons to the multicast group 239.192.57.1, UDP port 54570, from
@@ -39,21 +44,21 @@ impl Discovery {
     /// The node checks every 30 seconds which interfaces there are. Beacons are encrypted, so this needs a
     /// secret that all nodes are given, and an address that others can reach. Most clouds drop multicast.
     pub fn multicast() -> Self {
-        Self(Way::Multicast(Interfaces::All))
+        Self(Method::Multicast(Interfaces::All))
     }
 
     /// Finds nodes as [`multicast`](Self::multicast) does, but from these interfaces only. Each is given by
     /// its name (`eth0`) or its IPv4 address.
     pub fn multicast_on<I: Into<String>>(interfaces: impl IntoIterator<Item = I>) -> Self {
         let named = interfaces.into_iter().map(Into::into).collect();
-        Self(Way::Multicast(Interfaces::Named(named)))
+        Self(Method::Multicast(Interfaces::Named(named)))
     }
 
     /// Finds nodes at these addresses, each `host` or `host:port`. One reachable node is enough.
     ///
     /// Names are looked up as often as those of [`dns`](Self::dns). Without a port, 5701 to 5703 are tried.
     pub fn seeds<S: Into<String>>(seeds: impl IntoIterator<Item = S>) -> Self {
-        Self(Way::Seeds(seeds.into_iter().map(Into::into).collect()))
+        Self(Method::Seeds(seeds.into_iter().map(Into::into).collect()))
     }
 
     /// Finds nodes at all addresses, A and AAAA, of a name: `name` or `name:port`, such as a headless service
@@ -63,12 +68,12 @@ impl Discovery {
     /// then every minute. A lookup may take a minute, so that resolvers can try all name servers. If it
     /// fails, the node logs a warning, once a minute at most, and tries again.
     pub fn dns(name: impl Into<String>) -> Self {
-        Self(Way::Dns(name.into()))
+        Self(Method::Dns(name.into()))
     }
 
     /// Finds nodes with your own [`Discover`], which is called as often as names are looked up.
     pub fn own(discover: impl Discover) -> Self {
-        Self(Way::Own(Arc::new(discover)))
+        Self(Method::Own(Arc::new(discover)))
     }
 }
 
@@ -114,26 +119,25 @@ pub trait Discover: Send + Sync + 'static {
 pub(crate) type Found =
     Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>>> + Send>>;
 
-/// A [`Discover`] of any type.
-pub(crate) trait Boxed: Send + Sync {
+/// A [`Discover`] of any type. A panic in it becomes an error.
+pub(crate) trait DynDiscover: Send + Sync {
     fn addresses(self: Arc<Self>) -> Found;
 }
 
-impl<D: Discover> Boxed for D {
+impl<D: Discover> DynDiscover for D {
     fn addresses(self: Arc<Self>) -> Found {
-        Box::pin(async move { Discover::addresses(&*self).await })
+        Box::pin(async move {
+            let found = AssertUnwindSafe(async { Discover::addresses(&*self).await });
+            found.catch_unwind().await.unwrap_or_else(|panic| {
+                Err(format!("the application panicked: {}", message_of(&*panic)).into())
+            })
+        })
     }
 }
 
-impl fmt::Debug for Way {
+impl fmt::Debug for dyn DynDiscover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Loopback => f.write_str("Loopback"),
-            Self::Multicast(interfaces) => f.debug_tuple("Multicast").field(interfaces).finish(),
-            Self::Seeds(seeds) => f.debug_tuple("Seeds").field(seeds).finish(),
-            Self::Dns(name) => f.debug_tuple("Dns").field(name).finish(),
-            Self::Own(_) => f.write_str("Own"),
-        }
+        f.write_str("..")
     }
 }
 

@@ -13,13 +13,11 @@ use std::{
     error::Error,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    panic::AssertUnwindSafe,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use thiserror::Error;
@@ -27,11 +25,11 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tracing::{Span, debug, info, info_span, warn};
 
 use super::{
-    Discover, Discovery, NodeKey, Security,
+    Discovery, NodeKey, Security,
     address::{Address, Interfaces},
     backplane::{Backplane, BackplaneError, Plane},
     beacon,
-    discovery::{Boxed, Scout, Way},
+    discovery::{Method, Scout},
     endpoint::{Binder, FIRST_PORT, PORTS},
     gossip::{Gossip, GossipTraffic},
     identity::Identity,
@@ -47,7 +45,7 @@ use super::{
     warnings::Warnings,
 };
 use crate::{
-    hub::{Hub, logging, message_of},
+    hub::{Hub, logging},
     id::NodeId,
     license::{License, Terms},
     proto::{Announcement, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
@@ -90,22 +88,22 @@ impl MeshConfig {
     }
 
     /// Returns the interfaces for beacons, and the sources to look up.
-    fn ways(&self) -> Result<(Vec<Interfaces>, Vec<Source>), MeshError> {
+    fn discovery(&self) -> Result<(Vec<Interfaces>, Vec<Source>), MeshError> {
         let (mut interfaces, mut sources) = (Vec::new(), Vec::new());
         for seed in &self.seeds {
             sources.push(Source::Seed(parse_seed(seed)?));
         }
-        for Discovery(way) in &self.discoveries {
-            match way {
-                Way::Loopback => interfaces.push(Interfaces::Loopback),
-                Way::Multicast(on) => interfaces.push(on.clone()),
-                Way::Seeds(seeds) => {
+        for Discovery(method) in &self.discoveries {
+            match method {
+                Method::Loopback => interfaces.push(Interfaces::Loopback),
+                Method::Multicast(on) => interfaces.push(on.clone()),
+                Method::Seeds(seeds) => {
                     for seed in seeds {
                         sources.push(Source::Seed(parse_seed(seed)?));
                     }
                 }
-                Way::Dns(name) => sources.push(Source::Seed(parse_seed(name)?.or_first_port())),
-                Way::Own(own) => sources.push(Source::Own(Arc::new(Caught(Arc::clone(own))))),
+                Method::Dns(name) => sources.push(Source::Seed(parse_seed(name)?.or_first_port())),
+                Method::Own(own) => sources.push(Source::Own(Arc::clone(own))),
             }
         }
         Ok((interfaces, sources))
@@ -199,19 +197,6 @@ impl MeshConfig {
     }
 }
 
-/// The application's own way to find nodes. A panic in it becomes an error.
-struct Caught(Arc<dyn Boxed>);
-
-impl Discover for Caught {
-    async fn addresses(&self) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
-        let found = async { Arc::clone(&self.0).addresses().await };
-        let found = AssertUnwindSafe(found).catch_unwind().await;
-        found.unwrap_or_else(|panic| {
-            Err(format!("the application panicked: {}", message_of(&*panic)).into())
-        })
-    }
-}
-
 /// Why a node has no links. Nothing was started.
 #[derive(Debug, Error)]
 pub(crate) enum MeshError {
@@ -260,7 +245,7 @@ impl Mesh {
     ) -> Result<Self, MeshError> {
         let id = hub.id();
         let security = config.security.name();
-        let (interfaces, sources) = config.ways()?;
+        let (interfaces, sources) = config.discovery()?;
         let mut plane = config.plane(id)?;
         let address = config.address(&sources).await?;
         config.announcement.check()?;
@@ -295,7 +280,7 @@ impl Mesh {
         for on in interfaces {
             beacon::start(id, addr, keys.clone(), on, scout.clone());
         }
-        seeds::start(sources, &scout);
+        seeds::start(seeds::system, sources, &scout);
         plane.iter_mut().for_each(|plane| plane.start(&scout));
 
         let limit = warden.as_ref().map(Warden::licensed);

@@ -20,14 +20,11 @@ use tokio::{
 };
 use tracing::debug_span;
 
-use super::discovery::Scout;
-use crate::{
-    cluster::{
-        discovery::{Boxed, Found},
-        warnings::Offence,
-    },
-    hub::clock,
+use super::{
+    discovery::{DynDiscover, Scout},
+    warnings::Offence,
 };
+use crate::hub::clock;
 
 pub(crate) use seed::{InvalidSeed, Seed};
 
@@ -35,7 +32,7 @@ pub(crate) use seed::{InvalidSeed, Seed};
 #[derive(Clone)]
 pub(crate) enum Source {
     Seed(Seed),
-    Own(Arc<dyn Boxed>),
+    Own(Arc<dyn DynDiscover>),
 }
 
 /// The addresses of a name, each with port 0.
@@ -47,11 +44,7 @@ pub(super) type Resolver = fn(String) -> Addresses;
 /// Starts to look up each of the sources, until the node ends.
 ///
 /// A node that is alone looks often. A node with peers looks now and then, in case the cluster is split.
-pub(crate) fn start(sources: Vec<Source>, scout: &Scout) {
-    start_with(system, sources, scout);
-}
-
-fn start_with(resolver: Resolver, sources: Vec<Source>, scout: &Scout) {
+pub(super) fn start(resolver: Resolver, sources: Vec<Source>, scout: &Scout) {
     for source in sources {
         scout.tasks.spawn(debug_span!("seed", %source), run(source, resolver, scout.clone()));
     }
@@ -59,17 +52,13 @@ fn start_with(resolver: Resolver, sources: Vec<Source>, scout: &Scout) {
 
 /// Looks up a name with the system's resolver.
 pub(super) fn system(host: String) -> Addresses {
-    Box::pin(async move {
-        let found = lookup_host((&*host, 0)).await?;
-        Ok(found.collect())
-    })
+    Box::pin(async move { Ok(lookup_host((&*host, 0)).await?.collect()) })
 }
 
 async fn run(source: Source, resolver: Resolver, scout: Scout) {
     let (tasks, mut members) = (scout.tasks.clone(), scout.members.clone());
     let mut pace = Pace::new(clock::now());
     loop {
-        let due = pace.poll_timeout();
         tokio::select! {
             biased;
             () = tasks.cancelled() => return,
@@ -80,7 +69,7 @@ async fn run(source: Source, resolver: Resolver, scout: Scout) {
                 }
                 Err(_) => return,
             },
-            () = sleep_until(due.into()) => {
+            () = sleep_until(pace.due.into()) => {
                 tokio::select! {
                     () = tasks.cancelled() => return,
                     () = look_up(&source, resolver, &scout) => pace.handle_looked_up(clock::now()),
@@ -91,32 +80,18 @@ async fn run(source: Source, resolver: Resolver, scout: Scout) {
 }
 
 async fn look_up(source: &Source, resolver: Resolver, scout: &Scout) {
-    let found = timeout(source.patience(), source.addrs(resolver)).await;
+    let found = match source {
+        Source::Seed(seed) => timeout(RESOLVER_PATIENCE, addrs_of(seed, resolver)).await,
+        Source::Own(own) => timeout(OWN_PATIENCE, Arc::clone(own).addresses()).await,
+    };
     match found.map_err(Into::into).flatten() {
         Ok(found) => found.into_iter().take(MAX_ADDRS).for_each(|addr| scout.tell(addr)),
         Err(error) => scout.warnings.note(Offence::Lookup, source, error),
     }
 }
 
-impl Source {
-    fn addrs(&self, resolver: Resolver) -> Found {
-        match self {
-            Self::Seed(seed) => Box::pin(addrs_of(seed.clone(), resolver)),
-            Self::Own(own) => Arc::clone(own).addresses(),
-        }
-    }
-
-    /// Returns how long a lookup may take.
-    const fn patience(&self) -> Duration {
-        match self {
-            Self::Seed(_) => RESOLVER_PATIENCE,
-            Self::Own(_) => OWN_PATIENCE,
-        }
-    }
-}
-
 async fn addrs_of(
-    seed: Seed,
+    seed: &Seed,
     resolver: Resolver,
 ) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
     let found = resolver(seed.host().to_owned()).await?;
@@ -163,10 +138,6 @@ impl Pace {
                 self.due = self.due.min(now + self.pause(now));
             }
         }
-    }
-
-    fn poll_timeout(&self) -> Instant {
-        self.due
     }
 
     fn pause(&self, now: Instant) -> Duration {
@@ -238,13 +209,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_name_server_that_is_down_delays_only_its_seed() {
         let (scout, mut heard, _members) = Scout::for_tests();
-        let start = clock::now();
-        start_with(names, vec![seed("slow:7"), seed("127.0.0.9:7")], &scout);
+        let began = clock::now();
+        start(names, vec![seed("slow:7"), seed("127.0.0.9:7")], &scout);
         let mut sighting = async || heard.recv().await.expect("the tasks run").addr.to_string();
         assert_eq!(sighting().await, "127.0.0.9:7");
-        assert_eq!(clock::now(), start, "the other seed does not wait");
+        assert_eq!(clock::now(), began, "the other seed does not wait");
         while sighting().await != "127.0.0.7:7" {}
-        assert!(clock::now() - start < RESOLVER_PATIENCE);
+        assert!(clock::now() - began < RESOLVER_PATIENCE);
     }
 
     #[tokio::test]
@@ -262,7 +233,7 @@ mod tests {
             ("127.0.0.8", &["127.0.0.8:5701", "127.0.0.8:5702", "127.0.0.8:5703"]),
         ] {
             let (scout, mut heard, _members) = Scout::for_tests();
-            start_with(names, vec![seed("no-such-host"), seed(text)], &scout);
+            start(names, vec![seed("no-such-host"), seed(text)], &scout);
             for addr in addrs.repeat(2) {
                 assert_eq!(next(&mut heard).await, addr);
             }
@@ -283,7 +254,7 @@ mod tests {
             }
         }
         let (scout, mut heard, _members) = Scout::for_tests();
-        start(vec![Source::Own(Arc::new(Own(0.into())))], &scout);
+        start(names, vec![Source::Own(Arc::new(Own(0.into())))], &scout);
         for addr in ["127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:3", "127.0.0.1:3"] {
             assert_eq!(next(&mut heard).await, addr);
         }
@@ -295,7 +266,7 @@ mod tests {
         let mut pace = Pace::new(start);
         let mut at = Vec::new();
         for _ in 0..13 {
-            let due = pace.poll_timeout();
+            let due = pace.due;
             at.push((due - start).as_secs());
             pace.handle_looked_up(due);
         }
@@ -308,11 +279,11 @@ mod tests {
         let mut pace = Pace::new(start);
         pace.handle_peer(true, start);
         pace.handle_looked_up(start);
-        assert_eq!(pace.poll_timeout(), start + WITH_PEERS);
+        assert_eq!(pace.due, start + WITH_PEERS);
         let lost = start + Duration::from_secs(30);
         pace.handle_peer(false, lost);
-        assert_eq!(pace.poll_timeout(), lost + EAGER);
+        assert_eq!(pace.due, lost + EAGER);
         pace.handle_peer(false, lost + EAGER);
-        assert_eq!(pace.poll_timeout(), lost + EAGER);
+        assert_eq!(pace.due, lost + EAGER);
     }
 }

@@ -59,17 +59,17 @@ impl Sockets {
         let own = Arc::new(open_own(interfaces == Interfaces::Loopback)?);
         let (heard, spoken) = (Arc::clone(&group), Arc::clone(&own));
         let mut system = System { interfaces, group, own, joined: BTreeSet::new() };
-        system.look_around()?;
+        system.rescan()?;
         Ok(Self { group: heard, own: spoken, system: Some(system) })
     }
 
     /// Uses the interfaces that there are now.
-    pub(super) fn look_around(&mut self) -> io::Result<()> {
-        self.system.as_mut().map_or(Ok(()), System::look_around)
+    pub(super) fn rescan(&mut self) -> io::Result<()> {
+        self.system.as_mut().map_or(Ok(()), System::rescan)
     }
 
     /// Returns whether there is an interface to send on.
-    pub(super) fn reach_somebody(&self) -> bool {
+    pub(super) fn has_interface(&self) -> bool {
         self.system.as_ref().is_none_or(|system| !system.joined.is_empty())
     }
 
@@ -94,28 +94,28 @@ impl Sockets {
     }
 
     /// Sends a datagram to all nodes, from each interface. What the system does not take at once is lost.
-    pub(super) fn say(&self, datagram: &[u8]) -> io::Result<()> {
+    pub(super) fn broadcast(&self, datagram: &[u8]) -> io::Result<()> {
         let Some(system) = &self.system else {
-            return self.say_to(datagram, to_group());
+            return self.send_to(datagram, to_group());
         };
-        let mut said = Ok(());
+        let mut result = Ok(());
         for addr in &system.joined {
             let from_there = SockRef::from(&*system.own).set_multicast_if_v4(addr);
-            if let Err(error) = from_there.and_then(|()| self.say_to(datagram, to_group())) {
-                said = Err(error);
+            if let Err(error) = from_there.and_then(|()| self.send_to(datagram, to_group())) {
+                result = Err(error);
             }
         }
-        said
+        result
     }
 
     /// Sends a datagram to one node.
-    pub(super) fn say_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+    pub(super) fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         self.own.send_to(datagram, to)
     }
 }
 
 impl System {
-    fn look_around(&mut self) -> io::Result<()> {
+    fn rescan(&mut self) -> io::Result<()> {
         let found = self.interfaces.addrs()?;
         self.joined.retain(|addr| found.contains(addr));
         for addr in found {

@@ -43,8 +43,8 @@ pub(crate) fn start(
     }
     let opened = Sockets::open(interfaces.clone(), scout.network.as_deref());
     match &opened {
-        Ok(sockets) if !sockets.reach_somebody() => {
-            warn!(every = ?LOOK_AROUND_EVERY, "no interface for beacons; checking again later");
+        Ok(sockets) if !sockets.has_interface() => {
+            warn!(every = ?RESCAN_EVERY, "no interface for beacons; checking again later");
         }
         Ok(_) => {}
         // For example, another program may use the port for a while.
@@ -85,7 +85,7 @@ struct Beacons {
     keys: Vec<Keys>,
     scout: Scout,
     sockets: Sockets,
-    look_around_at: Instant,
+    rescan_at: Instant,
     schedule: Schedule,
     answers: Answers,
     /// True once the node has logged that one on this machine has another cluster name or secret.
@@ -101,18 +101,8 @@ impl Beacons {
         sockets: Sockets,
     ) -> Self {
         let (now, answers) = (clock::now(), Answers::default());
-        let (schedule, look_around_at) = (Schedule::new(now), now + LOOK_AROUND_EVERY);
-        Self {
-            node,
-            addr,
-            keys,
-            scout,
-            sockets,
-            look_around_at,
-            schedule,
-            answers,
-            has_warned: false,
-        }
+        let (schedule, rescan_at) = (Schedule::new(now), now + RESCAN_EVERY);
+        Self { node, addr, keys, scout, sockets, rescan_at, schedule, answers, has_warned: false }
     }
 
     async fn run(mut self) {
@@ -135,25 +125,19 @@ impl Beacons {
                 () = sleep_until(due) => {}
             }
         }
-        self.say(Kind::Bye);
+        self.broadcast(Kind::Bye);
     }
 
     fn handle_datagram(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let beacon = match self.open(datagram) {
             Ok(beacon) => beacon,
-            Err(reason @ BeaconError::OtherCluster) => {
-                self.handle_neighbor(from, reason);
-                return;
-            }
+            Err(reason @ BeaconError::OtherCluster) => return self.handle_neighbor(from, reason),
             // A later version sent it.
             Err(reason @ (BeaconError::UnknownVersion(_) | BeaconError::UnknownKind(_))) => {
                 trace!(%from, %reason, "not a beacon for us");
                 return;
             }
-            Err(reason) => {
-                self.scout.warnings.note(Offence::Beacon, from, reason);
-                return;
-            }
+            Err(reason) => return self.scout.warnings.note(Offence::Beacon, from, reason),
         };
         if beacon.node == self.node {
             return;
@@ -193,46 +177,43 @@ impl Beacons {
     }
 
     fn send_what_is_due(&mut self, now: Instant) {
-        if self.look_around_at <= now {
-            self.look_around_at = now + LOOK_AROUND_EVERY;
-            if let Err(error) = self.sockets.look_around() {
+        if self.rescan_at <= now {
+            self.rescan_at = now + RESCAN_EVERY;
+            if let Err(error) = self.sockets.rescan() {
                 debug!(%error, "cannot list interfaces");
             }
         }
         while let Some(to) = self.answers.poll_transmit(now) {
-            let answer = self.beacon(Kind::Announce).seal(&self.keys[0]);
-            if let Err(error) = self.sockets.say_to(&answer, to) {
+            let answer = self.sealed(Kind::Announce);
+            if let Err(error) = self.sockets.send_to(&answer, to) {
                 debug!(%error, %to, "answer to a beacon not sent");
             }
         }
         if self.schedule.poll_timeout() <= now {
-            self.say(if self.is_looking() { Kind::Query } else { Kind::Announce });
+            let is_looking = self.schedule.is_young() || self.is_alone();
+            self.broadcast(if is_looking { Kind::Query } else { Kind::Announce });
             let dice = u16::from_le_bytes(random_bytes()) % 1000;
             self.schedule.handle_sent(dice.into(), now);
         }
     }
 
-    fn say(&self, kind: Kind) {
-        if let Err(error) = self.sockets.say(&self.beacon(kind).seal(&self.keys[0])) {
+    fn broadcast(&self, kind: Kind) {
+        if let Err(error) = self.sockets.broadcast(&self.sealed(kind)) {
             debug!(%error, ?kind, "beacon not sent");
         }
-    }
-
-    fn is_looking(&self) -> bool {
-        self.schedule.is_young() || self.is_alone()
     }
 
     fn is_alone(&self) -> bool {
         self.scout.members.borrow().keys().all(|node| *node == self.node)
     }
 
-    fn beacon(&self, kind: Kind) -> Beacon {
+    fn sealed(&self, kind: Kind) -> Vec<u8> {
         let ProtocolRange { min: proto_min, max: proto_max, .. } = ProtocolRange::OURS;
-        Beacon { kind, node: self.node, addr: self.addr, proto_min, proto_max }
+        Beacon { kind, node: self.node, addr: self.addr, proto_min, proto_max }.seal(&self.keys[0])
     }
 
     fn poll_timeout(&self) -> Instant {
-        let scheduled = self.schedule.poll_timeout().min(self.look_around_at);
+        let scheduled = self.schedule.poll_timeout().min(self.rescan_at);
         self.answers.poll_timeout().map_or(scheduled, |answer| answer.min(scheduled))
     }
 }
@@ -241,7 +222,7 @@ impl Beacons {
 const BUFFER_BYTES: usize = Beacon::MAX_BYTES + 1;
 
 /// How often the node checks which interfaces there are.
-const LOOK_AROUND_EVERY: Duration = Duration::from_secs(30);
+const RESCAN_EVERY: Duration = Duration::from_secs(30);
 
 /// How often the node tries to open the sockets, if it could not.
 const REOPEN_EVERY: Duration = Duration::from_secs(5);
@@ -336,7 +317,7 @@ mod tests {
         let (mut group, mut own) = ([0; BUFFER_BYTES], [0; BUFFER_BYTES]);
         let answered = async {
             loop {
-                asking.say(&query.seal(&keys)).unwrap();
+                asking.broadcast(&query.seal(&keys)).unwrap();
                 let quiet = Duration::from_millis(300);
                 let Ok(received) = timeout(quiet, asking.receive(&mut group, &mut own)).await
                 else {

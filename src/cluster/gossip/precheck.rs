@@ -27,16 +27,16 @@
 //! 3. Keys and values are short. Members have short names, and are few (see `roster::Known`). So digests
 //!    leave room for deltas, and every entry fits in one.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use bytes::Buf;
 use thiserror::Error;
 use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
 
-use crate::id::NodeId;
+use crate::{
+    cluster::address::{is_dialable, read_ip},
+    id::NodeId,
+};
 
 /// A member, as gossip names it.
 pub(super) type Member = (NodeId, SocketAddr);
@@ -83,7 +83,7 @@ impl Precheck {
             kind::ACK => self.check_delta(&mut reader, &mut named)?,
             unknown => return Err(Refusal::UnknownKind(unknown)),
         }
-        match reader.is_empty() {
+        match reader.0.is_empty() {
             true => Ok(named),
             false => Err(Refusal::Malformed),
         }
@@ -99,7 +99,7 @@ impl Precheck {
         for _ in 0..reader.u16()? {
             let member = read_member(reader)?;
             for _heartbeat_and_versions in 0..3 {
-                check_number(reader.u64()?)?;
+                reader.counter()?;
             }
             let claims = |(node, addr): Member| member.0 == node && member.1 != addr;
             if claims(self.own) || claims(from) {
@@ -123,7 +123,7 @@ impl Precheck {
         let operations = inflate(reader)?;
         let mut reader = Reader(&operations);
         let (mut last, mut seen) = (Last::None, BTreeSet::new());
-        while !reader.is_empty() {
+        while !reader.0.is_empty() {
             last = match (reader.u8()?, last) {
                 (operation::MEMBER, _) => {
                     let member = read_member(&mut reader)?;
@@ -133,8 +133,8 @@ impl Precheck {
                     if !seen.insert(member) {
                         return Err(Refusal::Malformed);
                     }
-                    check_number(reader.u64()?)?;
-                    check_number(reader.u64()?)?;
+                    reader.counter()?;
+                    reader.counter()?;
                     Last::Member
                 }
                 (operation::ENTRY, Last::Member) => Last::Entry(read_entry(&mut reader, 0)?),
@@ -142,7 +142,7 @@ impl Precheck {
                     Last::Entry(read_entry(&mut reader, version)?)
                 }
                 (operation::BARE_VERSION, Last::Member) => {
-                    check_number(reader.u64()?)?;
+                    reader.counter()?;
                     // Only another member may follow.
                     Last::None
                 }
@@ -166,11 +166,11 @@ fn read_member(reader: &mut Reader<'_>) -> Result<Member, Refusal> {
     let name = reader.text()?;
     let node: NodeId = name.parse().map_err(|_| Refusal::Malformed)?;
     let generation = reader.u64()?;
-    let addr = reader.addr()?;
-    let ip = addr.ip();
+    let ip = read_ip(&mut reader.0).ok_or(Refusal::Malformed)?;
+    let addr = SocketAddr::new(ip, reader.u16()?);
     // An id must be in its usual spelling, since chitchat compares the text.
     let sound = name == node.to_string() && generation == GENERATION;
-    match sound && !ip.is_unspecified() && !ip.is_multicast() && addr.port() != 0 {
+    match sound && is_dialable(addr) {
         true => Ok((node, addr)),
         false => Err(Refusal::Malformed),
     }
@@ -182,18 +182,12 @@ fn read_entry(reader: &mut Reader<'_>, version: u64) -> Result<u64, Refusal> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
         return Err(Refusal::Oversized);
     }
-    let next = reader.u64()?;
-    check_number(next)?;
+    let next = reader.counter()?;
     let status = reader.u8()?;
     match next > version && status <= 2 {
         true => Ok(next),
         false => Err(Refusal::Malformed),
     }
-}
-
-/// Checks a heartbeat or version. They count from one, and never get near the limit by counting.
-fn check_number(number: u64) -> Result<(), Refusal> {
-    if number <= MAX_NUMBER { Ok(()) } else { Err(Refusal::Absurd) }
 }
 
 /// Reads the blocks of a delta. A block is inflated only once it is known to stay small.
@@ -231,34 +225,26 @@ fn declared_length(frame: &[u8]) -> Option<usize> {
 
 /// Why a message is not passed to chitchat. It is as if the message had never arrived.
 ///
-/// All except [`Busy`](Self::Busy) are the peer's fault: that member is broken, or was broken into.
+/// All except [`Busy`](Self::Busy) are the peer's fault: that member is broken, or was broken into. Sending
+/// the message again helps only where a variant says so.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum Refusal {
-    /// Sending it again does not help.
     #[error("the message is too long for gossip")]
     TooLong,
-    /// Sending it again does not help.
     #[error("the message is not valid gossip")]
     Malformed,
-    /// Sending it again does not help.
     #[error("the message has the kind {0}, which this node does not know")]
     UnknownKind(u8),
-    /// Sending it again does not help.
     #[error("the message belongs to another cluster")]
     OtherCluster,
-    /// Sending it again does not help.
     #[error("the message does not name its sender")]
     Anonymous,
-    /// Sending it again does not help.
     #[error("the message gives this node, or its sender, another address")]
     Impostor,
-    /// Sending it again does not help.
     #[error("the message contains the state of this node itself")]
     AboutUs,
-    /// Sending it again does not help.
     #[error("the message contains an impossibly large number")]
     Absurd,
-    /// Sending it again does not help.
     #[error("the message, or a part of it, is too large")]
     Oversized,
     /// Sending it again helps once dead members have been forgotten, after some minutes.
@@ -316,44 +302,35 @@ mod block {
 
 /// The rest of a message that is still to be read. Every read checks that enough is left.
 #[derive(Debug)]
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(super) fn u8(&mut self) -> Result<u8, Refusal> {
+    fn u8(&mut self) -> Result<u8, Refusal> {
         self.0.try_get_u8().map_err(|_| Refusal::Malformed)
     }
 
-    pub(super) fn u16(&mut self) -> Result<u16, Refusal> {
+    fn u16(&mut self) -> Result<u16, Refusal> {
         self.0.try_get_u16_le().map_err(|_| Refusal::Malformed)
     }
 
-    pub(super) fn u64(&mut self) -> Result<u64, Refusal> {
+    fn u64(&mut self) -> Result<u64, Refusal> {
         self.0.try_get_u64_le().map_err(|_| Refusal::Malformed)
     }
 
-    pub(super) fn bytes(&mut self) -> Result<&'a [u8], Refusal> {
+    /// Reads a heartbeat or version. They count from one, and never get near the limit by counting.
+    fn counter(&mut self) -> Result<u64, Refusal> {
+        Some(self.u64()?).filter(|&number| number <= MAX_NUMBER).ok_or(Refusal::Absurd)
+    }
+
+    fn bytes(&mut self) -> Result<&'a [u8], Refusal> {
         let length = usize::from(self.u16()?);
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(Refusal::Malformed)?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    pub(super) fn text(&mut self) -> Result<&'a str, Refusal> {
+    fn text(&mut self) -> Result<&'a str, Refusal> {
         std::str::from_utf8(self.bytes()?).map_err(|_| Refusal::Malformed)
-    }
-
-    pub(super) fn addr(&mut self) -> Result<SocketAddr, Refusal> {
-        let short = |_| Refusal::Malformed;
-        let ip: IpAddr = match self.u8()? {
-            4 => self.0.try_get_u32().map_err(short)?.to_be_bytes().into(),
-            6 => self.0.try_get_u128().map_err(short)?.to_be_bytes().into(),
-            _ => return Err(Refusal::Malformed),
-        };
-        Ok(SocketAddr::new(ip, self.u16()?))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 
