@@ -63,10 +63,8 @@ impl Identity {
     /// The node shows a certificate of the first form, which all nodes accept that know any of the forms. It
     /// accepts those nodes, and nodes that have one of `others`.
     pub(crate) fn derive(forms: &[Keys], others: &[Keys]) -> Result<Self, IdentityError> {
-        let mut authorities = Vec::new();
-        for keys in forms.iter().chain(others) {
-            authorities.push(authority(keys)?.1);
-        }
+        let authorities = forms.iter().chain(others).map(|keys| Ok(authority(keys)?.1));
+        let authorities = authorities.collect::<Result<_, IdentityError>>()?;
         let (first, forms) = forms.split_first().ok_or(IdentityError::Empty)?;
         let (issuer, _) = authority(first)?;
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
@@ -372,10 +370,7 @@ impl Binding {
 }
 
 fn fingerprint(public_key: &[u8]) -> NodeId {
-    let mut context = digest::Context::new(&digest::SHA256);
-    context.update(FINGERPRINT);
-    context.update(public_key);
-    let digest = context.finish();
+    let digest = digest::digest(&digest::SHA256, &[FINGERPRINT, public_key].concat());
     let first = digest.as_ref().first_chunk().expect("a digest has 32 bytes");
     NodeId::from_bits(u64::from_be_bytes(*first))
 }

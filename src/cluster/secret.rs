@@ -9,7 +9,7 @@ mod place;
 
 use std::{
     fmt,
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, DirBuilder, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -50,6 +50,46 @@ impl Secret {
         }
     }
 
+    /// Derives the secret of `cluster` from a passphrase, with Argon2id.
+    ///
+    /// This takes 64 MiB of memory and a fraction of a second, and so does every guess of an attacker.
+    pub(crate) fn from_passphrase(passphrase: &str, cluster: &str) -> Result<Self, InvalidSecret> {
+        if passphrase.len() < MIN_PASSPHRASE_BYTES {
+            return Err(InvalidSecret::ShortPassphrase { bytes: passphrase.len() });
+        }
+        let params = Params::new(MEMORY_KIB, PASSES, LANES, Some(Self::NEW_BYTES));
+        let params = params.expect("these costs are within the limits");
+        // All nodes must derive the same secret, so only the cluster's name can make the salt unique.
+        let salt = digest::digest(&digest::SHA256, &[SALT, cluster.as_bytes()].concat());
+        let mut secret = vec![0; Self::NEW_BYTES];
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+            .hash_password_into(passphrase.as_bytes(), salt.as_ref(), &mut secret)
+            .map_err(|_| InvalidSecret::TooLong)?;
+        Self::from_bytes(secret)
+    }
+
+    /// Returns this secret first, then the others that its text becomes with or without a line end, a byte
+    /// order mark or white space around it. Random bytes are not text, and have no other form.
+    ///
+    /// All bytes of a file are the secret, so `printf %s S` and `echo S` write two different ones. To people they
+    /// are the same. So a node keeps the secret that it was given, and knows the others that the same text could
+    /// have become. It accepts nodes that have one of those, and they accept it (see
+    /// [`Identity`](crate::cluster::identity::Identity)).
+    pub(crate) fn forms(self) -> Vec<Self> {
+        let text = decode(&self.0).filter(|text| text.chars().all(is_written));
+        let text = text.map(|text| text.trim_matches(is_blank).replace("\r\n", "\n"));
+        let mut forms = vec![self];
+        let text = text.unwrap_or_default();
+        for form in [text.clone(), format!("{text}\n"), text.replace('\n', "\r\n") + "\r\n"] {
+            if let Ok(form) = Self::from_bytes(form.into())
+                && !forms.contains(&form)
+            {
+                forms.push(form);
+            }
+        }
+        forms
+    }
+
     /// Returns the secret in the file at `path`. If the file is missing, it is created with a new secret.
     ///
     /// The whole file is the secret, including a line end. See [`forms`](Self::forms).
@@ -60,7 +100,7 @@ impl Secret {
     /// Returns the secret in the file at `path`. If the file is missing, it is created with this secret.
     fn load_or_store(path: &Path, secret: &Self) -> Result<Self, SecretError> {
         match Self::load(path) {
-            Err(error) if error.is_missing() => {
+            Err(SecretError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 secret.store(path)?;
                 Self::load(path)
             }
@@ -115,8 +155,7 @@ impl Secret {
 
     /// Writes the secret to a file that must not exist.
     fn write_new(&self, path: &Path) -> io::Result<()> {
-        let mut file: File =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(&self.0)?;
         file.sync_all()
     }
@@ -138,15 +177,9 @@ pub(crate) enum InvalidSecret {
     #[error("it has more than 1,024 bytes, so this is probably some other file")]
     TooLong,
     #[error("it has {bytes} bytes, and a passphrase needs at least 12")]
-    ShortPassphrase {
-        /// How many there are.
-        bytes: usize,
-    },
+    ShortPassphrase { bytes: usize },
     #[error("it has {bytes} bytes, and needs at least 16 random ones")]
-    TooShort {
-        /// How many there are.
-        bytes: usize,
-    },
+    TooShort { bytes: usize },
 }
 
 /// Why there is no secret. The node was not started, and no secret was changed.
@@ -154,12 +187,7 @@ pub(crate) enum InvalidSecret {
 pub(crate) enum SecretError {
     /// Trying again does not help.
     #[error("the secret in {} is invalid", path.display())]
-    Invalid {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: InvalidSecret,
-    },
+    Invalid { path: PathBuf, source: InvalidSecret },
     /// Trying again helps once HOME is set, or a secret or its path is configured.
     #[error(
         "this user has no home directory to keep a secret in: set HOME, or give the node a secret"
@@ -167,66 +195,21 @@ pub(crate) enum SecretError {
     NoHome,
     /// Trying again does not help.
     #[error("{} is not a regular file, so it cannot hold a secret", path.display())]
-    NotAFile {
-        /// The path.
-        path: PathBuf,
-    },
+    NotAFile { path: PathBuf },
     /// Trying again helps once only the user that runs the node can use the file. Others may know the
     /// secret by now.
     #[error("{} is not private", path.display())]
-    Exposed {
-        /// The file.
-        path: PathBuf,
-        /// The reason, and what helps.
-        source: Exposure,
-    },
+    Exposed { path: PathBuf, source: Exposure },
     /// Trying again helps once the file can be read.
     #[error("cannot read the secret in {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// Trying again helps once its directory can be written.
     #[error("{} does not exist, and a new secret cannot be stored there (is the directory writable?)", path.display())]
-    Create {
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
-}
-
-impl SecretError {
-    /// Returns whether there is no such file.
-    fn is_missing(&self) -> bool {
-        matches!(self, Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound)
-    }
-}
-
-impl Secret {
-    /// Derives the secret of `cluster` from a passphrase, with Argon2id.
-    ///
-    /// This takes 64 MiB of memory and a fraction of a second, and so does every guess of an attacker.
-    pub(crate) fn from_passphrase(passphrase: &str, cluster: &str) -> Result<Self, InvalidSecret> {
-        if passphrase.len() < MIN_BYTES {
-            return Err(InvalidSecret::ShortPassphrase { bytes: passphrase.len() });
-        }
-        let params = Params::new(MEMORY_KIB, PASSES, LANES, Some(Self::NEW_BYTES));
-        let params = params.expect("these costs are within the limits");
-        // All nodes must derive the same secret, so only the cluster's name can make the salt unique.
-        let salt = digest::digest(&digest::SHA256, &[SALT, cluster.as_bytes()].concat());
-        let mut secret = vec![0; Self::NEW_BYTES];
-        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into(passphrase.as_bytes(), salt.as_ref(), &mut secret)
-            .map_err(|_| InvalidSecret::TooLong)?;
-        Self::from_bytes(secret)
-    }
+    Create { path: PathBuf, source: io::Error },
 }
 
 /// The shortest passphrase, in bytes.
-const MIN_BYTES: usize = 12;
+const MIN_PASSPHRASE_BYTES: usize = 12;
 
 /// The costs that RFC 9106 recommends where memory is scarce (section 4).
 const MEMORY_KIB: u32 = 64 << 10;
@@ -235,31 +218,7 @@ const LANES: u32 = 4;
 
 const SALT: &[u8] = b"exosphere/v1 passphrase\0";
 
-impl Secret {
-    /// Returns this secret first, then the others that its text becomes with or without a line end, a byte
-    /// order mark or white space around it. Random bytes are not text, and have no other form.
-    pub(crate) fn forms(self) -> Vec<Self> {
-        let text = decode(&self.0).filter(|text| text.chars().all(is_written));
-        let text = text.map(|text| text.trim_matches(is_blank).replace("\r\n", "\n"));
-        let mut forms = vec![self];
-        let text = text.unwrap_or_default();
-        for form in [text.clone(), format!("{text}\n"), text.replace('\n', "\r\n") + "\r\n"] {
-            if let Ok(form) = Self::from_bytes(form.into())
-                && !forms.contains(&form)
-            {
-                forms.push(form);
-            }
-        }
-        forms
-    }
-}
-
 /// Returns whether a person may have written the character, with an editor or in a shell.
-///
-/// All bytes of a file are the secret, so `printf %s S` and `echo S` write two different ones. To people they
-/// are the same. So a node keeps the secret that it was given, and knows the others that the same text could
-/// have become. It accepts nodes that have one of those, and they accept it (see
-/// [`Identity`](crate::cluster::identity::Identity)).
 fn is_written(c: char) -> bool {
     !c.is_control() || matches!(c, '\n' | '\r' | '\t')
 }

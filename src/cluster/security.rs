@@ -41,14 +41,18 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone)]
-pub struct Security(Kind);
+#[derive(Clone, Default)]
+pub struct Security(Mode);
 
-#[derive(Clone)]
-enum Kind {
+#[derive(Clone, Default)]
+enum Mode {
+    #[default]
     Auto,
     Secrets(Vec<Source>),
-    Pki { files: PkiFiles, sealing: Vec<Source> },
+    Pki {
+        files: PkiFiles,
+        sealing: Vec<Source>,
+    },
     Mixed(Mixed),
 }
 
@@ -64,9 +68,9 @@ impl Security {
     /// Returns the kind of security, in one word.
     pub(crate) fn name(&self) -> &'static str {
         match &self.0 {
-            Kind::Auto => "auto",
-            Kind::Secrets(_) => "secret",
-            Kind::Pki { .. } | Kind::Mixed(_) => "pki",
+            Mode::Auto => "auto",
+            Mode::Secrets(_) => "secret",
+            Mode::Pki { .. } | Mode::Mixed(_) => "pki",
         }
     }
 
@@ -76,13 +80,13 @@ impl Security {
     /// it is missing. Any secret that an earlier version has left in `$XDG_RUNTIME_DIR/exosphere` is used as
     /// well. No other machine knows the secret, so a node that others can reach does not start with it.
     pub fn auto() -> Self {
-        Self(Kind::Auto)
+        Self(Mode::Auto)
     }
 
     /// Uses a secret that all nodes are given: 16 to 1,024 bytes. They must be random, since anyone who dials
     /// a node gets its certificate, and can test guesses against that.
     pub fn secret(secret: impl Into<Vec<u8>>) -> Self {
-        Self(Kind::Secrets(vec![Source::Bytes(secret.into())]))
+        Self(Mode::Secrets(vec![Source::Bytes(secret.into())]))
     }
 
     /// Uses the secret in a file. If the file is missing, the node creates it with a new secret.
@@ -91,7 +95,7 @@ impl Security {
     /// read-only mount, are how orchestrators hand over secrets: the node uses them, and logs a warning if
     /// everybody can read them.
     pub fn secret_file(path: impl Into<PathBuf>) -> Self {
-        Self(Kind::Secrets(vec![Source::File(path.into())]))
+        Self(Mode::Secrets(vec![Source::File(path.into())]))
     }
 
     /// Uses a passphrase that all nodes are given, and that a person has chosen: at least 12 bytes.
@@ -99,7 +103,7 @@ impl Security {
     /// Argon2id stretches it (64 MiB of memory, 3 passes, 4 lanes), which takes a fraction of a second when
     /// the node starts. A good passphrase is still weaker than random bytes.
     pub fn passphrase(passphrase: impl Into<String>) -> Self {
-        Self(Kind::Secrets(vec![Source::Passphrase(passphrase.into())]))
+        Self(Mode::Secrets(vec![Source::Passphrase(passphrase.into())]))
     }
 
     /// Uses certificates of your own authority, in PEM files. `authorities` has the authorities whose nodes
@@ -118,8 +122,12 @@ impl Security {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        let files = PkiFiles::new(authorities.into(), certificate.into(), key.into());
-        Self(Kind::Pki { files, sealing: Vec::new() })
+        let files = PkiFiles {
+            authorities: authorities.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        };
+        Self(Mode::Pki { files, sealing: Vec::new() })
     }
 
     /// Also accepts nodes that have the secret of `other`, so that a secret can be changed while the
@@ -130,11 +138,11 @@ impl Security {
     #[must_use]
     pub fn accepting(self, other: Self) -> Self {
         match (self.0, other.0) {
-            (Kind::Secrets(mut own), Kind::Secrets(others)) => {
+            (Mode::Secrets(mut own), Mode::Secrets(others)) => {
                 own.extend(others);
-                Self(Kind::Secrets(own))
+                Self(Mode::Secrets(own))
             }
-            _ => Self(Kind::Mixed(Mixed::Accepting)),
+            _ => Self(Mode::Mixed(Mixed::Accepting)),
         }
     }
 
@@ -144,48 +152,42 @@ impl Security {
     #[must_use]
     pub fn sealing(self, secret: Self) -> Self {
         match (self.0, secret.0) {
-            (Kind::Pki { files, .. }, Kind::Secrets(sealing)) => Self(Kind::Pki { files, sealing }),
-            _ => Self(Kind::Mixed(Mixed::Sealing)),
+            (Mode::Pki { files, .. }, Mode::Secrets(sealing)) => Self(Mode::Pki { files, sealing }),
+            _ => Self(Mode::Mixed(Mixed::Sealing)),
         }
     }
 
     /// Returns whether nodes of other machines can have the same credentials.
     pub(crate) fn is_shared(&self) -> bool {
-        !matches!(self.0, Kind::Auto)
+        !matches!(self.0, Mode::Auto)
     }
 
     /// Reads the files and derives the keys. It may block for a second.
     pub(crate) fn load(&self, cluster: &str) -> Result<Credentials, SecurityError> {
         match &self.0 {
-            Kind::Auto => {
+            Mode::Auto => {
                 let secrets = Secret::of_user(cluster)?;
                 let forms = secrets.into_iter().flat_map(Secret::forms).collect();
                 Credentials::of_secrets(&[forms], cluster)
             }
-            Kind::Secrets(sources) => {
+            Mode::Secrets(sources) => {
                 Credentials::of_secrets(&load_all(sources, cluster)?, cluster)
             }
-            Kind::Pki { files, sealing } => {
+            Mode::Pki { files, sealing } => {
                 Credentials::of_files(files, &load_all(sealing, cluster)?, cluster)
             }
-            Kind::Mixed(mixed) => Err((*mixed).into()),
+            Mode::Mixed(mixed) => Err((*mixed).into()),
         }
-    }
-}
-
-impl Default for Security {
-    fn default() -> Self {
-        Self::auto()
     }
 }
 
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Auto => f.write_str("Security::auto()"),
-            Kind::Secrets(secrets) => write!(f, "Security of {} secrets", secrets.len()),
-            Kind::Pki { files, .. } => f.debug_tuple("Security").field(files).finish(),
-            Kind::Mixed(mixed) => f.debug_tuple("Security").field(mixed).finish(),
+            Mode::Auto => f.write_str("Security::auto()"),
+            Mode::Secrets(secrets) => write!(f, "Security of {} secrets", secrets.len()),
+            Mode::Pki { files, .. } => f.debug_tuple("Security").field(files).finish(),
+            Mode::Mixed(mixed) => f.debug_tuple("Security").field(mixed).finish(),
         }
     }
 }
@@ -242,10 +244,7 @@ pub(crate) enum SecurityError {
     Secret(#[from] SecretError),
     /// Trying again does not help.
     #[error("there are {count} secrets, but a node may have only {MAX_SECRETS}")]
-    TooMany {
-        /// How many were given.
-        count: usize,
-    },
+    TooMany { count: usize },
 }
 
 /// How many secrets a node may have: the one that it shows, and those that it accepts during a change.
@@ -303,10 +302,6 @@ pub(crate) struct PkiFiles {
 }
 
 impl PkiFiles {
-    fn new(authorities: PathBuf, certificate: PathBuf, key: PathBuf) -> Self {
-        Self { authorities, certificate, key }
-    }
-
     /// Reads the files, and checks that a node of `cluster` can use them today.
     pub(crate) fn load(&self, cluster: &str) -> Result<Identity, PkiError> {
         let unread = |path: &Path| {
@@ -338,20 +333,10 @@ pub(crate) enum PkiError {
     Made(#[source] IdentityError),
     /// Trying again helps once the file has changed.
     #[error("cannot read the certificate or key in {}", path.display())]
-    Pem {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: PemError,
-    },
+    Pem { path: PathBuf, source: PemError },
     /// Trying again helps with another certificate.
     #[error("no node of this cluster would accept the certificate in {}", path.display())]
-    Unfit {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: IdentityError,
-    },
+    Unfit { path: PathBuf, source: IdentityError },
 }
 
 #[cfg(test)]

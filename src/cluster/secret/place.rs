@@ -8,12 +8,12 @@
 use std::{
     env,
     error::Error,
-    fmt::Write as _,
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
 use rustix::process::geteuid;
 use tracing::{debug, warn};
@@ -22,7 +22,7 @@ use super::{Secret, SecretError, hex};
 
 /// The directories that may hold the secret of a user.
 #[derive(Debug, Default)]
-struct Places {
+struct UserDirs {
     state: Option<PathBuf>,
     /// The directory in which earlier versions look first.
     runtime: Option<PathBuf>,
@@ -32,11 +32,11 @@ impl Secret {
     /// Returns the secret that all nodes of this user have for `cluster`, and creates it if there is none.
     /// There may be two secrets. Then the first one is that of earlier versions.
     pub(crate) fn of_user(cluster: &str) -> Result<Vec<Self>, SecretError> {
-        Places::of_user().load(&file_name(cluster))
+        UserDirs::of_user().load(&file_name(cluster))
     }
 }
 
-impl Places {
+impl UserDirs {
     fn of_user() -> Self {
         let user = geteuid().as_raw();
         let usual = || Some(PathBuf::from(format!("/run/user/{user}"))).filter(|dir| dir.is_dir());
@@ -65,23 +65,16 @@ impl Places {
         match (earlier, kept, runtime) {
             (Some(earlier), Ok(kept), _) if earlier == kept => Ok(vec![kept]),
             (Some(earlier), Ok(kept), _) => Ok(vec![earlier, kept]),
-            (Some(earlier), Err(error), _) => {
-                warn_of_loss(&error);
-                Ok(vec![earlier])
-            }
             (None, Ok(kept), Some(path)) => Ok(share(kept, &path)),
             (None, Ok(kept), None) => Ok(vec![kept]),
-            (None, Err(error), Some(path)) => {
-                warn_of_loss(&error);
-                Ok(vec![Secret::load_or_create(&path)?])
+            (earlier, Err(error), Some(path)) => {
+                let error: &dyn Error = &error;
+                warn!(error, "the cluster secret will be lost when this user logs out");
+                Ok(vec![earlier.map_or_else(|| Secret::load_or_create(&path), Ok)?])
             }
-            (None, Err(error), None) => Err(error),
+            (_, Err(error), None) => Err(error),
         }
     }
-}
-
-fn warn_of_loss(error: &(dyn Error + 'static)) {
-    warn!(error, "the cluster secret will be lost when this user logs out");
 }
 
 /// Stores a secret where earlier versions look for it. If one of them has just made another secret there,
@@ -117,14 +110,8 @@ fn file_name(cluster: &str) -> String {
 
 /// Encodes a name in letters, digits, `-` and `_`. Any other byte becomes `%` and two digits.
 pub(crate) fn encode(name: &str) -> String {
-    let mut encoded = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => encoded.push(byte.into()),
-            _ => write!(encoded, "%{byte:02X}").expect("writing to a string never fails"),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 /// The longest encoded name that is used in full.
@@ -172,7 +159,7 @@ mod tests {
     }
 
     fn load(state: Option<PathBuf>, runtime: Option<PathBuf>) -> Vec<Secret> {
-        Places { state, runtime }.load("chat.secret").unwrap()
+        UserDirs { state, runtime }.load("chat.secret").unwrap()
     }
 
     #[test]
@@ -222,7 +209,7 @@ mod tests {
         let missing = [None, Some("/proc/no-such-home".into())];
         let [first, second] = missing.map(|state| load(state, Some(user.runtime())));
         assert_eq!(first, second);
-        let nowhere = Places::default().load("chat.secret").unwrap_err();
+        let nowhere = UserDirs::default().load("chat.secret").unwrap_err();
         assert!(matches!(nowhere, SecretError::NoHome), "{nowhere}");
     }
 
