@@ -81,7 +81,8 @@ fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::E
 pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let prefix = &task.plan.place;
     let patterns = [format!("{prefix}#*"), format!("{prefix}-request#*")];
-    let (sink, mut messages) = redis.subscriber_to_patterns(&patterns).await?.split();
+    let (mut sink, mut messages) = in_time(redis.subscriber()).await?.split();
+    in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
     task.handle_connected();
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
     let receiving = async {

@@ -23,8 +23,8 @@ use thiserror::Error;
 pub(super) use line::Plane;
 pub use line::{Datagram, Datagrams};
 
-/// The error of a [`Carrier`], of any type.
-type Failure = Box<dyn Error + Send + Sync>;
+/// The error of a [`Carrier`] or of a broker's client, of any type.
+pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 /// A broker through which the nodes of a cluster reach and find each other: see
 /// [`Builder::backplane`](crate::Builder::backplane).
@@ -38,12 +38,12 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// # drop(builder);
 /// ```
 #[derive(Clone)]
-pub struct Backplane(Kind);
+pub struct Backplane(Broker);
 
 #[derive(Clone)]
-enum Kind {
+enum Broker {
     Url(String),
-    Own(Arc<dyn Boxed>),
+    Own(Arc<dyn DynCarrier>),
 }
 
 impl Backplane {
@@ -58,19 +58,19 @@ impl Backplane {
     /// TLS, and trust the authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names.
     /// Several servers of one NATS cluster are separated by commas.
     pub fn url(url: impl Into<String>) -> Self {
-        Self(Kind::Url(url.into()))
+        Self(Broker::Url(url.into()))
     }
 
     /// Uses a broker with your own [`Carrier`].
     pub fn own(carrier: impl Carrier) -> Self {
-        Self(Kind::Own(Arc::new(carrier)))
+        Self(Broker::Own(Arc::new(carrier)))
     }
 
     /// Returns what carries datagrams. It connects to nothing yet.
-    fn carrier(&self) -> Result<Arc<dyn Boxed>, BackplaneError> {
+    fn carrier(&self) -> Result<Arc<dyn DynCarrier>, BackplaneError> {
         let url = match &self.0 {
-            Kind::Own(own) => return Ok(Arc::clone(own)),
-            Kind::Url(url) => url,
+            Broker::Own(own) => return Ok(Arc::clone(own)),
+            Broker::Url(url) => url,
         };
         match url.split_once("://").map_or("", |(scheme, _)| scheme) {
             #[cfg(feature = "nats")]
@@ -89,7 +89,7 @@ impl Backplane {
 
     /// Returns whether only nodes of this machine can use the broker, as far as its URL shows.
     fn is_local(&self) -> bool {
-        let Kind::Url(url) = &self.0 else { return false };
+        let Broker::Url(url) = &self.0 else { return false };
         // Only NATS has several servers. A password of Redis can have a comma.
         let servers: Vec<_> = match url.starts_with("redis") {
             true => vec![url.as_str()],
@@ -97,7 +97,7 @@ impl Backplane {
         };
         servers.into_iter().all(|server| {
             let place = server.rsplit_once('@').map_or(server, |(_, place)| place);
-            let place = place_of(place);
+            let place = host_and_port(place);
             let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
             let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
             host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
@@ -109,18 +109,18 @@ impl Backplane {
 ///
 /// Leaves out everything that can belong to a password, however that is written. So it can miss a server that
 /// comes before one with a password.
-fn places(url: &str) -> Vec<&str> {
+fn hosts(url: &str) -> Vec<&str> {
     let parts: Vec<_> = url.split('@').collect();
     let (last, before) = parts.split_last().expect("a text has at least one part");
     // Between two passwords, only what comes before the next URL is a host.
     let next_url =
         |part: &str| [",nats://", ",tls://"].iter().filter_map(|url| part.find(url)).min();
     let between = before.iter().skip(1).filter_map(|part| Some(&part[..next_url(part)?]));
-    between.chain([*last]).flat_map(|hosts| hosts.split(',')).map(place_of).collect()
+    between.chain([*last]).flat_map(|hosts| hosts.split(',')).map(host_and_port).collect()
 }
 
 /// Returns the host and port of a URL without user and password.
-fn place_of(url: &str) -> &str {
+fn host_and_port(url: &str) -> &str {
     let place = url.split_once("://").map_or(url, |(_, place)| place);
     place.split(['/', '?', '#']).next().unwrap_or_default()
 }
@@ -141,11 +141,11 @@ impl From<String> for Backplane {
 impl fmt::Display for Backplane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Own(_) => f.write_str("the application's own carrier"),
-            Kind::Url(url) => {
+            Broker::Own(_) => f.write_str("the application's own carrier"),
+            Broker::Url(url) => {
                 let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
                 let scheme = if scheme.contains([':', '@']) { "" } else { scheme };
-                write!(f, "{scheme}://{}", places(url).join(","))
+                write!(f, "{scheme}://{}", hosts(url).join(","))
             }
         }
     }
@@ -217,19 +217,15 @@ pub trait Carrier: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send;
 }
 
+type Carrying<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
+
 /// A [`Carrier`] of any type.
-trait Boxed: Send + Sync {
-    fn carry<'a>(
-        &'a self,
-        line: &'a mut Datagrams,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
+trait DynCarrier: Send + Sync {
+    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> Carrying<'a>;
 }
 
-impl<C: Carrier> Boxed for C {
-    fn carry<'a>(
-        &'a self,
-        line: &'a mut Datagrams,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>> {
+impl<C: Carrier> DynCarrier for C {
+    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> Carrying<'a> {
         Box::pin(Carrier::carry(self, line))
     }
 }

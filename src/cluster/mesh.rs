@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use quinn::Endpoint;
 use thiserror::Error;
 use tokio::sync::{broadcast, mpsc, watch};
+use tokio_util::sync::DropGuard;
 use tracing::{Span, debug, info, info_span, warn};
 
 use super::{
@@ -42,7 +43,6 @@ use super::{
     security::{Credentials, PkiError, PkiFiles, SecurityError},
     seeds::{self, InvalidSeed, Seed, Source},
     warden::{Licensed, Permit, Warden},
-    warnings::Warnings,
 };
 use crate::{
     hub::{Hub, logging},
@@ -143,13 +143,14 @@ impl MeshConfig {
         found.ok_or_else(|| MeshError::Unspecified { addr: self.advertise.unwrap_or(bound) })
     }
 
-    /// Opens the endpoint: on the backplane, on the application's socket, or on one of its own.
+    /// Opens the endpoint: on the backplane, on the application's socket, or on one of its own. Also returns the
+    /// address at which peers reach it.
     fn open(
         &self,
         (identity, keys): (&Identity, &Keys),
         address: Address,
         plane: Option<&Plane>,
-    ) -> Result<(Binder, Endpoint), MeshError> {
+    ) -> Result<(Binder, Endpoint, SocketAddr), MeshError> {
         let network = plane.map(Plane::network).or_else(|| self.network.clone());
         let mut binder = Binder::new(identity, keys, network).map_err(transport)?;
         binder.address = address;
@@ -160,7 +161,8 @@ impl MeshConfig {
         };
         let addr = self.bind.unwrap_or(LOCAL);
         let endpoint = bound.map_err(|source| MeshError::Bind { addr, source })?;
-        Ok((binder, endpoint))
+        let advertised = address.of(endpoint.local_addr().map_err(transport)?);
+        Ok((binder, endpoint, advertised))
     }
 
     /// Returns the interfaces for beacons that announce `addr`. It is an error if others cannot use such
@@ -232,8 +234,8 @@ pub(crate) struct Mesh {
     limit: Option<Licensed>,
     cookie_keys: Vec<[u8; 32]>,
     security: &'static str,
-    /// The backplane that carries the links, if there is one.
-    plane: Mutex<Option<Plane>>,
+    /// Keeps the backplane running, if there is one.
+    plane: Mutex<Option<DropGuard>>,
 }
 
 impl Mesh {
@@ -246,13 +248,12 @@ impl Mesh {
         let id = hub.id();
         let security = config.security.name();
         let (interfaces, sources) = config.discovery()?;
-        let mut plane = config.plane(id)?;
+        let plane = config.plane(id)?;
         let address = config.address(&sources).await?;
         config.announcement.check()?;
         let Credentials { identity, shared: keys, own, files } = config.credentials().await?;
         let cookie_keys = keys.iter().map(Keys::cookies).collect();
-        let (binder, endpoint) = config.open((&identity, &own), address, plane.as_ref())?;
-        let addr = address.of(endpoint.local_addr().map_err(transport)?);
+        let (binder, endpoint, addr) = config.open((&identity, &own), address, plane.as_ref())?;
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
 
         let tasks = hub.tasks();
@@ -264,16 +265,14 @@ impl Mesh {
         if warden.is_some() {
             announcement.state = MemberState::Joining;
         }
-        let is_real = config.network.is_none() && plane.is_none();
         // Virtual time does not wait for other threads.
         let log = logging::guarded().filter(|_| config.network.is_none());
         let gossip = Gossip::start(id, &config.cluster, addr, &announcement, outgoing, tasks, log);
         let gossip = gossip.await.map_err(transport)?;
-        let warnings = Arc::<Warnings>::default();
         let scout = Scout {
             sightings,
             members: gossip.members(),
-            warnings: Arc::clone(&warnings),
+            warnings: Arc::default(),
             tasks: tasks.essential("discovery"),
             network: config.network,
         };
@@ -281,7 +280,7 @@ impl Mesh {
             beacon::start(id, addr, keys.clone(), on, scout.clone());
         }
         seeds::start(seeds::system, sources, &scout);
-        plane.iter_mut().for_each(|plane| plane.start(&scout));
+        let plane = plane.map(|plane| plane.start(scout.clone()));
 
         let limit = warden.as_ref().map(Warden::licensed);
         let local = Arc::new(LocalNode {
@@ -294,10 +293,10 @@ impl Mesh {
             protocol: announcement.protocol,
             gossip,
             questions: Questions::new(),
-            warnings,
+            warnings: scout.warnings,
         });
         files.into_iter().for_each(|files| start_renewal(Arc::clone(&local), files));
-        if is_real {
+        if scout.network.is_none() && plane.is_none() {
             tasks.spawn(Span::current(), lookout::run(Arc::clone(&local)));
         }
         let this = Member::new(id, addr, Some(Arc::new(announcement.clone())));

@@ -14,7 +14,6 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -22,12 +21,13 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Span, debug, info, info_span, warn};
 
-use super::{Backplane, BackplaneError, Boxed, Failure};
+use super::{Backplane, BackplaneError, DynCarrier, Failure};
 use crate::{
     cluster::{
         discovery::Scout,
         endpoint::FIRST_PORT,
         network::{Network, Socket},
+        secret::encode,
     },
     hub::{Tasks, clock, message_of},
     id::NodeId,
@@ -50,7 +50,7 @@ pub struct Datagrams {
     channels: [String; 2],
     outgoing: mpsc::Receiver<Datagram>,
     incoming: mpsc::Sender<(SocketAddr, Bytes)>,
-    presence: Arc<Presence>,
+    health: Arc<Health>,
     scout: Scout,
 }
 
@@ -90,28 +90,23 @@ impl Datagrams {
         if payload.has_remaining() {
             let _ = self.incoming.try_send((address(node), payload)); // QUIC sends it again.
         } else if node == self.node {
-            self.presence.handle_echo();
+            self.health.handle_echo();
         } else {
             self.scout.hear(node, address(node));
         }
-    }
-
-    /// Drops what waits to be published. It is too old once a connection is lost.
-    fn clear(&mut self) {
-        while self.try_next().is_some() {}
     }
 }
 
 /// Knows whether the node's own announcements come back from the broker, which shows that both directions
 /// work.
 #[derive(Debug)]
-struct Presence {
+struct Health {
     broker: String,
     /// When the last announcement came back on this connection.
     heard: Mutex<Option<Instant>>,
 }
 
-impl Presence {
+impl Health {
     fn handle_echo(&self) {
         if self.heard.lock().replace(clock::now()).is_none() {
             info!(broker = self.broker, "backplane connected");
@@ -138,7 +133,7 @@ impl Presence {
 
 /// A node's end of the backplane, in the form of a socket.
 #[derive(Debug)]
-pub(in crate::cluster) struct Line {
+pub(in crate::cluster) struct BrokerSocket {
     node: NodeId,
     /// The beginning of the names of all channels.
     prefix: String,
@@ -146,7 +141,7 @@ pub(in crate::cluster) struct Line {
     incoming: Mutex<mpsc::Receiver<(SocketAddr, Bytes)>>,
 }
 
-impl Line {
+impl BrokerSocket {
     /// Returns what the broker carries to `channel`. Without a datagram, it announces this node.
     fn message(&self, channel: String, datagram: &[u8]) -> Datagram {
         let mut payload = BytesMut::with_capacity(HEAD_BYTES + datagram.len());
@@ -158,14 +153,14 @@ impl Line {
 
     /// Announces the node again and again: often at first, then seldom but for ever, so that nodes that have
     /// lost each other meet again. Returns once the announcements have not come back for too long.
-    async fn announce(&self, presence: &Presence, tasks: &Tasks) {
+    async fn announce(&self, health: &Health, tasks: &Tasks) {
         let (began, mut pauses) = (clock::now(), EAGER.into_iter());
         while !tasks.is_cancelled() {
             let announcement = self.message(format!("{}.all", self.prefix), &[]);
             // It waits for its turn, so that a busy node does not seem to be silent.
             let _ = timeout(SELDOM, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(SELDOM)).await;
-            let heard = presence.heard.lock().unwrap_or(began);
+            let heard = health.heard.lock().unwrap_or(began);
             if clock::now() - heard > SILENCE {
                 return;
             }
@@ -174,7 +169,7 @@ impl Line {
     }
 }
 
-impl Socket for Line {
+impl Socket for BrokerSocket {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(address(self.node))
     }
@@ -204,9 +199,9 @@ impl Socket for Line {
 
 /// The network of a node that uses a backplane. It has a single socket.
 #[derive(Debug)]
-struct Only(Arc<Line>);
+struct BrokerNetwork(Arc<BrokerSocket>);
 
-impl Network for Only {
+impl Network for BrokerNetwork {
     fn bind(&self, _: SocketAddr) -> io::Result<Arc<dyn Socket>> {
         Ok(Arc::clone(&self.0) as Arc<dyn Socket>)
     }
@@ -216,18 +211,14 @@ impl Network for Only {
     }
 }
 
-/// The backplane of one node, from its start until this is dropped.
+/// The backplane of one node, before it is started.
 pub(in crate::cluster) struct Plane {
-    line: Arc<Line>,
-    carrier: Arc<dyn Boxed>,
+    line: Arc<BrokerSocket>,
+    carrier: Arc<dyn DynCarrier>,
     broker: String,
-    /// What [`run`](Self::run) takes.
-    ends: Option<Ends>,
-    ending: Option<DropGuard>,
+    to_broker: mpsc::Receiver<Datagram>,
+    from_broker: mpsc::Sender<(SocketAddr, Bytes)>,
 }
-
-/// The carrier's ends of the queues: for datagrams to the broker, and for those from it.
-type Ends = (mpsc::Receiver<Datagram>, mpsc::Sender<(SocketAddr, Bytes)>);
 
 impl Plane {
     /// Prepares the backplane of `node`. It connects to nothing yet.
@@ -243,54 +234,52 @@ impl Plane {
         }
         let (outgoing, to_broker) = mpsc::channel(MAX_OUTGOING);
         let (from_broker, incoming) = mpsc::channel(MAX_INCOMING);
-        let prefix = format!("exosphere.{}", utf8_percent_encode(cluster, ESCAPED));
-        let line = Line { node, prefix, outgoing, incoming: Mutex::new(incoming) };
-        let ends = Some((to_broker, from_broker));
+        // NATS gives dots, stars and blanks a meaning.
+        let prefix = format!("exosphere.{}", encode(cluster));
+        let line = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
         let broker = backplane.to_string();
-        Ok(Self { line: Arc::new(line), carrier, broker, ends, ending: None })
+        Ok(Self { line: Arc::new(line), carrier, broker, to_broker, from_broker })
     }
 
     /// Returns the network on which the node opens its endpoint.
     pub(in crate::cluster) fn network(&self) -> Arc<dyn Network> {
-        Arc::new(Only(Arc::clone(&self.line)))
+        Arc::new(BrokerNetwork(Arc::clone(&self.line)))
     }
 
-    /// Starts to carry datagrams, and to report the nodes that announce themselves.
-    pub(in crate::cluster) fn start(&mut self, scout: &Scout) {
-        let Some((outgoing, incoming)) = self.ends.take() else { return };
-        let Line { node, prefix, .. } = &*self.line;
+    /// Carries datagrams, and reports the nodes that announce themselves, until the result is dropped.
+    pub(in crate::cluster) fn start(self, scout: Scout) -> DropGuard {
+        let Self { line, carrier, broker, to_broker: outgoing, from_broker: incoming } = self;
+        let BrokerSocket { node, ref prefix, .. } = *line;
         let channels = [format!("{prefix}.{node}"), format!("{prefix}.all")];
-        let presence = Presence { broker: self.broker.clone(), heard: Mutex::default() };
-        let (presence, scout) = (Arc::new(presence), scout.clone());
-        let node = *node;
-        let line = Datagrams { node, channels, outgoing, incoming, presence, scout };
+        let health = Arc::new(Health { broker, heard: Mutex::default() });
+        let datagrams = Datagrams { node, channels, outgoing, incoming, health, scout };
         let ending = CancellationToken::new();
-        self.ending = Some(ending.clone().drop_guard());
-        let running = run(Arc::clone(&self.carrier), Arc::clone(&self.line), line);
+        let guard = ending.clone().drop_guard();
         let span = info_span!(parent: Span::current(), "backplane");
         // Not a task of the node: the node's last datagrams are sent after those have ended.
         Tasks::guarded().spawn(span, async move {
             tokio::select! {
                 () = ending.cancelled() => {}
-                () = running => {}
+                () = run(carrier, line, datagrams) => {}
             }
         });
+        guard
     }
 }
 
 /// Runs the carrier again and again.
-async fn run(carrier: Arc<dyn Boxed>, line: Arc<Line>, mut datagrams: Datagrams) {
-    let (tasks, presence) = (datagrams.scout.tasks.clone(), Arc::clone(&datagrams.presence));
+async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagrams: Datagrams) {
+    let (tasks, health) = (datagrams.scout.tasks.clone(), Arc::clone(&datagrams.health));
     let (mut pause, mut is_first) = (FIRST_PAUSE, true);
     loop {
-        datagrams.clear();
+        while datagrams.try_next().is_some() {} // Those of a lost connection are too old.
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();
         let ended = tokio::select! {
             ended = carried => ended.unwrap_or_else(|panic| Err(message_of(&*panic).into())),
-            () = line.announce(&presence, &tasks) => Err("the broker does not answer".into()),
+            () = line.announce(&health, &tasks) => Err("the broker does not answer".into()),
         };
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
-        let has_worked = presence.handle_lost(&error, is_first);
+        let has_worked = health.handle_lost(&error, is_first);
         pause = if has_worked { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
         is_first = false;
         sleep(pause).await;
@@ -348,9 +337,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The bytes of a cluster's name that a channel cannot have. NATS gives dots, stars and blanks a meaning.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -374,10 +360,10 @@ mod tests {
         let (scout, mut seen, _members) = Scout::for_tests();
         let (_outgoing, outgoing) = mpsc::channel(1);
         let (incoming, mut received) = mpsc::channel(1);
-        let presence = Presence { broker: String::new(), heard: Mutex::default() };
-        let (node, presence) = (NodeId::from_bits(1), Arc::new(presence));
+        let health = Health { broker: String::new(), heard: Mutex::default() };
+        let (node, health) = (NodeId::from_bits(1), Arc::new(health));
         let channels = ["a".to_owned(), "b".to_owned()];
-        let line = Datagrams { node, channels, outgoing, incoming, presence, scout };
+        let line = Datagrams { node, channels, outgoing, incoming, health, scout };
         let other = NodeId::from_bits(2).to_bits().to_be_bytes();
         let long = [&[VERSION][..], &other, &[0; LONGEST_MESSAGE]].concat();
         for foreign in [&[][..], &[VERSION], b"hello, world", &[VERSION, 0, 0], &long] {
@@ -393,9 +379,9 @@ mod tests {
         let (from, datagram) = received.try_recv().unwrap();
         assert_eq!((from, &datagram[..]), (address(NodeId::from_bits(2)), &b"datagram"[..]));
         assert!(received.try_recv().is_err());
-        assert!(line.presence.heard.lock().is_none());
+        assert!(line.health.heard.lock().is_none());
         line.receive([&[VERSION][..], &[0, 0, 0, 0, 0, 0, 0, 1]].concat());
-        let lost = || line.presence.handle_lost(&"gone".into(), false);
+        let lost = || line.health.handle_lost(&"gone".into(), false);
         assert!(lost() && !lost());
     }
 }

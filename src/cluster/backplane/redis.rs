@@ -65,33 +65,19 @@ impl Redis {
         in_time(connecting).await
     }
 
-    /// Connects to receive what is published on the channels that match these patterns.
-    #[cfg(feature = "socketio")]
-    pub(crate) async fn subscriber_to_patterns(
-        &self,
-        patterns: &[String],
-    ) -> Result<PubSub, Failure> {
-        let connecting = async {
-            let socket = self.connect().await?;
-            let mut subscriber = PubSub::new(self.info.redis_settings(), socket).await?;
-            subscriber.psubscribe(patterns).await?;
-            Ok(subscriber)
-        };
-        in_time(connecting).await
-    }
-
-    /// Connects to receive what is published on these channels.
-    async fn subscriber(&self, channels: &[String; 2]) -> Result<PubSub, Failure> {
-        let mut subscriber = PubSub::new(self.info.redis_settings(), self.connect().await?).await?;
-        subscriber.subscribe(&channels[..]).await?;
-        Ok(subscriber)
+    /// Connects to subscribe. The caller limits the time.
+    pub(crate) async fn subscriber(&self) -> Result<PubSub, Failure> {
+        Ok(PubSub::new(self.info.redis_settings(), self.connect().await?).await?)
     }
 }
 
 impl Carrier for Redis {
     async fn carry(&self, line: &mut Datagrams) -> Result<(), Failure> {
-        let connecting =
-            async { Ok((self.subscriber(line.channels()).await?, self.client().await?)) };
+        let connecting = async {
+            let mut subscriber = self.subscriber().await?;
+            subscriber.subscribe(&line.channels()[..]).await?;
+            Ok((subscriber, self.client().await?))
+        };
         let (subscriber, (publisher, driver)) = in_time(connecting).await?;
         let (mut received, mut sent) = (subscriber.into_on_message(), FuturesUnordered::new());
         let mut driver = std::pin::pin!(driver);
