@@ -15,6 +15,9 @@ use super::{OpenError, head::VERSION};
 /// The file that identifies the directory as a store.
 const IDENTITY: &str = "exosphere.store";
 
+/// That file while it is written.
+const NEW_IDENTITY: &str = "exosphere.store.new";
+
 /// The file that is locked.
 const LOCK: &str = "lock";
 
@@ -87,11 +90,10 @@ impl Directory {
     }
 
     fn write_identity(&self, cluster: &str) -> io::Result<()> {
-        const NEW: &str = "exosphere.store.new";
-        let mut file = self.create(NEW)?;
+        let mut file = self.create(NEW_IDENTITY)?;
         file.append(format!("{TITLE}{VERSION}\n{cluster}\n").as_bytes())?;
         Append::sync(&mut file)?;
-        self.rename(NEW, IDENTITY)?;
+        self.rename(NEW_IDENTITY, IDENTITY)?;
         Files::sync(self)?;
         // The directory may be new, and its name must be on the disk, too.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -152,8 +154,7 @@ fn names(path: &Path) -> io::Result<Vec<String>> {
 
 /// Returns whether there are files that a half-created store would not have.
 fn has_other_files(path: &Path) -> io::Result<bool> {
-    let new = format!("{IDENTITY}.new");
-    let ours = [LOCK, &new, LOST_AND_FOUND];
+    let ours = [LOCK, NEW_IDENTITY, LOST_AND_FOUND];
     Ok(names(path)?.iter().any(|name| !ours.contains(&name.as_str())))
 }
 

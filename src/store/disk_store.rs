@@ -5,7 +5,7 @@ use std::io;
 use super::{
     Store,
     directory::{Append, Files},
-    head::{Head, Kind, file_named, name_of, unfinished},
+    head::{FileKind, Head, file_named, name_of, unfinished},
 };
 use crate::{id::NodeId, proto::wire::Encoded};
 
@@ -54,7 +54,7 @@ impl<F: Files> DiskStore<F> {
     pub(crate) fn new(files: F, node: NodeId) -> io::Result<Self> {
         let names = files.list()?;
         let numbers = names.iter().filter_map(|name| file_named(name));
-        let checkpoints = numbers.clone().filter(|&(kind, _)| kind == Kind::Checkpoint);
+        let checkpoints = numbers.clone().filter(|&(kind, _)| kind == FileKind::Checkpoint);
         let newest = checkpoints.map(|(_, number)| number).max();
         let next = numbers.map(|(_, number)| number).max().map_or(1, |last| last + 1);
         let (journal, checkpoint, is_restarting) = (None, None, false);
@@ -66,13 +66,13 @@ impl<F: Files> DiskStore<F> {
     /// continues the one before it, and stays.
     fn remove_attempt(&self, number: u64) -> io::Result<()> {
         let names = self.files.list()?;
-        let (journal, unfinished) = (name_of(Kind::Journal, number), unfinished(number));
+        let (journal, unfinished) = (name_of(FileKind::Journal, number), unfinished(number));
         let is_left =
             |name: &&String| **name == unfinished || (self.is_restarting && **name == journal);
         names.iter().filter(is_left).try_for_each(|name| self.files.remove(name))
     }
 
-    fn output(&self, name: &str, kind: Kind, number: u64) -> io::Result<Output<F::File>> {
+    fn output(&self, name: &str, kind: FileKind, number: u64) -> io::Result<Output<F::File>> {
         let head = Head { kind, number, node: self.node };
         let file = self.files.create(name)?;
         let (seed, buffer) = (head.seed(), head.encode().to_vec());
@@ -123,9 +123,10 @@ impl<F: Files> Store for DiskStore<F> {
     {
         let number = self.next;
         self.next += 1;
-        let mut journal = self.output(&name_of(Kind::Journal, number), Kind::Journal, number)?;
+        let mut journal =
+            self.output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
         journal.sync()?;
-        let output = self.output(&unfinished(number), Kind::Checkpoint, number)?;
+        let output = self.output(&unfinished(number), FileKind::Checkpoint, number)?;
         self.files.sync()?;
         self.journal = Some(journal);
         let parts = Box::new(parts.into_iter());
@@ -152,7 +153,7 @@ impl<F: Files> Store for DiskStore<F> {
         let (number, bytes) = (*number, output.written_bytes);
         self.checkpoint = None;
         self.is_restarting = false;
-        self.files.rename(&unfinished(number), &name_of(Kind::Checkpoint, number))?;
+        self.files.rename(&unfinished(number), &name_of(FileKind::Checkpoint, number))?;
         self.files.sync()?;
         self.remove_older(number)?;
         Ok(Some(bytes))

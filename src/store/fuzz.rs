@@ -35,7 +35,7 @@ fn as_files(bytes: &[u8]) {
 /// Takes the lengths of frames from the bytes, so that the frames may be anything.
 fn as_records(bytes: &[u8]) {
     let files = FaultyFiles::default();
-    for kind in [head::Kind::Checkpoint, head::Kind::Journal] {
+    for kind in [head::FileKind::Checkpoint, head::FileKind::Journal] {
         let head = head::Head { kind, number: 1, node: NODE };
         let mut file = head.encode().to_vec();
         let mut rest = bytes;

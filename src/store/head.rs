@@ -4,7 +4,7 @@ use crate::id::NodeId;
 
 /// The kind of a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     Journal,
     Checkpoint,
 }
@@ -12,7 +12,7 @@ pub(crate) enum Kind {
 /// The head of a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Head {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FileKind,
     /// A journal continues the checkpoint with the same number.
     pub(crate) number: u64,
     /// The node that wrote it.
@@ -31,8 +31,8 @@ impl Head {
         bytes[..8].copy_from_slice(&Self::MAGIC);
         bytes[8..10].copy_from_slice(&VERSION.to_be_bytes());
         bytes[10] = match self.kind {
-            Kind::Journal => 1,
-            Kind::Checkpoint => 2,
+            FileKind::Journal => 1,
+            FileKind::Checkpoint => 2,
         };
         bytes[12..20].copy_from_slice(&self.number.to_be_bytes());
         bytes[20..28].copy_from_slice(&self.node.to_bits().to_be_bytes());
@@ -51,8 +51,8 @@ impl Head {
         let number =
             |at: usize| bytes[at..at + 8].iter().fold(0, |sum, &b| sum << 8 | u64::from(b));
         let kind = match bytes[10] {
-            1 => Kind::Journal,
-            2 => Kind::Checkpoint,
+            1 => FileKind::Journal,
+            2 => FileKind::Checkpoint,
             _ => return None,
         };
         let head = Self { kind, number: number(12), node: NodeId::from_bits(number(20)) };
@@ -64,10 +64,10 @@ impl Head {
 pub(crate) const VERSION: u16 = 1;
 
 /// Returns the name of a file.
-pub(crate) fn name_of(kind: Kind, number: u64) -> String {
+pub(crate) fn name_of(kind: FileKind, number: u64) -> String {
     match kind {
-        Kind::Journal => format!("{number}.journal"),
-        Kind::Checkpoint => format!("{number}.checkpoint"),
+        FileKind::Journal => format!("{number}.journal"),
+        FileKind::Checkpoint => format!("{number}.checkpoint"),
     }
 }
 
@@ -78,12 +78,12 @@ pub(crate) fn unfinished(number: u64) -> String {
 
 /// Returns the kind and the number of the file with this name. `None` if it is not a store's
 /// journal or checkpoint.
-pub(crate) fn file_named(name: &str) -> Option<(Kind, u64)> {
+pub(crate) fn file_named(name: &str) -> Option<(FileKind, u64)> {
     let (number, kind) = name.split_once('.')?;
     let number = number.parse().ok()?;
     let kind = match kind {
-        "journal" => Kind::Journal,
-        "checkpoint" => Kind::Checkpoint,
+        "journal" => FileKind::Journal,
+        "checkpoint" => FileKind::Checkpoint,
         _ => return None,
     };
     (name_of(kind, number) == name).then_some((kind, number))
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_head_is_read_back_and_a_damaged_one_is_rejected() {
         let node = NodeId::from_bits(0x0198_c9c4_0000_0001);
-        let head = Head { kind: Kind::Checkpoint, number: 0x0102, node };
+        let head = Head { kind: FileKind::Checkpoint, number: 0x0102, node };
         assert_eq!(Head::decode(&head.encode()), Some(head));
         for bit in 0..Head::BYTES * 8 {
             let mut bytes = head.encode();
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn files_are_known_by_their_names() {
-        for kind in [Kind::Journal, Kind::Checkpoint] {
+        for kind in [FileKind::Journal, FileKind::Checkpoint] {
             assert_eq!(file_named(&name_of(kind, 17)), Some((kind, 17)));
         }
         for name in ["lock", "17.checkpoint.new", "017.journal", "+1.journal", "x.journal"] {

@@ -9,117 +9,77 @@ use bytes::Bytes;
 use super::{
     Cut, Recovered,
     directory::Files,
-    head::{Head, Kind, file_named, name_of},
+    head::{FileKind, Head, file_named, name_of},
 };
 use crate::proto::wire::{Frame, MAX_FRAME_BYTES, SnapshotPart};
 
 /// How much is read at once.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The length of a record's start, which holds its checksum and the length of the rest.
-const PREFIX_BYTES: usize = 8;
-
 /// The records of one file.
-pub(crate) struct Reader<R> {
+struct FileReader<'a> {
     name: String,
-    input: BufReader<R>,
-    /// The seed of the records' checksums, once the head was read.
+    input: BufReader<Box<dyn Read + 'a>>,
+    /// The seed of the records' checksums. `None` if the head is damaged, or is that of another file.
     seed: Option<u32>,
     /// How many bytes of intact records were read, including the head.
     whole: u64,
     /// How many bytes were read in all.
     read: u64,
-    is_over: bool,
 }
 
-impl<R: Read> Reader<R> {
-    pub(crate) fn new(name: &str, input: R) -> Self {
-        let input = BufReader::with_capacity(BUFFER_BYTES, input);
-        Self { name: name.to_owned(), input, seed: None, whole: 0, read: 0, is_over: false }
+impl<'a> FileReader<'a> {
+    /// Opens a file, and reads its head.
+    fn open(files: &'a impl Files, kind: FileKind, number: u64) -> io::Result<Self> {
+        let name = name_of(kind, number);
+        let input = BufReader::with_capacity(BUFFER_BYTES, files.read(&name)?);
+        let mut reader = Self { name, input, seed: None, whole: 0, read: 0 };
+        let head = reader.read_array()?.as_ref().and_then(Head::decode);
+        if let Some(head) = head.filter(|head| head.kind == kind && head.number == number) {
+            reader.seed = Some(head.seed());
+            reader.whole = reader.read;
+        }
+        Ok(reader)
     }
 
-    /// Returns the next record, or `None` after the last intact one.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the disk cannot be read.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Frame>> {
-        if self.is_over {
+    /// Returns the next record, or `None` after the last intact one. It must not be called again then.
+    fn next(&mut self) -> io::Result<Option<Frame>> {
+        let Some(seed) = self.seed else { return Ok(None) };
+        let (Some(checksum), Some(prefix)) = (self.read_array()?, self.read_array()?) else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(prefix) as usize;
+        if length > MAX_FRAME_BYTES {
             return Ok(None);
         }
-        let frame = match self.seed {
-            Some(seed) => self.record(seed)?,
-            None => match self.head()? {
-                Some(head) => {
-                    self.seed = Some(head.seed());
-                    self.whole = self.read;
-                    self.record(head.seed())?
-                }
-                None => None,
-            },
-        };
-        match frame {
-            Some(_) => self.whole = self.read,
-            None => self.is_over = true,
+        // Memory is reserved for what is there, whatever the length claims.
+        let mut frame = Vec::with_capacity(prefix.len() + length.min(BUFFER_BYTES));
+        frame.extend(prefix);
+        let read = self.input.by_ref().take(length as u64).read_to_end(&mut frame)?;
+        self.read += read as u64;
+        if read < length || crc32c::crc32c_append(seed, &frame) != u32::from_be_bytes(checksum) {
+            return Ok(None);
         }
-        Ok(frame)
+        let Ok(frame) = Frame::decode(&Bytes::from(frame)) else { return Ok(None) };
+        self.whole = self.read;
+        Ok(Some(frame))
+    }
+
+    /// Returns the next `N` bytes, or `None` if the file ends before.
+    fn read_array<const N: usize>(&mut self) -> io::Result<Option<[u8; N]>> {
+        let mut bytes = [0; N];
+        let read = io::copy(&mut self.input.by_ref().take(N as u64), &mut &mut bytes[..])?;
+        self.read += read;
+        Ok((read == N as u64).then_some(bytes))
     }
 
     /// Returns where the file was cut, if it did not end with its last intact record.
-    pub(crate) fn cut(mut self) -> io::Result<Option<Cut>> {
+    fn cut(mut self) -> io::Result<Option<Cut>> {
         self.read += io::copy(&mut self.input, &mut io::sink())?;
         let bytes = self.read - self.whole;
         let is_headless = self.seed.is_none();
         let cut = Cut { file: self.name, at: self.whole, bytes };
         Ok((bytes > 0 || is_headless).then_some(cut))
-    }
-
-    /// Reads the head. Returns `None` if it is not that of a file with this name.
-    fn head(&mut self) -> io::Result<Option<Head>> {
-        let mut bytes = [0; Head::BYTES];
-        if !self.fill(&mut bytes)? {
-            return Ok(None);
-        }
-        let named: Option<(Kind, u64)> = file_named(&self.name);
-        Ok(Head::decode(&bytes).filter(|head| named == Some((head.kind, head.number))))
-    }
-
-    fn record(&mut self, seed: u32) -> io::Result<Option<Frame>> {
-        let mut prefix = [0; PREFIX_BYTES];
-        if !self.fill(&mut prefix)? {
-            return Ok(None);
-        }
-        let [c0, c1, c2, c3, l0, l1, l2, l3] = prefix;
-        let checksum = u32::from_be_bytes([c0, c1, c2, c3]);
-        let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
-        if length > MAX_FRAME_BYTES {
-            return Ok(None);
-        }
-        // Memory is reserved for what is there, whatever the length claims.
-        let mut frame = Vec::with_capacity(4 + length.min(BUFFER_BYTES));
-        frame.extend_from_slice(&prefix[4..]);
-        let limit = length as u64;
-        let read = self.input.by_ref().take(limit).read_to_end(&mut frame)?;
-        self.read += read as u64;
-        if read < length || crc32c::crc32c_append(seed, &frame) != checksum {
-            return Ok(None);
-        }
-        Ok(Frame::decode(&Bytes::from(frame)).ok())
-    }
-
-    /// Fills `bytes`. Returns whether there was enough to read.
-    fn fill(&mut self, bytes: &mut [u8]) -> io::Result<bool> {
-        let mut filled = 0;
-        while filled < bytes.len() {
-            match self.input.read(&mut bytes[filled..]) {
-                Ok(0) => break,
-                Ok(read) => filled += read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.read += filled as u64;
-        Ok(filled == bytes.len())
     }
 }
 
@@ -146,7 +106,7 @@ pub(crate) fn recover(
     let mut found: Vec<_> = files.list()?.iter().filter_map(|name| file_named(name)).collect();
     found.sort_unstable_by_key(|&(_, number)| number);
     let mut from = 0;
-    let checkpoints = found.iter().rev().filter(|&&(kind, _)| kind == Kind::Checkpoint);
+    let checkpoints = found.iter().rev().filter(|&&(kind, _)| kind == FileKind::Checkpoint);
     for &(_, number) in checkpoints {
         if let Some(parts) = checkpoint(files, number, &mut recovered)? {
             recovered.records += parts.len() as u64;
@@ -155,10 +115,10 @@ pub(crate) fn recover(
             break;
         }
     }
-    let journals = found.iter().filter(|&&(kind, number)| kind == Kind::Journal && number >= from);
+    let journals =
+        found.iter().filter(|&&(kind, number)| kind == FileKind::Journal && number >= from);
     for &(_, number) in journals {
-        let name = name_of(Kind::Journal, number);
-        let mut reader = Reader::new(&name, files.read(&name)?);
+        let mut reader = FileReader::open(files, FileKind::Journal, number)?;
         while let Some(frame) = reader.next()? {
             match load(Loaded::Record(frame)) {
                 true => recovered.records += 1,
@@ -176,8 +136,7 @@ fn checkpoint(
     number: u64,
     recovered: &mut Recovered,
 ) -> io::Result<Option<Vec<SnapshotPart>>> {
-    let name = name_of(Kind::Checkpoint, number);
-    let mut reader = Reader::new(&name, files.read(&name)?);
+    let mut reader = FileReader::open(files, FileKind::Checkpoint, number)?;
     let mut parts = Vec::new();
     while let Some(frame) = reader.next()? {
         if let Frame::Snapshot { part, .. } = frame {
