@@ -8,7 +8,6 @@ mod day;
 mod grant;
 mod licenses;
 mod signing_key;
-mod validity;
 
 use std::{fmt, num::NonZeroU32, sync::Arc, time::SystemTime};
 
@@ -25,9 +24,8 @@ use crate::proto::{
     saved_text::{Contents, compact},
 };
 
-pub use grant::Grant;
+pub use grant::{Grant, Validity};
 pub use signing_key::{InvalidKey, PublicKey, SigningKey};
-pub use validity::Validity;
 
 /// The start of every token, before the number of its version.
 const FORM: &str = "EXO";

@@ -1,4 +1,4 @@
-//! The contents of a licence, and the licence settings of a node.
+//! The contents of a licence, when it is valid, and the licence settings of a node.
 
 use std::{
     fmt,
@@ -84,13 +84,13 @@ impl Grant {
     }
 
     /// Returns the first second in which it is valid: when its first day begins in the first time zone.
-    pub(super) fn first_second(&self) -> u64 {
+    fn first_second(&self) -> u64 {
         let day = self.not_before - self.not_before % DAY.as_secs();
         day.saturating_sub(FIRST_ZONE.as_secs())
     }
 
     /// Returns when it is no longer valid: when its last day has ended in the last time zone.
-    pub(super) fn end_second(&self) -> Option<u64> {
+    fn end_second(&self) -> Option<u64> {
         let expires = self.expires?;
         let day = expires - expires % DAY.as_secs();
         Some(day.saturating_add((DAY + LAST_ZONE).as_secs()))
@@ -106,6 +106,45 @@ impl Grant {
     }
 }
 
+/// The validity of a licence at some time.
+///
+/// ```text
+///    NotYet --not_before--> Valid --expires--> Grace --grace_days--> Expired
+/// ```
+///
+/// The days of `not_before` and `expires` count as a whole, in every time zone. So clocks that
+/// differ by minutes, and people who read a date, agree on whether a licence is valid.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Validity {
+    /// It begins later.
+    NotYet,
+    /// It is valid.
+    Valid,
+    /// It has ended, but nodes can still start.
+    Grace,
+    /// It has ended. Running nodes continue, but only the first node of a cluster can start.
+    Expired,
+}
+
+impl Validity {
+    pub(super) fn of(grant: &Grant, now: SystemTime) -> Self {
+        let now = seconds(now);
+        let grace = DAY.as_secs() * u64::from(grant.grace_days);
+        match grant.end_second() {
+            _ if now < grant.first_second() => Self::NotYet,
+            Some(end) if now >= end.saturating_add(grace) => Self::Expired,
+            Some(end) if now >= end => Self::Grace,
+            _ => Self::Valid,
+        }
+    }
+
+    /// Returns whether it counts when a node starts.
+    pub fn allows_start(self) -> bool {
+        matches!(self, Self::Valid | Self::Grace)
+    }
+}
+
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How far the first time zone is ahead of UTC, and the last one behind it.
@@ -113,7 +152,7 @@ const FIRST_ZONE: Duration = Duration::from_secs(14 * 60 * 60);
 const LAST_ZONE: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Returns the seconds since 1970, or 0 for an earlier time.
-pub(super) fn seconds(time: SystemTime) -> u64 {
+fn seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
@@ -134,5 +173,36 @@ impl Terms {
     /// Returns whether there is any limit.
     pub(crate) fn limits(&self) -> bool {
         self.license.is_some() || self.unlicensed.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a licence is valid during the whole day that it names, in every time zone.
+    #[test]
+    fn a_licence_is_valid_on_the_days_that_it_names_in_every_time_zone() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let (hour, day) = (60 * 60, DAY.as_secs());
+        // Issued on the tenth day at a quarter to one, for two days.
+        let grant = Grant::new("a", 1).unwrap().for_days(at(10 * day + 2_700), 2);
+        // The tenth day begins at UTC+14, and the twelfth ends at UTC-12.
+        let (begin, end) = (10 * day - 14 * hour, 13 * day + 12 * hour);
+        for (seconds, validity) in [
+            (0, Validity::NotYet),
+            (begin - 1, Validity::NotYet),
+            (begin, Validity::Valid),
+            (end - 1, Validity::Valid),
+            (end, Validity::Grace),
+            (end + 14 * day - 1, Validity::Grace),
+            (end + 14 * day, Validity::Expired),
+        ] {
+            assert_eq!(Validity::of(&grant, at(seconds)), validity, "{seconds}");
+        }
+        let for_ever = Grant::new("a", 1).unwrap();
+        assert_eq!(Validity::of(&for_ever, at(u64::from(u32::MAX))), Validity::Valid);
+        let last = Grant { expires: Some(u64::MAX), ..for_ever };
+        assert_eq!(Validity::of(&last, at(1 << 40)), Validity::Valid);
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::SystemTime,
 };
 
-use super::{License, NotInForce, PublicKey, Terms, grant::DAY, validity::Validity};
+use super::{License, NotInForce, PublicKey, Terms, Validity, grant::DAY};
 use crate::proto::licensing::Allowance;
 
 /// The licences that a node knows of: its own, and those that other nodes send. The best one
@@ -61,7 +61,7 @@ impl Licenses {
 
     /// Returns the licence that applies now.
     pub(crate) fn in_force(&self, now: SystemTime) -> Option<&License> {
-        self.best.as_ref().filter(|best| self.check(best, now).is_ok())
+        self.best.as_ref().filter(|best| best.check(&self.cluster, now).is_ok())
     }
 
     /// Returns the token to send to other nodes, if it is of any use to them.
@@ -72,13 +72,13 @@ impl Licenses {
 
     /// Returns why the best licence does not apply, if it does not.
     pub(crate) fn not_in_force(&self, now: SystemTime) -> Option<NotInForce> {
-        self.check(self.best.as_ref()?, now).err()
+        self.best.as_ref()?.check(&self.cluster, now).err()
     }
 
     /// Returns a warning for the operator, if there is one. Its text changes only when its reason does.
     pub(crate) fn concern(&self, now: SystemTime) -> Option<String> {
         let best = self.best.as_ref()?;
-        if let Err(reason) = self.check(best, now) {
+        if let Err(reason) = best.check(&self.cluster, now) {
             return Some(format!(
                 "{reason}: running nodes continue, but no further node can start"
             ));
@@ -105,18 +105,14 @@ impl Licenses {
         let worth = |license: &&License| {
             let end = license.grant.expires.unwrap_or(u64::MAX);
             let token = Arc::clone(&license.token);
-            (self.check(license, now).is_ok(), license.max_nodes(), end, token)
+            (license.check(&self.cluster, now).is_ok(), license.max_nodes(), end, token)
         };
         self.best = all.max_by_key(worth).cloned();
     }
 
     /// Returns whether a licence applies, or has applied.
     fn has_begun(&self, license: &License, now: SystemTime) -> bool {
-        matches!(self.check(license, now), Ok(()) | Err(NotInForce::Expired { .. }))
-    }
-
-    fn check(&self, license: &License, now: SystemTime) -> Result<(), NotInForce> {
-        license.check(&self.cluster, now)
+        matches!(license.check(&self.cluster, now), Ok(()) | Err(NotInForce::Expired { .. }))
     }
 }
 

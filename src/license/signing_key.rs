@@ -39,17 +39,12 @@ impl SigningKey {
     ///
     /// Returns [`InvalidKey`] if this is not the secret key of a vendor.
     pub fn read(file: impl AsRef<[u8]>) -> Result<Self, InvalidKey> {
-        let file = file.as_ref();
-        let read = || {
-            let bytes = BASE64.decode(compact(file).strip_prefix(PREFIX)?).ok()?;
-            Some(Self::from_bytes(bytes.try_into().ok()?))
-        };
-        read().ok_or_else(|| InvalidKey::of(file, Contents::SigningKey, PREFIX))
+        read_key(file.as_ref(), Contents::SigningKey, PREFIX, |bytes| Some(Self::from_bytes(bytes)))
     }
 
     /// Returns the public key that belongs to this key.
     pub fn public_key(&self) -> PublicKey {
-        PublicKey::new(self.0.verifying_key())
+        PublicKey(self.0.verifying_key())
     }
 
     /// Signs a grant, and returns the licence.
@@ -111,11 +106,6 @@ pub struct InvalidKey {
 }
 
 impl InvalidKey {
-    /// Returns the error for bytes that are not `wanted`, which begins with `prefix`.
-    pub(super) fn of(bytes: &[u8], wanted: Contents, prefix: &'static str) -> Self {
-        Self { wanted, prefix, found: Contents::of(bytes) }
-    }
-
     fn sentence(&self) -> String {
         let wanted = self.wanted.name();
         match self.found.filter(|found| *found != self.wanted) {
@@ -136,17 +126,9 @@ impl PublicKey {
     ///
     /// Returns [`InvalidKey`] if this is not the public key of a vendor.
     pub fn read(file: impl AsRef<[u8]>) -> Result<Self, InvalidKey> {
-        let file = file.as_ref();
-        let read = || {
-            let bytes = BASE64.decode(compact(file).strip_prefix(VENDOR_PREFIX)?).ok()?;
-            let key = VerifyingKey::from_bytes(&bytes.try_into().ok()?).ok()?;
-            (!key.is_weak()).then_some(Self(key))
-        };
-        read().ok_or_else(|| InvalidKey::of(file, Contents::VendorKey, VENDOR_PREFIX))
-    }
-
-    pub(super) fn new(key: VerifyingKey) -> Self {
-        Self(key)
+        read_key(file.as_ref(), Contents::VendorKey, VENDOR_PREFIX, |bytes| {
+            VerifyingKey::from_bytes(&bytes).ok().filter(|key| !key.is_weak()).map(Self)
+        })
     }
 
     /// Returns whether this key has signed `text`. The check is strict: there is one signature for
@@ -174,4 +156,15 @@ impl fmt::Debug for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// Reads the text form of a key: `prefix`, and then the bytes for `parse` in base64url.
+fn read_key<K>(
+    file: &[u8],
+    wanted: Contents,
+    prefix: &'static str,
+    parse: fn([u8; 32]) -> Option<K>,
+) -> Result<K, InvalidKey> {
+    let read = || parse(BASE64.decode(compact(file).strip_prefix(prefix)?).ok()?.try_into().ok()?);
+    read().ok_or_else(|| InvalidKey { wanted, prefix, found: Contents::of(file) })
 }
