@@ -2,7 +2,7 @@
 //!
 //! One node at a time runs a bridge, and `node` decides which one. [`task`] is a bridge on one node: what it
 //! counts, and how it connects again. Messages from a broker go through [`intake`], which publishes each of
-//! them once. Messages to a broker come from an [`outbox`], which reads topics from the place up to which they
+//! them once. Messages to a broker come from an [`outbox`], which reads topics from the position up to which they
 //! were sent. [`redis`], [`jetstream`] and [`nats`] speak to the brokers.
 //! `emitter` is a bridge from Redis to clients of Socket.IO.
 //!
@@ -24,9 +24,9 @@ mod task;
 #[cfg(any(feature = "nats", all(feature = "redis", feature = "socketio")))]
 mod waiting;
 
-use std::{error::Error, fmt};
+use std::fmt;
 
-use crate::cluster::Backplane;
+use crate::cluster::backplane::{Backplane, Failure};
 
 pub(crate) use plan::{InvalidBridge, Plan};
 pub(crate) use task::BridgeTask;
@@ -39,9 +39,6 @@ pub(crate) struct Clients {
     #[cfg(all(feature = "redis", feature = "socketio"))]
     pub(crate) started: crate::server::socketio::Started,
 }
-
-/// The error of a broker's client, of any type.
-type Failure = Box<dyn Error + Send + Sync>;
 
 /// A link between topics and a stream of a broker: topics follow the stream, or the stream follows topics.
 ///
@@ -68,12 +65,15 @@ pub struct Bridge {
     broker: Broker,
     url: String,
     /// The stream, its key, or a subject.
-    place: String,
+    stream: String,
     name: Option<String>,
     topics: Topics,
     starts_at_oldest: bool,
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "entries of Redis have fields"))]
     field: String,
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "bridges trim only there"))]
     max_length: Option<u64>,
+    #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
     subject: String,
 }
 
@@ -99,11 +99,11 @@ enum Topics {
 }
 
 impl Bridge {
-    fn new(broker: Broker, url: String, place: String) -> Self {
+    fn new(broker: Broker, url: String, stream: String) -> Self {
         Self {
             broker,
             url,
-            place,
+            stream,
             name: None,
             topics: Topics::Unset,
             starts_at_oldest: false,
@@ -113,9 +113,9 @@ impl Bridge {
         }
     }
 
-    /// Returns the broker and the place there, for people.
+    /// Returns the broker and the stream, for people.
     pub(crate) fn broker(&self) -> String {
-        format!("{} {}", Backplane::url(&self.url), self.place)
+        format!("{} {}", Backplane::url(&self.url), self.stream)
     }
 
     /// Connects topics with a subject of NATS, which keeps no messages: those that are published while no

@@ -6,14 +6,14 @@
 
 mod packed;
 
-use std::{convert::Infallible, error::Error, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use ::redis::{Msg, aio::PubSubSink};
 use futures_util::StreamExt;
 use serde::{Deserialize, Deserializer};
 use tokio::time::sleep;
 
-use self::packed::{Packed, Several};
+use self::packed::{Packed, PackedArguments};
 use super::{
     BridgeTask, Clients, Failure,
     waiting::{Arrived, Waiting},
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// An event: who has sent it, the event itself, and the chosen clients.
-type Emitted = (String, Packet, Chosen);
+type Emitted = (String, Packet, BroadcastOptions);
 
 #[derive(Deserialize)]
 struct Packet {
@@ -37,7 +37,7 @@ struct Packet {
 /// A choice of clients.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Chosen {
+struct BroadcastOptions {
     #[serde(deserialize_with = "names")]
     rooms: Vec<String>,
     #[serde(deserialize_with = "names")]
@@ -57,7 +57,7 @@ struct Request {
     #[serde(rename = "type")]
     kind: u8,
     #[serde(default)]
-    opts: Chosen,
+    opts: BroadcastOptions,
     #[serde(default, deserialize_with = "names")]
     rooms: Vec<String>,
 }
@@ -79,7 +79,7 @@ fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::E
 
 /// Emits what backends publish.
 pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
-    let prefix = &task.plan.place;
+    let prefix = task.stream();
     let patterns = [format!("{prefix}#*"), format!("{prefix}-request#*")];
     let (mut sink, mut messages) = in_time(redis.subscriber()).await?.split();
     in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
@@ -122,30 +122,26 @@ async fn watch(mut sink: PubSubSink, patterns: &[String]) -> Failure {
 
 impl BridgeTask {
     async fn handle_emitted(&self, message: &Msg) -> Result<(), Failure> {
-        let requests = format!("{}-request#", self.plan.place);
-        let namespace = message.get_channel_name().strip_prefix(&requests);
-        match namespace.map(|it| it.trim_end_matches('#')) {
-            Some(namespace) => {
-                let request = serde_json::from_slice(message.get_payload_bytes())?;
-                self.handle_request(namespace, request).await
-            }
-            None => {
-                let (_, packet, chosen): Emitted =
-                    rmp_serde::from_slice(message.get_payload_bytes())?;
-                let mut data = packet.data.into_iter();
-                let Some(Packed::Text(event)) = data.next() else {
-                    return Err("the event has no name".into());
-                };
-                let arguments = Several(data.collect());
-                let is_volatile = chosen.flags.volatile;
-                let clients = self.clients(&packet.nsp, chosen)?;
-                match is_volatile {
-                    true => clients.emit_volatile(&event, arguments)?,
-                    false => clients.emit(&event, arguments).await?,
-                }
-                Ok(())
-            }
+        let requests = format!("{}-request#", self.stream());
+        let payload = message.get_payload_bytes();
+        if let Some(namespace) = message.get_channel_name().strip_prefix(&requests) {
+            let request = serde_json::from_slice(payload)?;
+            return self.handle_request(namespace.trim_end_matches('#'), request).await;
         }
+        let (_, packet, chosen): Emitted = rmp_serde::from_slice(payload)?;
+        let mut data = packet.data.into_iter();
+        let Some(Packed::Text(event)) = data.next() else {
+            return Err("the event has no name".into());
+        };
+        let arguments = PackedArguments(data.collect());
+        let is_volatile = chosen.flags.volatile;
+        let clients = self.clients(&packet.nsp, chosen)?;
+        if is_volatile {
+            clients.emit_volatile(&event, arguments)?;
+        } else {
+            clients.emit(&event, arguments).await?;
+        }
+        Ok(())
     }
 
     async fn handle_request(&self, namespace: &str, request: Request) -> Result<(), Failure> {
@@ -167,11 +163,7 @@ impl BridgeTask {
         Ok(())
     }
 
-    fn clients(
-        &self,
-        namespace: &str,
-        chosen: Chosen,
-    ) -> Result<Broadcast, Box<dyn Error + Send + Sync>> {
+    fn clients(&self, namespace: &str, chosen: BroadcastOptions) -> Result<Broadcast, Failure> {
         let Clients { cluster, started } = &self.clients;
         let topic = Topic::new(path_of(namespace)?, self.hub.clone());
         let all = Broadcast::new(topic, cluster.clone(), Started::clone(started));

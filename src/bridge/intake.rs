@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
+
 use super::{
     BridgeTask, Failure,
     plan::{Direction, TOPIC, topic_of},
@@ -28,7 +30,7 @@ pub(super) struct Incoming {
     pub(super) message: Message,
     /// The topic that the message comes from, if there is one.
     pub(super) topic: Option<String>,
-    /// What the bridge of a cluster has told of the message.
+    /// Set if the bridge of a cluster has sent the message to the broker.
     pub(super) origin: Option<Origin>,
 }
 
@@ -37,6 +39,12 @@ pub(super) struct Origin {
     pub(super) cluster: String,
     /// The message's id in its cluster.
     pub(super) id: String,
+}
+
+/// Makes a message of a payload: text if it is UTF-8, unless a bridge has marked it as binary.
+pub(super) fn message_from(payload: Bytes, is_binary: bool) -> Message {
+    let text = if is_binary { None } else { Message::from_utf8(payload.clone()).ok() };
+    text.unwrap_or_else(|| Message::binary(payload))
 }
 
 /// The last messages that this node has published for a bridge, by their keys.
@@ -89,8 +97,8 @@ impl BridgeTask {
             match self.publish(incoming).await {
                 Ok(Some(receipt)) => receipts.push(receipt),
                 Ok(None) => {}
-                Err(error) if is_passing(&error) => {
-                    let from = incoming.topic.as_deref().unwrap_or(&self.plan.place);
+                Err(error) if is_transient(&error) => {
+                    let from = incoming.topic.as_deref().unwrap_or_else(|| self.stream());
                     result =
                         Err(format!("message {} of {from} waits: {error}", incoming.id).into());
                     break;
@@ -118,11 +126,10 @@ impl BridgeTask {
     pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
         let Direction::Into(template) = &self.plan.direction else { return None };
         let key = format!("{}:{next}", self.plan.name);
-        let is_told = self.recent.lock().get(&key).is_some();
-        let topics = match is_told {
-            true => Vec::new(),
-            false => self.hub.with(|core, _| targets(template, core.replica().topics())),
-        };
+        if self.recent.lock().get(&key).is_some() {
+            return None;
+        }
+        let topics = self.hub.with(|core, _| targets(template, core.replica().topics()));
         let mut last = None;
         for some in topics.chunks(MAX_GAPS) {
             self.hub.with(|core, now| {
@@ -176,12 +183,12 @@ fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
 }
 
 /// Returns whether a message can be published later.
-fn is_passing(error: &PublishError) -> bool {
+fn is_transient(error: &PublishError) -> bool {
     use PublishError::{ShuttingDown, TooManyTopics, TopicClosed};
     matches!(error, ShuttingDown | TooManyTopics | TopicClosed)
 }
 
-/// How many topics get a gap before others may use the node.
+/// How many topics get a gap before the lock of the core is released.
 const MAX_GAPS: usize = 256;
 
 /// How many published messages a node remembers for each bridge: more than a broker sends without an

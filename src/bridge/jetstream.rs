@@ -22,7 +22,7 @@ use async_nats::{
         stream::RetentionPolicy,
     },
 };
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::Either};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
@@ -32,24 +32,29 @@ use super::{
     intake::Incoming,
     nats::{MAX_READ, consumer, has_subject, headers, incoming, subject_of},
     outbox::{Batch, Outgoing},
+    plan::Direction,
 };
 use crate::{
     cluster::backplane::nats::{Connection, Nats},
     proto::Selection,
 };
 
-/// Publishes the messages of a stream.
-pub(super) async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
+/// Carries messages to or from a stream, for as long as the connection lasts.
+pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, .. } = nats.connect(|it| it).await?;
+    let carrying = match &task.plan.direction {
+        Direction::From(topics) => Either::Left(write(task, &client, topics)),
+        _ => Either::Right(follow(task, &client)),
+    };
     tokio::select! {
         Some(event) = ended.recv() => Err(event.to_string().into()),
-        ended = follow(task, &client) => ended,
+        ended = carrying => ended,
     }
 }
 
 /// How far a bridge has read a stream.
 #[derive(Clone, Copy, Deserialize, Serialize)]
-struct Place {
+struct Cursor {
     /// When the stream was made. One that was deleted and made again counts its messages anew.
     stream: SystemTime,
     /// When the consumer was made.
@@ -92,11 +97,11 @@ impl Losses {
 async fn consumer_of(
     task: &BridgeTask,
     client: &Client,
-) -> Result<(Consumer<pull::Config>, Place, Losses), Failure> {
-    let stream = context(task, client).get_stream(&task.plan.place).await?;
+) -> Result<(Consumer<pull::Config>, Cursor, Losses), Failure> {
+    let stream = context(task, client).get_stream(task.stream()).await?;
     let made = SystemTime::from(stream.cached_info().created);
     // If the consumer is gone, this node knows how far it was.
-    let known = task.remembered::<Place>();
+    let known = task.remembered::<Cursor>();
     let read = known.filter(|known| known.stream == made).map(|known| known.last);
     // Consumers of a work queue must begin with the oldest message.
     let is_queue = stream.cached_info().config.retention == RetentionPolicy::WorkQueue;
@@ -106,11 +111,13 @@ async fn consumer_of(
         description: Some("a bridge of exosphere".to_owned()),
         deliver_policy: match read {
             Some(read) if !is_queue => DeliverPolicy::ByStartSequence { start_sequence: read + 1 },
-            _ if is_queue || known.is_some() || task.plan.starts_at_oldest => DeliverPolicy::All,
+            _ if is_queue || known.is_some() || task.plan.bridge.starts_at_oldest => {
+                DeliverPolicy::All
+            }
             _ => DeliverPolicy::New,
         },
         ack_policy: AckPolicy::Explicit,
-        ack_wait: AGAIN_AFTER,
+        ack_wait: ACK_WAIT,
         ..pull::Config::default()
     };
     let consumer = stream.get_or_create_consumer(&name, settings).await?;
@@ -125,8 +132,8 @@ async fn consumer_of(
         let from = if read.is_some() { "where it was" } else { "with the oldest message" };
         warn!(bridge = task.name(), "the consumer or its stream was deleted; going on {from}");
     }
-    let place = Place { stream: made, consumer: info.created.into(), last };
-    task.remember(&place);
+    let cursor = Cursor { stream: made, consumer: info.created.into(), last };
+    task.remember(&cursor);
     let mut losses =
         Losses { message: last, delivery: info.delivered.consumer_sequence, ..Losses::default() };
     if info.num_ack_pending > 0 {
@@ -136,18 +143,18 @@ async fn consumer_of(
         losses.before = if last > 0 { removed } else { removed.min(info.num_ack_pending as u64) };
         losses.message = info.delivered.stream_sequence;
     }
-    Ok((consumer, place, losses))
+    Ok((consumer, cursor, losses))
 }
 
 async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failure> {
-    let (consumer, mut place, mut losses) = consumer_of(task, client).await?;
+    let (consumer, mut cursor, mut losses) = consumer_of(task, client).await?;
     task.handle_connected();
     if consumer.cached_info().num_ack_pending > 0 {
         // What was on its way comes again. It must come before later messages.
-        sleep(AGAIN_AFTER + AGAIN_AFTER / 4).await;
+        sleep(ACK_WAIT + ACK_WAIT / 4).await;
     }
     let messages = consumer.stream().max_messages_per_batch(MAX_READ).heartbeat(HEARTBEAT);
-    let messages = messages.expires(ASK_AGAIN).messages().await?;
+    let messages = messages.expires(PULL_EXPIRY).messages().await?;
     let mut messages = pin!(messages.ready_chunks(MAX_READ));
     loop {
         let read = messages.next().await.ok_or("the consumer has ended")?;
@@ -173,8 +180,8 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
             message.ack().await?;
         }
         if let Some(message) = read[..done].last() {
-            place.last = message.info()?.stream_sequence;
-            task.remember(&place);
+            cursor.last = message.info()?.stream_sequence;
+            task.remember(&cursor);
         }
         let lost = gaps[..done].iter().sum::<u64>();
         if lost > 0 {
@@ -188,26 +195,19 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
 }
 
 /// Publishes the messages of topics to a stream.
-pub(super) async fn write(
+async fn write(
     task: &BridgeTask,
-    nats: &Nats,
+    client: &Client,
     topics: &Selection,
 ) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, .. } = nats.connect(|it| it).await?;
-    let context = context(task, &client);
-    let sending = async {
-        context.get_stream(&task.plan.place).await?;
-        let outbox = task.outbox(topics, None);
-        task.handle_connected();
-        loop {
-            let batch = outbox.next(task).await;
-            let sent = send(task, &context, &batch).await?;
-            task.handle_sent(sent, &batch.position);
-        }
-    };
-    tokio::select! {
-        Some(event) = ended.recv() => Err(event.to_string().into()),
-        ended = sending => ended,
+    let context = context(task, client);
+    context.get_stream(task.stream()).await?;
+    let outbox = task.outbox(topics, None);
+    task.handle_connected();
+    loop {
+        let batch = outbox.next(task).await;
+        let sent = send(task, &context, &batch).await?;
+        task.handle_sent(sent, &batch.position);
     }
 }
 
@@ -215,10 +215,10 @@ pub(super) async fn write(
 async fn send(task: &BridgeTask, context: &Context, batch: &Batch) -> Result<usize, Failure> {
     let mut answers = Vec::with_capacity(batch.messages.len());
     for message in &batch.messages {
-        let subject = subject_of(&task.plan.subject, &message.topic);
+        let subject = subject_of(&task.plan.bridge.subject, &message.topic);
         let payload = message.message.as_bytes().clone();
         let publish = PublishMessage::build().payload(payload).headers(headers(task, message));
-        let publish = publish.expected_stream(&task.plan.place);
+        let publish = publish.expected_stream(task.stream());
         answers.push((message, context.send_publish(subject, publish).await));
     }
     let (mut accepted, mut misplaced) = (0, Vec::new());
@@ -254,12 +254,12 @@ async fn leave_out(
     messages: Vec<&Outgoing>,
     takes_others: bool,
 ) -> Result<(), Failure> {
-    let name = &task.plan.place;
+    let name = task.stream();
     let stream = context.get_stream(name).await?;
     let subjects = &stream.cached_info().config.subjects;
     let mut errors = Vec::with_capacity(messages.len());
     for message in messages {
-        let subject = subject_of(&task.plan.subject, &message.topic);
+        let subject = subject_of(&task.plan.bridge.subject, &message.topic);
         if subjects.iter().any(|it| has_subject(it, &subject)) {
             return Err(format!("the stream {name} does not answer for {subject}").into());
         }
@@ -306,10 +306,10 @@ fn context(task: &BridgeTask, client: &Client) -> Context {
 
 /// How long the server waits for an acknowledgement, until it sends a message again. When a node dies, the
 /// server sends the next one what was on its way.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const ACK_WAIT: Duration = Duration::from_secs(1);
 
 /// How long the server waits for messages until the bridge must ask again.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const PULL_EXPIRY: Duration = Duration::from_secs(30);
 
 /// How often the server says that it has no message. Two that are missing end the connection.
 const HEARTBEAT: Duration = Duration::from_secs(1);

@@ -9,26 +9,33 @@ use uuid::Uuid;
 
 use super::{
     BridgeTask, Failure,
-    intake::{Incoming, Origin},
+    intake::{Incoming, Origin, message_from},
     outbox::{Batch, Outgoing},
-    plan::TOPIC,
+    plan::{Direction, TOPIC},
     waiting::{Arrived, Waiting},
 };
 use crate::{
     cluster::backplane::nats::{Connection, Nats},
     id::TopicName,
-    message::Message,
     proto::Selection,
 };
 
+/// Carries messages to or from a subject, for as long as the connection lasts.
+pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
+    match &task.plan.direction {
+        Direction::From(topics) => write(task, nats, topics).await,
+        _ => read(task, nats).await,
+    }
+}
+
 /// Publishes what is published under a subject.
-pub(super) async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
+async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, dropped } = nats.connect(|it| it).await?;
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
         // Of all subscribers in a group one gets each message. So two nodes may read for a moment.
         let group = consumer(task);
-        let mut messages = client.queue_subscribe(task.plan.place.clone(), group).await?;
+        let mut messages = client.queue_subscribe(task.stream().to_owned(), group).await?;
         client.flush().await?;
         task.handle_connected();
         while let Some(message) = messages.next().await {
@@ -68,11 +75,7 @@ async fn publish_all(
 }
 
 /// Publishes the messages of topics under a subject.
-pub(super) async fn write(
-    task: &BridgeTask,
-    nats: &Nats,
-    topics: &Selection,
-) -> Result<Infallible, Failure> {
+async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, .. } = nats.connect(|it| it).await?;
     let outbox = task.outbox(topics, None);
     task.handle_connected();
@@ -97,7 +100,7 @@ pub(super) async fn write(
 async fn send(task: &BridgeTask, client: &Client, batch: &Batch) -> Result<usize, Failure> {
     let mut count = 0;
     for message in &batch.messages {
-        let subject = subject_of(&task.plan.place, &message.topic);
+        let subject = subject_of(task.stream(), &message.topic);
         let (headers, payload) = (headers(task, message), message.message.as_bytes().clone());
         match client.publish_with_headers(subject, headers, payload).await {
             Ok(()) => count += 1,
@@ -123,13 +126,11 @@ pub(super) fn incoming(
     payload: bytes::Bytes,
 ) -> Incoming {
     let header = |name| headers.and_then(|it| it.get(name)).map(|it| it.as_str().to_owned());
-    let text = Some(payload.clone()).filter(|_| header(BINARY).is_none());
-    let text = text.and_then(|text| Message::from_utf8(text).ok());
     let origin = header(CLUSTER).zip(header(ID)).map(|(cluster, id)| Origin { cluster, id });
     Incoming {
         id,
         lost: 0,
-        message: text.unwrap_or_else(|| Message::binary(payload)),
+        message: message_from(payload, header(BINARY).is_some()),
         topic: Some(header(FROM).unwrap_or_else(|| topic_of(subject))),
         origin,
     }

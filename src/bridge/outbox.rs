@@ -13,16 +13,36 @@ use crate::{
     proto::{Entry, Position, Reading, Selection, StartAt, SubscriptionKey},
 };
 
-/// A subscription that ends when it is dropped. Until it is read, it keeps messages in the topics' logs.
-pub(super) struct Held {
+/// The messages that a bridge has yet to send. The topics' logs keep them until they are read, or this is dropped.
+pub(super) struct Outbox {
     hub: Arc<Hub>,
     key: SubscriptionKey,
 }
 
-impl Held {
-    pub(super) fn new(hub: &Arc<Hub>, topics: Selection, start: &StartAt) -> Self {
-        let (key, _) = hub.subscribe(topics, start);
+impl Outbox {
+    pub(super) fn new(hub: &Arc<Hub>, topics: &Selection, start: &StartAt) -> Self {
+        let (key, _) = hub.subscribe(topics.clone(), start);
         Self { hub: Arc::clone(hub), key }
+    }
+
+    /// Waits for the next messages that did not come through a bridge. If only others come for a while, there
+    /// are none: then only the position has moved.
+    pub(super) async fn next(&self, task: &BridgeTask) -> Batch {
+        let mut batch = Batch { messages: Vec::new(), position: Position::new(), bytes: 0 };
+        batch.add(self.read().await, task);
+        // The broker may have to store each position.
+        let passing_over = async {
+            while batch.messages.is_empty() {
+                batch.add(self.read().await, task);
+            }
+        };
+        let _ = timeout(MOVE_EVERY, passing_over).await;
+        while !batch.is_complete()
+            && let Some(read) = self.read().now_or_never()
+        {
+            batch.add(read, task);
+        }
+        batch
     }
 
     /// Waits for the next messages. Waits for ever once the node has failed.
@@ -34,14 +54,11 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Outbox {
     fn drop(&mut self) {
         self.hub.unsubscribe(self.key);
     }
 }
-
-/// The messages that a bridge has yet to send.
-pub(super) struct Outbox(Held);
 
 /// A message for the broker.
 pub(super) struct Outgoing {
@@ -57,32 +74,6 @@ pub(super) struct Batch {
     /// that lie behind.
     pub(super) position: Position,
     bytes: usize,
-}
-
-impl Outbox {
-    pub(super) fn new(hub: &Arc<Hub>, topics: Selection, start: Position) -> Self {
-        Self(Held::new(hub, topics, &StartAt::Position(start)))
-    }
-
-    /// Waits for the next messages that did not come through a bridge. If only others come for a while, there
-    /// are none: then only the position has moved.
-    pub(super) async fn next(&self, task: &BridgeTask) -> Batch {
-        let mut batch = Batch { messages: Vec::new(), position: Position::new(), bytes: 0 };
-        batch.add(self.0.read().await, task);
-        // The broker may have to store each position.
-        let passing_over = async {
-            while batch.messages.is_empty() {
-                batch.add(self.0.read().await, task);
-            }
-        };
-        let _ = timeout(MOVE_EVERY, passing_over).await;
-        while !batch.is_complete()
-            && let Some(read) = self.0.read().now_or_never()
-        {
-            batch.add(read, task);
-        }
-        batch
-    }
 }
 
 impl Batch {

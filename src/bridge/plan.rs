@@ -19,18 +19,8 @@ use super::{Bridge, Broker, Failure, Topics};
 pub(crate) struct Plan {
     pub(crate) name: String,
     pub(super) server: Server,
-    /// The stream, its key, or a subject.
-    pub(super) place: String,
     pub(super) direction: Direction,
-    pub(super) starts_at_oldest: bool,
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "entries of Redis have fields"))]
-    pub(super) field: String,
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "bridges trim only there"))]
-    pub(super) max_length: Option<u64>,
-    #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
-    pub(super) subject: String,
-    /// The broker and the place there, for people.
-    broker: String,
+    pub(super) bridge: Bridge,
     /// The topics, for people.
     topics: String,
 }
@@ -69,7 +59,7 @@ pub(crate) enum InvalidBridge {
     #[cfg(all(feature = "redis", feature = "socketio"))]
     NoTopics,
     #[error("it names no stream or subject")]
-    NoPlace,
+    NoStream,
     #[error("{0:?} is not a subject of NATS that messages can have")]
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
     Subject(String),
@@ -87,22 +77,11 @@ fn cause(error: &Failure) -> String {
 impl Plan {
     /// Checks the settings of a bridge.
     pub(crate) fn new(bridge: Bridge) -> Result<Self, InvalidBridge> {
-        let shown = bridge.broker();
-        let Bridge {
-            broker,
-            url,
-            place,
-            name,
-            topics,
-            starts_at_oldest,
-            field,
-            max_length,
-            subject,
-        } = bridge;
-        if place.is_empty() {
-            return Err(InvalidBridge::NoPlace);
+        let Bridge { broker, ref stream, .. } = bridge;
+        if stream.is_empty() {
+            return Err(InvalidBridge::NoStream);
         }
-        let (direction, link, topics) = match topics {
+        let (direction, link, topics) = match bridge.topics.clone() {
             #[cfg(all(feature = "redis", feature = "socketio"))]
             Topics::Unset if broker == Broker::Emitter => {
                 (Direction::Clients, "into", "clients of Socket.IO".to_owned())
@@ -116,31 +95,21 @@ impl Plan {
             }
             Topics::From(pattern) => (Direction::From(selection(&pattern)?), "from", pattern),
         };
-        let name = name.unwrap_or_else(|| format!("{}-{link}-{}", plain(&place), plain(&topics)));
+        let default_name = || format!("{}-{link}-{}", plain(stream), plain(&topics));
+        let name = bridge.name.clone().unwrap_or_else(default_name);
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_plain) {
             return Err(InvalidBridge::Name(name));
         }
         #[cfg(feature = "nats")]
         if let Direction::From(_) = direction {
-            let subject = if broker == Broker::Nats { &place } else { &subject };
+            let subject = if broker == Broker::Nats { stream } else { &bridge.subject };
             if !super::nats::is_publishable(subject) {
                 return Err(InvalidBridge::Subject(subject.clone()));
             }
         }
-        let server = Server::new(broker, &url)?;
-        Ok(Self {
-            name,
-            server,
-            place,
-            direction,
-            starts_at_oldest,
-            field,
-            max_length,
-            subject,
-            broker: shown,
-            topics,
-        })
+        let server = Server::new(broker, &bridge.url).map_err(InvalidBridge::Url)?;
+        Ok(Self { name, server, direction, bridge, topics })
     }
 
     /// Returns the part of the bridge's report that never changes.
@@ -152,7 +121,7 @@ impl Plan {
         BridgeReport {
             name: self.name.clone(),
             direction: direction.to_owned(),
-            broker: self.broker.clone(),
+            broker: self.bridge.broker(),
             topics: self.topics.clone(),
             ..BridgeReport::default()
         }
@@ -160,28 +129,24 @@ impl Plan {
 }
 
 impl Server {
-    fn new(broker: Broker, url: &str) -> Result<Self, InvalidBridge> {
-        let invalid = |error: Failure| InvalidBridge::Url(error);
-        let has = |schemes: [&str; 2]| schemes.into_iter().any(|scheme| url.starts_with(scheme));
-        let expect = |schemes: [&str; 2]| match has(schemes) {
-            true => Ok(()),
-            false => {
-                let [plain, tls] = schemes;
-                let url = Backplane::url(url);
-                Err(invalid(format!("unknown URL {url}: expected {plain}HOST or {tls}HOST").into()))
+    fn new(broker: Broker, url: &str) -> Result<Self, Failure> {
+        let expect = |plain: &str, tls: &str| {
+            if url.starts_with(plain) || url.starts_with(tls) {
+                return Ok(());
             }
+            Err(format!("unknown URL {}: expected {plain}HOST or {tls}HOST", Backplane::url(url)))
         };
         match broker {
             #[cfg(feature = "nats")]
             Broker::JetStream | Broker::Nats => {
-                expect(["nats://", "tls://"])?;
-                let nats = Nats::new(url).map_err(|error| invalid(error.into()))?;
+                expect("nats://", "tls://")?;
+                let nats = Nats::new(url)?;
                 Ok(if broker == Broker::Nats { Self::Nats(nats) } else { Self::JetStream(nats) })
             }
             #[cfg(feature = "redis")]
             _ => {
-                expect(["redis://", "rediss://"])?;
-                Redis::new(url).map(Self::Redis).map_err(|error| invalid(error.into()))
+                expect("redis://", "rediss://")?;
+                Ok(Self::Redis(Redis::new(url)?))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Bridges to streams of Redis or Valkey.
 //!
-//! Redis keeps the place that a bridge has reached, at a key of its own. A bridge that writes changes this key
+//! Redis keeps the cursor of a bridge, at a key of its own. A bridge that writes changes this key
 //! together with the stream, so each message is added once, whatever fails, and even if two nodes write.
 
 use std::{
@@ -10,17 +10,19 @@ use std::{
 };
 
 use ::redis::{
-    RedisError, RedisResult, Value, aio::MultiplexedConnection, cmd, from_redis_value, pipe,
+    RedisError, RedisResult, Value, aio::MultiplexedConnection as Connection, cmd,
+    from_redis_value, pipe,
 };
-use bytes::Bytes;
+use futures_util::future::Either;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use tracing::warn;
 
 use super::{
     BridgeTask, Failure,
-    intake::{Incoming, Origin},
+    intake::{Incoming, Origin, message_from},
     outbox::{Batch, Outgoing},
+    plan::Direction,
 };
 use crate::{
     cluster::backplane::redis::Redis,
@@ -41,36 +43,26 @@ type Entries = Vec<(String, Fields)>;
 /// The streams that a command has read, each with its entries.
 type Streams = Option<Vec<(String, Entries)>>;
 
-/// Publishes the entries of a stream.
-pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
+/// Carries messages to or from a stream, for as long as the connection lasts.
+pub(super) async fn run(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let (mut client, driver) = redis.client().await?;
     client.set_response_timeout(task.patience());
+    let carrying = match &task.plan.direction {
+        Direction::From(topics) => Either::Left(append_all(task, topics, &mut client)),
+        _ => Either::Right(follow(task, &mut client)),
+    };
     tokio::select! {
         () = driver => Err("the connection was closed".into()),
-        ended = follow(task, &mut client) => ended,
+        ended = carrying => ended,
     }
 }
 
-/// Appends the messages of topics to a stream.
-pub(super) async fn write(
-    task: &BridgeTask,
-    redis: &Redis,
-    topics: &Selection,
-) -> Result<Infallible, Failure> {
-    let (mut client, driver) = redis.client().await?;
-    client.set_response_timeout(task.patience());
-    tokio::select! {
-        () = driver => Err("the connection was closed".into()),
-        ended = append_all(task, topics, &mut client) => ended,
-    }
-}
-
-/// The key at which Redis keeps the place that a bridge has reached.
+/// The key at which Redis keeps the cursor of a bridge.
 fn key(task: &BridgeTask) -> String {
     format!("exosphere:{}:{}", task.cluster, task.name())
 }
 
-/// Reports that Redis has something else than a place at the key of a bridge.
+/// Reports that Redis has something other than a cursor at the key of a bridge.
 fn handle_unreadable(task: &BridgeTask, error: &serde_json::Error) {
     let key = key(task);
     task.handle_gap(
@@ -86,7 +78,7 @@ pub(super) fn is_timeout(error: &Failure) -> bool {
 
 /// How far a bridge has read a stream.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Place {
+struct Cursor {
     /// The id of the last entry that was stored.
     id: String,
     /// How many entries the stream had ever had when that one was the last. None before Redis 7, which does not
@@ -94,13 +86,13 @@ struct Place {
     count: Option<u64>,
 }
 
-impl Place {
+impl Cursor {
     /// Returns where the bridge goes on, or begins.
-    async fn load(task: &BridgeTask, redis: &mut MultiplexedConnection) -> Result<Self, Failure> {
-        let info = Info::load(&task.plan.place, redis).await?;
+    async fn load(task: &BridgeTask, redis: &mut Connection) -> Result<Self, Failure> {
+        let info = StreamInfo::load(task.stream(), redis).await?;
         let first = match &info {
             None => Self::start(),
-            Some(info) if task.plan.starts_at_oldest => {
+            Some(info) if task.plan.bridge.starts_at_oldest => {
                 Self { count: info.removed(), ..Self::start() }
             }
             Some(info) => Self { id: info.last_id.clone(), count: info.added },
@@ -111,7 +103,7 @@ impl Place {
         commands.cmd("GET").arg(key(task));
         let (is_new, stored): (bool, Vec<u8>) = commands.query_async(redis).await?;
         let stored = serde_json::from_slice::<Self>(&stored);
-        let mut place = match &stored {
+        let mut cursor = match &stored {
             Ok(stored) => stored.clone(),
             Err(error) => {
                 handle_unreadable(task, error);
@@ -119,22 +111,22 @@ impl Place {
                 first
             }
         };
-        // Redis may have lost the place, or not have heard of the last one.
+        // Redis may have lost the cursor, or not have heard of the last one.
         if let Some(known) = task.remembered::<Self>()
-            && (is_new || known.order() > place.order())
+            && (is_new || known.order() > cursor.order())
         {
-            place = known;
+            cursor = known;
         }
-        // Asked again, because another node may have moved the place since, behind an entry that was new.
-        place.fit(task, Info::load(&task.plan.place, redis).await?);
-        if stored.ok().as_ref() != Some(&place) {
-            place.save(task, redis).await?;
+        // Asked again, because another node may have moved the cursor since, behind an entry that was new.
+        cursor.fit(task, StreamInfo::load(task.stream(), redis).await?);
+        if stored.ok().as_ref() != Some(&cursor) {
+            cursor.save(task, redis).await?;
         }
-        task.remember(&place);
-        Ok(place)
+        task.remember(&cursor);
+        Ok(cursor)
     }
 
-    /// Returns the place before the first entry of a stream.
+    /// Returns the cursor before the first entry of a stream.
     fn start() -> Self {
         Self { id: "0-0".into(), count: Some(0) }
     }
@@ -144,9 +136,9 @@ impl Place {
         order(&self.id)
     }
 
-    /// Moves back to the end of the stream, if that lies before this place. Redis would never have another entry
+    /// Moves back to the end of the stream, if that lies before this cursor. Redis would never have another entry
     /// for the bridge otherwise. Moves on to the end if everything in between was trimmed.
-    fn fit(&mut self, task: &BridgeTask, info: Option<Info>) {
+    fn fit(&mut self, task: &BridgeTask, info: Option<StreamInfo>) {
         match info {
             None if self.order() > (0, 0) => {
                 warn!(bridge = task.name(), "the stream was deleted; waiting for a new one");
@@ -158,7 +150,9 @@ impl Place {
                 task.publish_gap(&self.id);
             }
             // No entry may come for long that would show the gap.
-            Some(Info { length: 0, added, last_id, .. }) if order(&last_id) > self.order() => {
+            Some(StreamInfo { length: 0, added, last_id, .. })
+                if order(&last_id) > self.order() =>
+            {
                 let lost =
                     added.zip(self.count).map_or(0, |(added, read)| added.saturating_sub(read));
                 (self.id, self.count) = (last_id, added);
@@ -171,24 +165,21 @@ impl Place {
         }
     }
 
-    async fn save(
-        &self,
-        task: &BridgeTask,
-        redis: &mut MultiplexedConnection,
-    ) -> Result<(), Failure> {
+    async fn save(&self, task: &BridgeTask, redis: &mut Connection) -> Result<(), Failure> {
+        task.remember(self);
         cmd("SET").arg(key(task)).arg(serde_json::to_string(self)?).exec_async(redis).await?;
         Ok(())
     }
 
     /// Returns how many entries were gone before the next one, which has this id.
-    fn lost_before(&self, id: &str, info: &Info) -> u64 {
+    fn lost_before(&self, id: &str, info: &StreamInfo) -> u64 {
         let removed = info.removed_before(id).zip(self.count);
         removed.map_or(0, |(removed, count)| removed.saturating_sub(count))
     }
 
     /// Moves behind the next entries of the stream, which have these ids. Returns how many were gone before
     /// them.
-    fn advance(&mut self, ids: &[String], info: &Info) -> u64 {
+    fn advance(&mut self, ids: &[String], info: &StreamInfo) -> u64 {
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else { return 0 };
         let (removed, lost) = (info.removed_before(first), self.lost_before(first, info));
         self.count = removed.or(self.count).map(|count| count + ids.len() as u64);
@@ -203,9 +194,9 @@ fn order(id: &str) -> (u64, u64) {
     (time.parse().unwrap_or_default(), number.parse().unwrap_or_default())
 }
 
-/// What Redis tells of a stream.
+/// The answer of Redis to `XINFO STREAM`.
 #[derive(Debug)]
-struct Info {
+struct StreamInfo {
     /// How many entries it has had in all.
     added: Option<u64>,
     length: u64,
@@ -213,12 +204,9 @@ struct Info {
     last_id: String,
 }
 
-impl Info {
+impl StreamInfo {
     /// Asks for a stream. Returns `None` if there is none yet.
-    async fn load(
-        stream: &str,
-        redis: &mut MultiplexedConnection,
-    ) -> Result<Option<Self>, Failure> {
+    async fn load(stream: &str, redis: &mut Connection) -> Result<Option<Self>, Failure> {
         let mut ask = cmd("XINFO");
         let told = ask.arg("STREAM").arg(stream).query_async::<HashMap<String, Value>>(redis);
         match told.await {
@@ -249,34 +237,29 @@ impl Info {
         self.added.map(|added| added.saturating_sub(self.length))
     }
 
-    /// Returns the same if the stream begins with this entry: then all that it has ever had before was read or
-    /// is gone.
+    /// Returns how many entries are gone, if the stream begins with this entry. Then all of them came before it.
     fn removed_before(&self, id: &str) -> Option<u64> {
         self.removed().filter(|_| self.first_id.as_deref() == Some(id))
     }
 }
 
-async fn follow(
-    task: &BridgeTask,
-    redis: &mut MultiplexedConnection,
-) -> Result<Infallible, Failure> {
-    let (stream, mut place) = (&task.plan.place, Place::load(task, redis).await?);
+async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
+    let (stream, mut cursor) = (task.stream(), Cursor::load(task, redis).await?);
     task.handle_connected();
     let (mut count, mut silence) = (1, 0);
     loop {
         let mut wait = cmd("XREAD");
         wait.arg("BLOCK").arg(WAIT.as_millis() as u64).arg("COUNT").arg(1);
         let news: Streams =
-            wait.arg("STREAMS").arg(stream).arg(&place.id).query_async(redis).await?;
+            wait.arg("STREAMS").arg(stream).arg(&cursor.id).query_async(redis).await?;
         let news = entries_of(news);
         if news.is_empty() {
             silence += 1;
             if silence % CHECK_AFTER == 0 {
-                let before = place.clone();
-                place.fit(task, Info::load(stream, redis).await?);
-                if place != before {
-                    task.remember(&place);
-                    place.save(task, redis).await?;
+                let before = cursor.clone();
+                cursor.fit(task, StreamInfo::load(stream, redis).await?);
+                if cursor != before {
+                    cursor.save(task, redis).await?;
                 }
             }
             continue;
@@ -285,27 +268,26 @@ async fn follow(
         // Both at one moment, which shows whether something is missing in between.
         let mut commands = pipe();
         commands.atomic().cmd("XINFO").arg("STREAM").arg(stream);
-        commands.cmd("XREAD").arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&place.id);
+        commands.cmd("XREAD").arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&cursor.id);
         let since = clock::now();
         let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
-        let (info, entries) = (Info::new(info)?, entries_of(read));
+        let (info, entries) = (StreamInfo::new(info)?, entries_of(read));
         count = next_count(count, bytes_of(&entries), clock::now() - since);
         let ids: Vec<_> = entries.iter().map(|(id, _)| id.clone()).collect();
         let messages =
-            entries.into_iter().map(|(id, fields)| incoming(id, fields, &task.plan.field));
+            entries.into_iter().map(|(id, fields)| incoming(id, fields, &task.plan.bridge.field));
         let mut messages: VecDeque<_> = messages.collect();
         if let Some(first) = messages.front_mut() {
-            first.lost = place.lost_before(&first.id, &info);
+            first.lost = cursor.lost_before(&first.id, &info);
         }
         let stored = task.store(&mut messages).await;
         let done = &ids[..ids.len() - messages.len()];
-        let lost = place.advance(done, &info);
+        let lost = cursor.advance(done, &info);
         if lost > 0 {
             task.handle_gap(lost, TRIMMED);
         }
         if !done.is_empty() {
-            task.remember(&place);
-            place.save(task, redis).await?;
+            cursor.save(task, redis).await?;
         }
         stored?;
     }
@@ -341,12 +323,7 @@ fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
         }
     }
     let message = match others.iter().position(|(name, _)| name == field) {
-        Some(at) => {
-            let bytes = Bytes::from(others.swap_remove(at).1);
-            let text = Some(bytes.clone()).filter(|_| !told.contains_key(BINARY));
-            let text = text.and_then(|text| Message::from_utf8(text).ok());
-            text.unwrap_or_else(|| Message::binary(bytes))
-        }
+        Some(at) => message_from(others.swap_remove(at).1.into(), told.contains_key(BINARY)),
         None => {
             let text = |value: Vec<u8>| String::from_utf8_lossy(&value).into_owned().into();
             let object = others.into_iter().map(|(name, value)| (name, text(value)));
@@ -360,7 +337,7 @@ fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
 
 /// How far topics were sent to a stream.
 #[derive(Debug, Deserialize, Serialize)]
-struct Sent {
+struct SentPosition {
     /// Grows with each batch, even if the position does not.
     batches: u64,
     position: Position,
@@ -369,18 +346,18 @@ struct Sent {
 async fn append_all(
     task: &BridgeTask,
     topics: &Selection,
-    redis: &mut MultiplexedConnection,
+    redis: &mut Connection,
 ) -> Result<Infallible, Failure> {
-    let kind: String = cmd("TYPE").arg(&task.plan.place).query_async(redis).await?;
+    let kind: String = cmd("TYPE").arg(task.stream()).query_async(redis).await?;
     if !["none", "stream"].contains(&&*kind) {
-        return Err(format!("the key {} has a {kind}, not a stream", task.plan.place).into());
+        return Err(format!("the key {} has a {kind}, not a stream", task.stream()).into());
     }
     let mut commands = pipe();
     commands.cmd("WATCH").arg(key(task)).ignore().cmd("GET").arg(key(task));
     let (mut stored,): (Option<Vec<u8>>,) = commands.query_async(redis).await?;
     task.handle_connected();
     loop {
-        let sent = stored.as_deref().map(serde_json::from_slice::<Sent>).transpose();
+        let sent = stored.as_deref().map(serde_json::from_slice::<SentPosition>).transpose();
         let sent = sent.unwrap_or_else(|error| {
             handle_unreadable(task, &error);
             None
@@ -392,7 +369,7 @@ async fn append_all(
             // again would miss what topics no longer keep for it.
             let batch = outbox.next(task).await;
             batches += 1;
-            let sent = Sent { batches, position: batch.position.clone() };
+            let sent = SentPosition { batches, position: batch.position.clone() };
             let sent = serde_json::to_vec(&sent)?;
             let (is_done, now) = append(task, &batch, &sent, redis).await?;
             if !is_done || now.as_ref() != Some(&sent) {
@@ -410,16 +387,16 @@ async fn append(
     task: &BridgeTask,
     batch: &Batch,
     sent: &[u8],
-    redis: &mut MultiplexedConnection,
+    redis: &mut Connection,
 ) -> Result<(bool, Option<Vec<u8>>), Failure> {
     let mut commands = pipe();
     commands.cmd("MULTI").ignore();
     for Outgoing { id, topic, message } in &batch.messages {
-        commands.cmd("XADD").arg(&task.plan.place);
-        if let Some(length) = task.plan.max_length {
+        commands.cmd("XADD").arg(task.stream());
+        if let Some(length) = task.plan.bridge.max_length {
             commands.arg("MAXLEN").arg("~").arg(length);
         }
-        commands.arg("*").arg(&task.plan.field).arg(&message.as_bytes()[..]);
+        commands.arg("*").arg(&task.plan.bridge.field).arg(&message.as_bytes()[..]);
         commands.arg(TOPIC).arg(topic.as_str()).arg(CLUSTER).arg(&task.cluster);
         commands.arg(ID).arg(id.to_string());
         if !message.is_text() {
@@ -443,7 +420,7 @@ const TOPIC: &str = "exosphere-topic";
 /// How long a command waits for the next entry. An answer must come within two seconds.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// After how many times without an entry the bridge checks that its place still fits the stream.
+/// After how many times without an entry the bridge checks that its cursor still fits the stream.
 const CHECK_AFTER: u32 = 5;
 
 /// How many entries are read at once. A connection begins with one, and doubles that for as long as the entries
@@ -471,22 +448,22 @@ mod tests {
         ids.map(|id| format!("{id}-0")).collect()
     }
 
-    fn info(added: u64, first: u64) -> Info {
+    fn info(added: u64, first: u64) -> StreamInfo {
         let (first_id, last_id) = (Some(format!("{first}-0")), format!("{added}-0"));
-        Info { added: Some(added), length: added + 1 - first, first_id, last_id }
+        StreamInfo { added: Some(added), length: added + 1 - first, first_id, last_id }
     }
 
     #[test]
     fn only_entries_that_were_not_read_are_lost() {
-        let mut place = Place { id: "10-0".into(), count: Some(10) };
-        assert_eq!(place.advance(&entries(11..=20), &info(20, 5)), 0, "some older ones are there");
-        assert_eq!(place.advance(&entries(21..=25), &info(25, 21)), 0, "all older ones were read");
-        assert_eq!(place.advance(&entries(31..=40), &info(50, 31)), 5);
-        assert_eq!(place, Place { id: "40-0".into(), count: Some(40) });
-        assert_eq!(place.advance(&entries(41..=50), &info(50, 41)), 0, "the loss was counted");
-        let mut place = Place { id: "1-0".into(), count: None };
-        let old = Info { added: None, ..info(9, 9) };
-        assert_eq!(place.advance(&entries(9..=9), &old), 0, "nobody knows before Redis 7");
+        let mut cursor = Cursor { id: "10-0".into(), count: Some(10) };
+        assert_eq!(cursor.advance(&entries(11..=20), &info(20, 5)), 0, "some older ones are there");
+        assert_eq!(cursor.advance(&entries(21..=25), &info(25, 21)), 0, "all older ones were read");
+        assert_eq!(cursor.advance(&entries(31..=40), &info(50, 31)), 5);
+        assert_eq!(cursor, Cursor { id: "40-0".into(), count: Some(40) });
+        assert_eq!(cursor.advance(&entries(41..=50), &info(50, 41)), 0, "the loss was counted");
+        let mut cursor = Cursor { id: "1-0".into(), count: None };
+        let old = StreamInfo { added: None, ..info(9, 9) };
+        assert_eq!(cursor.advance(&entries(9..=9), &old), 0, "nobody knows before Redis 7");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tracing::{debug, info, warn};
 use super::{
     Clients, Failure,
     intake::Recent,
-    outbox::{Held, Outbox},
+    outbox::Outbox,
     plan::{Direction, Plan, Server},
 };
 use crate::{
@@ -47,7 +47,7 @@ pub(crate) struct BridgeTask {
 struct Status {
     is_running: bool,
     is_connected: bool,
-    /// Whether the bridge has got on since the last failure.
+    /// Whether the bridge has made progress since the last failure.
     has_moved: bool,
     /// How often in a row an answer of the broker took too long.
     timeouts: u32,
@@ -80,6 +80,11 @@ impl BridgeTask {
 
     pub(crate) fn name(&self) -> &str {
         &self.plan.name
+    }
+
+    /// Returns the name of the stream at the broker, its key, or a subject.
+    pub(super) fn stream(&self) -> &str {
+        &self.plan.bridge.stream
     }
 
     /// Returns whether the broker drops what is published while no node reads.
@@ -173,12 +178,12 @@ impl BridgeTask {
     /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over.
     async fn hold(&self) {
         let Direction::From(topics) = &self.plan.direction else { return pending().await };
-        let mut held = Held::new(&self.hub, topics.clone(), &StartAt::Position(self.begin.clone()));
+        let mut held = Outbox::new(&self.hub, topics, &StartAt::Position(self.begin.clone()));
         loop {
-            sleep(HOLD_ANEW_EVERY).await;
+            sleep(RENEW_HOLD_EVERY).await;
             let start = self.status.lock().sent.clone().map_or(StartAt::Oldest, StartAt::Position);
             // The new one begins before the old one ends.
-            let next = Held::new(&self.hub, topics.clone(), &start);
+            let next = Outbox::new(&self.hub, topics, &start);
             drop(std::mem::replace(&mut held, next));
         }
     }
@@ -201,48 +206,33 @@ impl BridgeTask {
 
     /// Carries messages for as long as the connection lasts.
     async fn connect(&self) -> Result<Infallible, Failure> {
-        match (&self.plan.server, &self.plan.direction) {
+        match &self.plan.server {
             #[cfg(feature = "nats")]
-            (Server::JetStream(nats), Direction::Into(_)) => {
-                super::jetstream::read(self, nats).await
-            }
+            Server::JetStream(nats) => super::jetstream::run(self, nats).await,
             #[cfg(feature = "nats")]
-            (Server::JetStream(nats), Direction::From(topics)) => {
-                super::jetstream::write(self, nats, topics).await
-            }
-            #[cfg(feature = "nats")]
-            (Server::Nats(nats), Direction::Into(_)) => super::nats::read(self, nats).await,
-            #[cfg(feature = "nats")]
-            (Server::Nats(nats), Direction::From(topics)) => {
-                super::nats::write(self, nats, topics).await
-            }
+            Server::Nats(nats) => super::nats::run(self, nats).await,
             #[cfg(all(feature = "redis", feature = "socketio"))]
-            (Server::Redis(redis), Direction::Clients) => super::emitter::read(self, redis).await,
-            #[cfg(all(feature = "nats", feature = "redis", feature = "socketio"))]
-            (_, Direction::Clients) => Err("only Redis has an emitter".into()),
-            #[cfg(feature = "redis")]
-            (Server::Redis(redis), Direction::Into(_)) => super::redis::read(self, redis).await,
-            #[cfg(feature = "redis")]
-            (Server::Redis(redis), Direction::From(topics)) => {
-                super::redis::write(self, redis, topics).await
+            Server::Redis(redis) if matches!(self.plan.direction, Direction::Clients) => {
+                super::emitter::read(self, redis).await
             }
+            #[cfg(feature = "redis")]
+            Server::Redis(redis) => super::redis::run(self, redis).await,
         }
     }
 
-    /// Reads topics from the place up to which they were sent. If the broker has `stored` that place, it knows
-    /// best.
+    /// Reads topics from the position up to which they were sent. One that the broker has `stored` takes precedence.
     pub(super) fn outbox(&self, topics: &Selection, stored: Option<Position>) -> Outbox {
         if let Some(stored) = stored {
             self.status.lock().sent = None;
             self.handle_position(&stored);
         }
         let start = self.status.lock().sent.clone().unwrap_or_else(|| self.begin.clone());
-        Outbox::new(&self.hub, topics.clone(), start)
+        Outbox::new(&self.hub, topics, &StartAt::Position(start))
     }
 
-    /// Records how far this node has read, in case the broker loses the place that it keeps for the bridge.
-    pub(super) fn remember(&self, place: &impl Serialize) {
-        self.status.lock().read = serde_json::to_string(place).ok();
+    /// Records how far this node has read, in case the broker loses the cursor that it keeps for the bridge.
+    pub(super) fn remember(&self, cursor: &impl Serialize) {
+        self.status.lock().read = serde_json::to_string(cursor).ok();
     }
 
     /// Returns how far this node has read, if it has read since it runs the bridge.
@@ -261,16 +251,16 @@ impl BridgeTask {
         PATIENCE * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
     }
 
-    /// Returns whether this node has taken any message across.
+    /// Returns whether this node has carried any message.
     #[cfg(feature = "nats")]
     pub(super) fn has_carried(&self) -> bool {
         self.status.lock().report.messages > 0
     }
 
     /// Logs why a connection has ended or was never made, unless that is known already. Returns whether the
-    /// bridge has got on since the last failure.
+    /// bridge has made progress since the last failure.
     fn handle_lost(&self, error: &Failure) -> bool {
-        let said = chain(error);
+        let text = chain(error);
         let mut status = self.status.lock();
         let has_worked = std::mem::take(&mut status.is_connected);
         let has_moved = std::mem::take(&mut status.has_moved);
@@ -278,18 +268,18 @@ impl BridgeTask {
             (true, false) => status.timeouts.saturating_add(1),
             (is_timeout, _) => is_timeout.into(),
         };
-        let is_news = status.report.last_error.replace(said.clone()).as_ref() != Some(&said);
+        let is_news = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
         drop(status);
         match has_worked || is_news {
             true => {
-                warn!(bridge = self.plan.name, error = said, "bridge interrupted; trying again")
+                warn!(bridge = self.plan.name, error = text, "bridge interrupted; trying again")
             }
-            false => debug!(bridge = self.plan.name, error = said, "bridge still interrupted"),
+            false => debug!(bridge = self.plan.name, error = text, "bridge still interrupted"),
         }
         has_moved
     }
 
-    /// Counts messages that were taken across.
+    /// Counts messages that were carried.
     pub(super) fn handle_carried(&self, messages: usize) {
         let mut status = self.status.lock();
         status.report.messages += messages as u64;
@@ -307,39 +297,39 @@ impl BridgeTask {
 
     /// Records that one side did not accept a message, which is left out.
     pub(super) fn handle_refused(&self, id: &str, error: &dyn std::error::Error) {
-        let said = format!("message {id} was left out: {error}");
-        warn!(bridge = self.plan.name, "{said}");
+        let text = format!("message {id} was left out: {error}");
+        warn!(bridge = self.plan.name, "{text}");
         let mut status = self.status.lock();
         status.report.refused += 1;
-        status.report.last_error = Some(said);
+        status.report.last_error = Some(text);
     }
 
     /// Records that messages were gone before the bridge had read them. `lost` is 0 if nobody knows how many.
     pub(super) fn handle_gap(&self, lost: u64, why: &str) {
-        let said = match lost {
+        let text = match lost {
             0 => format!("some messages are lost: {why}"),
             1 => format!("1 message is lost: {why}"),
             _ => format!("{lost} messages are lost: {why}"),
         };
-        warn!(bridge = self.plan.name, "{said}");
+        warn!(bridge = self.plan.name, "{text}");
         let mut status = self.status.lock();
         status.report.gaps += 1;
         status.report.lost += lost;
-        status.report.last_error = Some(said);
+        status.report.last_error = Some(text);
     }
 }
 
 /// Returns an error with its causes.
 fn chain(error: &Failure) -> String {
-    let (mut said, mut source) = (error.to_string(), error.source());
+    let (mut text, mut source) = (error.to_string(), error.source());
     while let Some(cause) = source {
-        let cause_said = cause.to_string();
-        if !said.contains(&cause_said) {
-            said = format!("{said}: {cause_said}");
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         source = cause.source();
     }
-    said
+    text
 }
 
 /// Returns whether an answer of the broker took too long.
@@ -374,7 +364,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const MAX_DOUBLINGS: u32 = 5;
 
 /// How often a node renews what it keeps for a bridge. Messages are kept that much longer than needed.
-const HOLD_ANEW_EVERY: Duration = Duration::from_secs(1);
+const RENEW_HOLD_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause before a bridge connects again. Each failure in a row doubles it.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

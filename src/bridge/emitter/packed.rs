@@ -12,7 +12,8 @@ use serde::{
 use crate::socketio::Binary;
 
 /// A value of JavaScript.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
 pub(super) enum Packed {
     Null,
     Bool(bool),
@@ -22,13 +23,14 @@ pub(super) enum Packed {
     Text(String),
     Bytes(Binary),
     List(Vec<Self>),
+    #[serde(serialize_with = "as_map")]
     Object(Vec<(String, Self)>),
 }
 
 /// The arguments of an event.
-pub(super) struct Several(pub(super) Vec<Packed>);
+pub(super) struct PackedArguments(pub(super) Vec<Packed>);
 
-impl Serialize for Several {
+impl Serialize for PackedArguments {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut tuple = serializer.serialize_tuple(self.0.len())?;
         self.0.iter().try_for_each(|argument| tuple.serialize_element(argument))?;
@@ -36,33 +38,19 @@ impl Serialize for Several {
     }
 }
 
-impl Serialize for Packed {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Null => serializer.serialize_unit(),
-            Self::Bool(it) => serializer.serialize_bool(*it),
-            Self::Integer(it) => serializer.serialize_i64(*it),
-            Self::Large(it) => serializer.serialize_u64(*it),
-            Self::Number(it) => serializer.serialize_f64(*it),
-            Self::Text(it) => serializer.serialize_str(it),
-            Self::Bytes(it) => it.serialize(serializer),
-            Self::List(it) => serializer.collect_seq(it),
-            Self::Object(it) => {
-                serializer.collect_map(it.iter().map(|(name, value)| (name, value)))
-            }
-        }
-    }
+fn as_map<S: Serializer>(entries: &[(String, Packed)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(entries.iter().map(|(name, value)| (name, value)))
 }
 
 impl<'de> Deserialize<'de> for Packed {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(PackedVisitor)
     }
 }
 
-struct Reader;
+struct PackedVisitor;
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for PackedVisitor {
     type Value = Packed;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -182,12 +170,12 @@ mod tests {
         // [-1, {"a": <bytes 7>}, 1.5, undefined, date]
         let packed =
             b"\x95\xff\x81\xa1a\xc4\x01\x07\xcb\x3f\xf8\0\0\0\0\0\0\xd4\0\0\xd6\xff\0\0\0\0";
-        let arguments = Several(rmp_serde::from_slice(packed).unwrap());
+        let arguments = PackedArguments(rmp_serde::from_slice(packed).unwrap());
         let arguments = Arguments::new(&arguments).unwrap();
         let json =
             r#"[-1,{"a":{"_placeholder":true,"num":0}},1.5,null,"1970-01-01T00:00:00.000Z"]"#;
         assert_eq!(arguments.as_json(), json);
         assert_eq!(arguments.attachments(), [&b"\x07"[..]]);
-        assert_eq!(Arguments::new(&Several(Vec::new())).unwrap().as_json(), "[]");
+        assert_eq!(Arguments::new(&PackedArguments(Vec::new())).unwrap().as_json(), "[]");
     }
 }
