@@ -34,7 +34,7 @@ use chitchat::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tracing::{Dispatch, debug, debug_span, dispatcher};
 
@@ -111,7 +111,7 @@ impl Gossip {
             news: news_out,
         };
         let span = debug_span!("gossip", node = %node.short());
-        tasks.spawn_essential("gossip", span, watcher.run(tasks.clone()));
+        tasks.spawn_essential("gossip", span, watcher.run(activity.clone(), tasks.clone()));
         let precheck = Precheck::new(own, cluster.to_owned());
         Ok(Self { own, chitchat, incoming, precheck, known, activity, members, news })
     }
@@ -233,14 +233,12 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(self, tasks: Tasks) {
-        let mut roster = Roster::new(self.own, TICK * 4, clock::now());
+    async fn run(self, activity: Arc<Activity>, tasks: Tasks) {
+        let mut roster = Roster::new(self.own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();
         let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(self.chitchat.termination_watcher());
         loop {
-            // Alone, there is nobody whose death a stopped process could declare.
-            let pause = if roster.is_alone() { REFRESH_INTERVAL } else { TICK };
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => break,
@@ -254,7 +252,8 @@ impl Watcher {
                     roster.handle_alive(alive, news.left.clone(), clock::now());
                     send_if_changed(&self.news, &news);
                 }
-                () = sleep(pause) => roster.handle_timeout(clock::now()),
+                // The node is awake then anyway, so the roster needs no timer of its own.
+                () = activity.round.notified() => roster.handle_timeout(clock::now()),
             }
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
@@ -329,8 +328,8 @@ const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 /// partition, so a member that is cut off soon after one would otherwise be noticed late.
 const LONGEST_INTERVAL: Duration = Duration::from_millis(1_500);
 
-/// How often the watcher checks the clock, to notice whether this process was stopped.
-const TICK: Duration = GOSSIP_INTERVAL;
+/// If the watcher sees no round of gossip for longer than this, the process was stopped.
+const LONGEST_GAP: Duration = GOSSIP_INTERVAL.saturating_mul(4);
 
 /// How often the watcher checks which members chitchat has forgotten.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

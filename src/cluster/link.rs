@@ -1,6 +1,6 @@
 //! One connection to a peer: greeting, reading, and writing as long as it is the connection for sending.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{cell::RefCell, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -217,7 +217,11 @@ async fn read(
 }
 
 fn decompress(packed: &[u8]) -> Result<Bytes, gossip::Refusal> {
-    let message = zstd::bulk::decompress(packed, MAX_MESSAGE_BYTES);
+    thread_local! {
+        /// Creating a decompressor costs more than decompressing a message of gossip.
+        static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+    }
+    let message = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(packed, MAX_MESSAGE_BYTES));
     message.map(Bytes::from).map_err(|_| gossip::Refusal::Malformed)
 }
 

@@ -12,8 +12,10 @@ use chitchat::{
     transport::{Socket, Transport},
 };
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tracing::trace;
+
+use super::precheck::EMPTY_ACK;
 
 /// A message for chitchat, with the address that its sender advertises.
 pub(super) type Incoming = (SocketAddr, ChitchatMessage);
@@ -64,8 +66,12 @@ impl Channels {
 #[async_trait]
 impl Socket for Channels {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        if matches!(message, ChitchatMessage::Syn { .. }) {
+            self.activity.round.notify_one();
+        }
         let bytes = message.serialize_to_vec();
-        let is_sent = self.enqueue(to, bytes);
+        // In an idle cluster each third message is such an `Ack`, and chitchat does not wait for it.
+        let is_sent = bytes == EMPTY_ACK || self.enqueue(to, bytes);
         // These two contain all that the receiver lacks of this node's own state.
         if is_sent
             && matches!(message, ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. })
@@ -90,6 +96,8 @@ pub(super) struct Activity {
     pub(super) traffic: Mutex<GossipTraffic>,
     /// The members that have yet to learn that this node leaves.
     pub(super) untold: watch::Sender<BTreeSet<SocketAddr>>,
+    /// Notified in each round of gossip, as long as chitchat knows another member, alive or dead.
+    pub(super) round: Notify,
 }
 
 /// How much gossip there was since the node started, measured before compression.
@@ -132,6 +140,15 @@ mod tests {
             socket.send(addr(to), empty_ack()).await.unwrap();
             assert_eq!(socket.activity.untold.borrow().len(), left);
         }
+    }
+
+    #[tokio::test]
+    async fn an_ack_without_a_delta_is_not_sent() {
+        let (_sender, incoming) = mpsc::channel(1);
+        let (outgoing, mut sent) = mpsc::channel(1);
+        let mut socket = Channels { incoming, outgoing, activity: Arc::default() };
+        socket.send(addr(1), empty_ack()).await.unwrap();
+        assert!(sent.try_recv().is_err());
     }
 
     fn empty_ack() -> ChitchatMessage {

@@ -265,6 +265,10 @@ const MAGIC: u16 = 45_139;
 
 const VERSION: u8 = 0;
 
+/// The last message of an exchange in which the other member lacks nothing.
+pub(super) const EMPTY_ACK: [u8; 5] =
+    [MAGIC.to_le_bytes()[0], MAGIC.to_le_bytes()[1], VERSION, kind::ACK, block::END];
+
 /// The highest heartbeat or version. At a thousand a second, a counter comes here in 34 years.
 const MAX_NUMBER: u64 = 1 << 40;
 

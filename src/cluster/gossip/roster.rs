@@ -68,7 +68,7 @@ impl Roster {
     }
 
     /// Returns whether no other member is shown.
-    pub(super) fn is_alone(&self) -> bool {
+    fn is_alone(&self) -> bool {
         self.shown.keys().all(|&node| node == self.own)
     }
 

@@ -49,7 +49,7 @@ const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 /// How often the node dials members without a link, as far as their backoff allows.
 const REDIAL_EVERY: Duration = Duration::from_millis(200);
 
-/// How often the node forgets what is old while all members have a link.
+/// How often the node checks which departed nodes to forget, while all members have a link.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the node remembers that another one is gone for certain: longer than gossip takes to notice.
@@ -110,7 +110,9 @@ pub(super) async fn run(
     };
     let mut ticked = None;
     loop {
-        let pause = if mesh.is_settled() { TIDY_EVERY } else { REDIAL_EVERY };
+        let is_settled = mesh.is_settled();
+        let has_work = !is_settled || !mesh.departed.is_empty();
+        let pause = if is_settled { TIDY_EVERY } else { REDIAL_EVERY };
         let next_tick = ticked.map_or_else(clock::now, |ticked| ticked + pause);
         tokio::select! {
             biased;
@@ -130,7 +132,7 @@ pub(super) async fn run(
                 None => return, // The endpoint has failed, and the node with it.
             },
             Some(sighting) = sighted.recv() => mesh.handle_sighting(sighting),
-            () = sleep_until(next_tick.into()) => {
+            () = sleep_until(next_tick.into()), if has_work => {
                 ticked = Some(clock::now());
                 mesh.handle_tick();
                 mesh.handle_licenses().await;
@@ -359,6 +361,7 @@ impl MeshTask {
         if is_linked || is_refused || node == Some(own) || addr == self.local.addr {
             return;
         }
+        self.dials.sweep(clock::now());
         if is_announced {
             self.dials.handle_announced(addr, clock::now());
         }
@@ -388,7 +391,6 @@ impl MeshTask {
     /// Dials the members without a link.
     fn handle_tick(&mut self) {
         let now = clock::now();
-        self.dials.sweep(now);
         let is_refused = |node| self.warden.as_ref().is_some_and(|warden| warden.refuses(node));
         self.departed.retain(|&node, (since, _)| {
             is_refused(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
