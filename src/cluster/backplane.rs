@@ -96,9 +96,9 @@ impl Backplane {
             false => url.split(',').collect(),
         };
         servers.into_iter().all(|server| {
-            let place = server.rsplit_once('@').map_or(server, |(_, place)| place);
-            let place = host_and_port(place);
-            let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+            let server = host_and_port(server.rsplit_once('@').map_or(server, |(_, rest)| rest));
+            let with_port = server.rsplit_once(':').filter(|_| !server.ends_with(']'));
+            let host = with_port.map_or(server, |(host, _)| host);
             let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
             host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
         })
@@ -285,6 +285,8 @@ mod tests {
         assert!(is_local("nats://127.0.0.1:4222"));
         assert!(is_local("redis://:secret@localhost/0"));
         assert!(is_local("redis://[::1]:6379"));
+        assert!(is_local("redis://[::1]"));
+        assert!(!is_local("redis://[::1:2]"));
         assert!(is_local("redis://:se,cret@localhost"));
         assert!(!is_local("nats://a.example,nats://me:secret@localhost"));
         assert!(!is_local("nats://127.0.0.1,nats://a.example"));
