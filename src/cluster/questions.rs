@@ -20,8 +20,8 @@ use crate::id::NodeId;
 /// How long a node waits for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The longest question, in bytes. It has room for a message and what to do with it.
-const MAX_QUESTION_BYTES: usize = 2 << 20;
+/// The longest question, in bytes after [`QUESTION`]. It has room for a message and what to do with it.
+pub(super) const MAX_QUESTION_BYTES: usize = 2 << 20;
 
 /// The longest answer, in bytes.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
@@ -102,7 +102,7 @@ impl Questions {
             let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
             return Ok(());
         };
-        let read = timeout(PATIENCE, read_to_end(&mut receive, MAX_QUESTION_BYTES)).await;
+        let read = timeout(PATIENCE, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
         let question = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
         if question.first() != Some(&QUESTION) {
             let _ = send.reset(NOBODY.into()); // A later version sent it.

@@ -14,6 +14,7 @@ use crate::{
         Mesh, MeshConfig, NodeKey, Security,
         endpoint::Binder,
         identity::{Identity, SERVER_NAME},
+        questions::{Answer, Answerer, MAX_QUESTION_BYTES},
         security::Credentials,
     },
     hub::Tasks,
@@ -312,4 +313,27 @@ async fn a_peer_that_leaves_is_gone_at_once_and_another_may_join() {
     let addr: SocketAddr = again.hello.addr;
     let roster = mesh.roster().borrow().clone();
     assert!(roster.members().iter().any(|member| member.addr == addr), "{roster}");
+}
+
+#[tokio::test]
+async fn the_longest_question_is_answered() {
+    struct Length;
+    impl Answerer for Length {
+        fn answer(&self, _: NodeId, question: Bytes) -> Answer<'_> {
+            Box::pin(async move { question.len().to_string().into() })
+        }
+    }
+    let place = Place::new();
+    let (_hub, asking) = place.node().await;
+    let (hub, answering) = place.node().await;
+    answering.set_answerer(Arc::new(Length));
+    // The link may not be up yet, and a busy machine may be too slow for an attempt.
+    let answered = async {
+        let expected = MAX_QUESTION_BYTES.to_string();
+        let ask = || asking.ask(hub.id(), vec![0; MAX_QUESTION_BYTES].into());
+        while !ask().await.is_ok_and(|answer| answer == expected) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(PATIENCE, answered).await.expect("an answer");
 }
