@@ -12,6 +12,7 @@ mod cookies;
 mod dialect;
 mod dispatch;
 mod envelope;
+pub(crate) mod feed;
 pub(crate) mod frame;
 mod framing;
 mod greeting;
@@ -49,6 +50,7 @@ mod write_queue;
 pub(crate) use body::Body;
 pub(crate) use cookies::Cookies;
 pub(crate) use dispatch::Server;
+pub(crate) use feed::Feed;
 pub(crate) use framing::Framing;
 pub(crate) use greeting::{ClientVersion, Greeting};
 #[cfg(feature = "grpc")]

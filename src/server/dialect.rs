@@ -15,18 +15,21 @@ use bytes::Bytes;
 use ring::digest;
 
 use super::{
-    Framing, Greeting, Negotiation, Transport,
+    Feed, Framing, Greeting, Negotiation, Transport,
     dispatch::{CLIENT_HEARTBEAT, LEGACY_ACK},
     envelope::Envelope,
+    feed::token_of,
     frame, greeting,
     resume_point::FINAL_ID,
 };
 use crate::{
     hub::clock,
-    id::{Answer, Cause, NodeId, PushKey, SessionId, TopicName},
+    id::{Answer, Cause, PushKey, SessionId, TopicName},
     message::Message,
     postman::{FromClient, FromNode},
-    proto::{Acknowledgement, Attached, Close, CloseCode, Entry, Gap, Holder, Mark, Position},
+    proto::{
+        Acknowledgement, Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position,
+    },
 };
 
 /// How messages are encoded for one client.
@@ -102,26 +105,30 @@ impl Dialect {
 
     /// Returns the first frame after the greeting, for a client that speaks postman. `holder` is who the
     /// client has proved to be.
-    pub(super) fn hello(
-        &self,
-        attached: &Attached,
-        node: NodeId,
-        series: Option<u64>,
-        holder: &Holder,
-    ) -> Option<Bytes> {
+    pub(super) fn hello(&self, feed: &Feed, holder: &Holder) -> Option<Bytes> {
         self.postman.as_ref()?;
-        let Attached { session, resumed, .. } = *attached;
-        let series = series.map(|series| format!("{series:016x}"));
+        let Attached { session, resumed, .. } = *feed.attached();
+        let series = feed.series.map(|series| format!("{series:016x}"));
         let left = holder.principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
         let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
         Some(self.frame(&FromNode::Hello {
             session,
-            node,
+            node: feed.hub().id(),
             resumed,
             series,
             expires,
             answers: true,
         }))
+    }
+
+    /// Passes the presence, gaps and messages of a batch to `write`, in the order in which they are sent.
+    pub(super) fn write(&self, batch: &Batch, mut write: impl FnMut(&Bytes)) {
+        if let Some(presence) = batch.presence.as_ref().and_then(|text| self.presence(text)) {
+            write(&presence);
+        }
+        batch.fleeting.iter().for_each(|entry| write(self.message(entry)));
+        batch.gaps.iter().filter_map(|gap| self.gap(gap)).for_each(|gap| write(&gap));
+        batch.entries.iter().for_each(|entry| write(self.message(entry)));
     }
 
     /// Returns a message's encoded form, which is shared by all clients that use the same form.
@@ -142,14 +149,11 @@ impl Dialect {
         if self.postman.is_none() {
             return frame::ping(mark.get());
         }
-        // A token that is too long could not be handed back.
-        let token = position.map(Position::token);
-        let token = token.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS);
-        self.frame(&FromNode::Mark { number: mark.get(), position: token })
+        self.frame(&FromNode::Mark { number: mark.get(), position: position.and_then(token_of) })
     }
 
     /// Returns the notice of messages that the client will not get, if the client can read it.
-    pub(super) fn gap(&self, gap: &Gap) -> Option<Bytes> {
+    fn gap(&self, gap: &Gap) -> Option<Bytes> {
         let (topic, from, to) = (gap.topic.clone(), gap.from.token(), gap.to.token());
         let said = FromNode::Gap { topic, from, to };
         match (&self.postman, self.envelope) {
@@ -160,7 +164,7 @@ impl Dialect {
     }
 
     /// Returns a frame about who is present, if the client can read it.
-    pub(super) fn presence(&self, text: &str) -> Option<Bytes> {
+    fn presence(&self, text: &str) -> Option<Bytes> {
         match (&self.postman, self.envelope) {
             (Some(_), _) => Some(self.envelope.wrap(self.framing, text)),
             (None, Envelope::Event) => Some(self.event("presence", text)),

@@ -13,9 +13,8 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Framing, Negotiation, Origin, Posted, Slot, Transport, content,
-    history,
-    opening::{self, Opened},
+    Admission, Body, ClientVersion, Feed, Framing, Negotiation, Origin, Posted, Slot, Transport,
+    content, history, opening,
     origin::answer_preflight,
     poller::Polls,
     receive,
@@ -337,13 +336,13 @@ impl Server {
         negotiation: &Negotiation,
         path: &TopicName,
         parts: &Parts,
-    ) -> Result<Opened, Response<Body>> {
+    ) -> Result<Feed, Response<Body>> {
         self.check_room(negotiation, path)?;
         let asked = (negotiation, request_of(parts));
-        let opened = Opened::open(&self.hub, &*self.front, &self.tasks, asked, path).await;
-        match self.hub.ended(opened.attached().key) {
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, path).await;
+        match feed.ended() {
             Some(close) => Err(responses::error(status_of(&close), &close.reason)),
-            None => Ok(opened),
+            None => Ok(feed),
         }
     }
 
@@ -353,14 +352,14 @@ impl Server {
         path: &TopicName,
         parts: &Parts,
     ) -> Result<Response<Body>, Response<Body>> {
-        let opened = self.open(negotiation, path, parts).await?;
+        let feed = self.open(negotiation, path, parts).await?;
         self.count_client(parts);
-        let session = opened.attached().session;
+        let session = feed.session();
         let kind = match negotiation.transport {
             Transport::Sse => responses::EVENTS,
             _ => responses::TEXT_PLAIN,
         };
-        let body = Body::from(Stream::new(opened, negotiation, path));
+        let body = Body::from(Stream::new(feed, negotiation, path));
         let mut response = responses::going_on(kind, body);
         responses::name_session(&mut response, session);
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
@@ -427,10 +426,10 @@ impl Server {
         parts: &Parts,
     ) {
         let (asked, slot) = ((&negotiation, request_of(parts)), parts.extensions.get().cloned());
-        let opened = Opened::open(&self.hub, &*self.front, &self.tasks, asked, &path).await;
-        let session = opened.attached().session.to_string();
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &path).await;
+        let session = feed.session().to_string();
         let span = debug_span!(parent: &self.span, "session", id = &session[..8]);
-        let attach = Attach { opened, negotiation, path, slot };
+        let attach = Attach { feed, negotiation, path, slot };
         upgraded::upgrade(upgrade, attach, &self.tasks, self.span.clone(), span);
     }
 

@@ -6,9 +6,9 @@
 //! these sessions.
 //!
 //! ```text
-//!   Stream     Dialogue --- Subscription ---+
-//!                      \--- Subscription ---+--- Opened, as in every transport
-//!   Subscribe  Feed ------- Subscription ---+
+//!   Stream     Dialogue -------- Subscription --- Feed, as in every transport
+//!                         \----- Subscription --- Feed
+//!   Subscribe  SubscribeCall --- Subscription --- Feed
 //!   Send       Desk
 //! ```
 //!
@@ -48,7 +48,7 @@ use self::{
     desk::{Caller, Desk},
     dialogue::Dialogue,
     message::{AtmosphereMessage, MessageType},
-    subscription::Feed,
+    subscription::SubscribeCall,
 };
 use super::{Body, Reception, dispatch::request_of, responses};
 use crate::{
@@ -243,11 +243,11 @@ impl UnaryService<AtmosphereMessage> for Calls {
 
 impl ServerStreamingService<AtmosphereMessage> for Calls {
     type Response = Bytes;
-    type ResponseStream = Feed;
-    type Future = Answered<Feed>;
+    type ResponseStream = SubscribeCall;
+    type Future = Answered<SubscribeCall>;
 
     /// Answers a call of `Subscribe`.
-    fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<Feed> {
+    fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<SubscribeCall> {
         let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
         Box::pin(async move {
             let message = request.into_inner();
@@ -256,7 +256,7 @@ impl ServerStreamingService<AtmosphereMessage> for Calls {
             }
             let history = message.read_history()?;
             let subscription = desk.subscribe(&message, caller).await?;
-            Ok(tonic::Response::new(Feed::new(subscription, history)))
+            Ok(tonic::Response::new(SubscribeCall::new(subscription, history)))
         })
     }
 }

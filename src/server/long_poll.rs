@@ -17,14 +17,14 @@ use super::{
     Framing, Greeting, Negotiation, Transport,
     dialect::Dialect,
     envelope::Callback,
+    feed::{BUDGET, PooledBatch},
     negotiation::AskedHeartbeat,
     poller::{Connection, Polled, Poller, Ticket},
-    session_socket::{BATCH, BUDGET},
     signals::Alarm,
 };
 use crate::{
-    hub::{Call, clock},
-    proto::{Batch, Budget, Close, Mark, Position},
+    hub::clock,
+    proto::{Budget, Close, Mark, Position},
 };
 
 /// A long poll and its answer.
@@ -91,10 +91,9 @@ impl LongPoll {
         is_certain: bool,
     ) -> Self {
         let dialect = Dialect::new(negotiation, poller.path());
-        let opened = poller.opened();
-        let greeting = dialect.greeting(greeting, opened.attached().session);
-        let (node, series) = (opened.hub().id(), opened.series());
-        let hello = dialect.hello(opened.attached(), node, series, &negotiation.holder);
+        let feed = poller.feed();
+        let greeting = dialect.greeting(greeting, feed.session());
+        let hello = dialect.hello(feed, &negotiation.holder);
         // Two messages without framing would be read as one. And a new client that may be waiting
         // for a handshake would take two messages that come together for it.
         let messages = match negotiation.framing {
@@ -107,7 +106,7 @@ impl LongPoll {
         let patience = match negotiation.transport {
             Transport::Polling => Duration::ZERO,
             _ => {
-                let patience = negotiation.heartbeat.or(opened.hub().heartbeat());
+                let patience = negotiation.heartbeat.or(feed.hub().heartbeat());
                 match negotiation.heartbeat {
                     // Browser tabs that share too few connections take turns to poll, each for a
                     // moment.
@@ -117,7 +116,7 @@ impl LongPoll {
             }
         };
         debug!(?dialect, greeted = greeting.is_some(), "polled");
-        poller.opened().hub().counters().park();
+        poller.feed().hub().counters().park();
         Self {
             poller,
             ticket,
@@ -207,30 +206,24 @@ impl LongPoll {
             return Poll::Ready(Ok(self.hello_alone()));
         }
         loop {
-            let mut batch = BATCH.take();
             let connection = self.connection.as_ref();
-            let polled = self.poller.poll(self.ticket, self.budget, connection, &mut batch, cx);
-            let answer = match polled {
-                Poll::Ready(Polled::Some(question)) => match self.encode(&mut batch, question) {
-                    answer if answer.is_empty() => None,
-                    answer if is_blank(&answer) && !self.idle.is_empty() => {
-                        Some(Ok(self.idle.clone()))
+            let answer = match self.poller.poll(self.ticket, self.budget, connection, cx) {
+                Poll::Ready(Polled::Some(batch, question)) => match self.encode(batch, question) {
+                    answer if answer.is_empty() => {
+                        self.poller.skip();
+                        continue;
                     }
-                    answer => Some(Ok(answer)),
+                    answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
+                    answer => answer,
                 },
-                Poll::Ready(Polled::Superseded) => Some(Ok(self.idle.clone())),
-                Poll::Ready(Polled::Ended(close)) => Some(self.dialect.closed(&close).ok_or(close)),
-                Poll::Pending if self.alarm.poll(cx).is_ready() => Some(Ok(self.hello_alone())),
+                Poll::Ready(Polled::Superseded) => self.idle.clone(),
+                Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
                 Poll::Pending => {
-                    BATCH.set(batch);
-                    return Poll::Pending;
+                    ready!(self.alarm.poll(cx));
+                    self.hello_alone()
                 }
             };
-            BATCH.set(batch);
-            match answer {
-                Some(answer) => return Poll::Ready(answer),
-                None => self.poller.skip(),
-            }
+            return Poll::Ready(Ok(answer));
         }
     }
 
@@ -249,21 +242,15 @@ impl LongPoll {
         hello.unwrap_or_else(|| self.idle.clone())
     }
 
-    fn encode(&mut self, batch: &mut Batch, question: Option<(Mark, Option<Position>)>) -> Bytes {
-        batch.acknowledged.clear();
+    fn encode(
+        &mut self,
+        batch: Option<PooledBatch>,
+        question: Option<(Mark, Option<Position>)>,
+    ) -> Bytes {
         let mut told = BytesMut::new();
         told.extend_from_slice(&self.hello.take().unwrap_or_default());
-        let presence = batch.presence.take().and_then(|text| self.dialect.presence(&text));
-        told.extend_from_slice(&presence.unwrap_or_default());
-        for entry in batch.fleeting.drain(..) {
-            told.extend_from_slice(self.dialect.message(&entry));
-        }
-        for gap in batch.gaps.drain(..) {
-            told.extend_from_slice(&self.dialect.gap(&gap).unwrap_or_default());
-            self.poller.opened().mailbox().post(Call::Gap(gap));
-        }
-        for entry in batch.entries.drain(..) {
-            told.extend_from_slice(self.dialect.message(&entry));
+        if let Some(batch) = batch {
+            self.dialect.write(&batch, |bytes| told.extend_from_slice(bytes));
         }
         if let Some((mark, position)) = question {
             told.extend_from_slice(&self.dialect.mark(mark, position.as_ref()));
@@ -282,7 +269,7 @@ fn is_blank(answer: &[u8]) -> bool {
 
 impl Drop for LongPoll {
     fn drop(&mut self) {
-        self.poller.opened().hub().counters().unpark();
+        self.poller.feed().hub().counters().unpark();
         if self.progress != Progress::Done {
             self.poller.leave(self.ticket, false, self.is_implicit);
         }

@@ -9,12 +9,12 @@ use std::{sync::Arc, time::Duration};
 use tracing::debug;
 use uuid::Uuid;
 
-use super::{Negotiation, presence};
+use super::{Feed, Negotiation, presence};
 use crate::{
     connection::ClientRequest,
-    hub::{Call, Front, Hub, Mailbox, Tasks, clock},
+    hub::{Call, Front, Hub, Tasks, clock},
     id::{SessionId, TopicName},
-    proto::{Attached, AttachmentKey, Core, Detachment, Holder, Parting, Position},
+    proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -31,20 +31,10 @@ const READY_PATIENCE: Duration = Duration::from_secs(5);
 /// After how long a connection ends at the latest if its client's credential has an end.
 const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
 
-/// A session's attachment, which is detached when this is dropped.
-#[derive(Debug)]
-pub(super) struct Opened {
-    hub: Arc<Hub>,
-    mailbox: Arc<Mailbox>,
-    attached: Attached,
-    /// The name of the series of requests that form this connection, if a client speaks postman
-    /// over requests.
-    series: Option<u64>,
-    /// True if the caller of `release` detaches the attachment.
-    is_released: bool,
-}
+#[cfg(feature = "socketio")]
+pub(super) type Opened = Feed;
 
-impl Opened {
+impl Feed {
     /// Attaches the session that a client asks for, if it belongs to the client, or a new one.
     ///
     /// # Cancel safety
@@ -85,73 +75,33 @@ impl Opened {
         let principal = holder.principal.as_ref();
         let mailbox = front.mailbox(attached.session, path.as_str(), principal);
         let mailbox = mailbox.expect("a handler serves the path");
-        let mut opened = Self::new(Arc::clone(hub), mailbox, attached);
-        opened.series = series;
-        if opened.is_back(negotiation) {
-            opened.mailbox.post(Call::Resumed);
+        let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
+        feed.series = series;
+        if feed.is_back(negotiation) {
+            feed.mailbox().post(Call::Resumed);
         }
-        if opened.attached.ready_due {
-            let ready = opened.mailbox.ask(Call::Ready);
+        if attached.ready_due {
+            let ready = feed.mailbox().ask(Call::Ready);
             if tokio::time::timeout(READY_PATIENCE, ready).await.is_err() {
                 debug!("client answered before its handler was ready");
             }
         }
-        presence::show(&opened, front, negotiation, path);
-        opened
+        presence::show(&feed, front, negotiation, path);
+        feed
     }
 
     /// Returns true if the handler should get a `Resumed` call. A polling client comes and goes all
     /// the time, so its return counts only after its session was gone.
     fn is_back(&self, negotiation: &Negotiation) -> bool {
-        let Attached { resumed, ready_due, was_gone, .. } = self.attached;
+        let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
         resumed && !ready_due && (was_gone || !negotiation.transport.is_polled())
     }
 
     /// Returns how the client left the node that had its session before, if that node says so soon.
     pub(super) async fn parting(&self) -> Option<Parting> {
-        let is_told = |core: &Core| !core.is_taking_over(self.attached.session);
-        tokio::time::timeout(NEWS_PATIENCE, self.hub.until(is_told)).await.ok()?;
-        self.hub.with(|core, _| core.parting(self.attached.key))
-    }
-
-    pub(super) fn new(hub: Arc<Hub>, mailbox: Arc<Mailbox>, attached: Attached) -> Self {
-        Self { hub, mailbox, attached, series: None, is_released: false }
-    }
-
-    pub(super) fn hub(&self) -> &Arc<Hub> {
-        &self.hub
-    }
-
-    pub(super) fn mailbox(&self) -> &Arc<Mailbox> {
-        &self.mailbox
-    }
-
-    pub(super) fn attached(&self) -> &Attached {
-        &self.attached
-    }
-
-    pub(super) fn series(&self) -> Option<u64> {
-        self.series
-    }
-
-    /// Closes the session, and not only the attachment.
-    #[cfg(feature = "socketio")]
-    pub(super) fn close(self) {
-        self.hub.with(|core, now| core.close_from(self.attached.key, now));
-    }
-
-    /// Returns the parts of the attachment, which the caller must detach.
-    pub(super) fn release(mut self) -> (Arc<Hub>, Arc<Mailbox>, Attached) {
-        self.is_released = true;
-        (Arc::clone(&self.hub), Arc::clone(&self.mailbox), self.attached)
-    }
-}
-
-impl Drop for Opened {
-    fn drop(&mut self) {
-        if !self.is_released {
-            self.hub.detach(self.attached.key, Detachment::Lost);
-        }
+        let is_told = |core: &Core| !core.is_taking_over(self.session());
+        tokio::time::timeout(NEWS_PATIENCE, self.hub().until(is_told)).await.ok()?;
+        self.hub().with(|core, _| core.parting(self.key()))
     }
 }
 

@@ -32,11 +32,11 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::opening::Opened;
+use super::{Feed, feed::PooledBatch};
 use crate::{
-    hub::{Hub, Tasks, Turn, clock},
+    hub::{Tasks, clock},
     id::{SessionId, TopicName},
-    proto::{AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position},
+    proto::{Budget, Close, Detachment, Mark, Position},
 };
 
 /// How long a client may take until its next poll. After that, its connection counts as lost.
@@ -45,11 +45,9 @@ const AWAY_PATIENCE: Duration = Duration::from_secs(10);
 /// A session whose client polls.
 #[derive(Debug)]
 pub(super) struct Poller {
-    opened: Opened,
+    feed: Feed,
     path: TopicName,
     watches: bool,
-    /// The name of the series, if the client speaks postman. Such a client reports what it has.
-    series: Option<u64>,
     state: Mutex<State>,
 }
 
@@ -99,9 +97,8 @@ pub(super) enum Lost {
 /// The result of waiting for something to send.
 #[derive(Debug)]
 pub(super) enum Polled {
-    /// There are messages in the batch, or a client of a series is to be asked to confirm this
-    /// mark.
-    Some(Option<(Mark, Option<Position>)>),
+    /// A batch, a mark that the client of a series must confirm, or both.
+    Some(Option<PooledBatch>, Option<(Mark, Option<Position>)>),
     /// A newer poll has come.
     Superseded,
     /// The session is over, or another connection has taken it over.
@@ -130,7 +127,7 @@ pub(super) struct Begun {
 impl Poller {
     /// Creates the poller of an attached session. `watches` is true if a connection that the client
     /// dropped proves that it did not get its answer.
-    pub(super) fn new(opened: Opened, path: TopicName, watches: bool) -> Self {
+    pub(super) fn new(feed: Feed, path: TopicName, watches: bool) -> Self {
         let state = State {
             newest: 0,
             answers: 0,
@@ -139,21 +136,20 @@ impl Poller {
             given: Given::default(),
             is_dropped: false,
         };
-        let series = opened.series();
-        Self { opened, path, watches, series, state: Mutex::new(state) }
+        Self { feed, path, watches, state: Mutex::new(state) }
     }
 
     pub(super) fn path(&self) -> &TopicName {
         &self.path
     }
 
-    pub(super) fn opened(&self) -> &Opened {
-        &self.opened
+    pub(super) fn feed(&self) -> &Feed {
+        &self.feed
     }
 
     /// Returns true if the session is over, detached, or attached elsewhere.
     pub(super) fn is_over(&self) -> bool {
-        self.state.lock().is_dropped || self.hub().ended(self.key()).is_some()
+        self.state.lock().is_dropped || self.feed.ended().is_some()
     }
 
     /// Returns true if the client has stayed away for too long, or the session is over and has no
@@ -175,14 +171,14 @@ impl Poller {
         series: Option<Series>,
     ) -> Result<Begun, Lost> {
         let mut state = self.state.lock();
-        if state.is_dropped || self.series != series.map(|series| series.name) {
+        if state.is_dropped || self.feed.series != series.map(|series| series.name) {
             return Err(Lost::Attachment { watches: self.watches });
         }
         match series {
             Some(series) if series.had != state.answers => return Err(Lost::Turn),
             Some(_) => {}
             None => {
-                self.hub().with(|core, _| core.set_implied(self.key(), false));
+                self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
                 self.settle(mem::take(&mut state.given), at)?;
             }
         }
@@ -197,7 +193,7 @@ impl Poller {
     fn enter(&self, mut state: MutexGuard<'_, State>) -> Begun {
         state.newest += 1;
         state.away_since = None;
-        self.hub().with(|core, _| core.set_away(self.key(), false));
+        self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
         let (ticket, older) = (Ticket(state.newest), state.parked.take());
         drop(state);
         let is_back = older.is_some();
@@ -216,39 +212,35 @@ impl Poller {
 
     /// Acknowledges the last answer, unless the client may not have received it.
     fn settle(&self, given: Given, at: Option<&Position>) -> Result<(), Lost> {
-        let (key, session) = (self.key(), self.opened.attached().session);
+        let (key, session) = (self.feed.key(), self.feed.session());
         let Some(mark) = given.mark else {
             if let Some(at) = at {
-                self.hub().with(|core, _| core.resume_at(session, &self.path, at));
+                self.feed.hub().with(|core, _| core.resume_at(session, &self.path, at));
             }
             return Ok(());
         };
         let is_dropped = given.connection.is_some_and(|connection| connection.strong_count() == 0);
         let has = match at {
-            Some(at) => self.hub().with(|core, _| {
-                core.marked(key, &self.path).is_none_or(|marked| at.includes(marked))
-            }),
+            Some(at) => self.feed.has_reached_mark(&self.path, at),
             None => !given.is_torn && !is_dropped,
         };
         if !has {
             return Err(Lost::Attachment { watches: self.watches && !is_dropped });
         }
         // A client that has more than it got here was at another node, and this one has yet to hear of that.
-        let was_elsewhere = self.hub().with(|core, _| {
+        let was_elsewhere = self.feed.hub().with(|core, _| {
             core.acknowledge(key, mark);
             at.zip(core.given(key, &self.path)).is_some_and(|(at, given)| !given.includes(at))
         });
         if was_elsewhere { Err(Lost::Attachment { watches: self.watches }) } else { Ok(()) }
     }
 
-    /// Waits for something to send, and puts messages into `batch`. `connection` will carry the
-    /// answer.
+    /// Waits for something to send. `connection` will carry the answer.
     pub(super) fn poll(
         &self,
         ticket: Ticket,
         budget: Budget,
         connection: Option<&Connection>,
-        batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<Polled> {
         let mut state = self.state.lock();
@@ -256,45 +248,30 @@ impl Poller {
             return Poll::Ready(Polled::Superseded);
         }
         state.parked = None;
-        match self.hub().poll_turn(self.key(), budget, batch, cx) {
-            Poll::Ready(Turn::Write { .. }) if self.series.is_some() => {
-                state.answers += 1;
-                Poll::Ready(Polled::Some(self.question()))
-            }
-            Poll::Ready(Turn::Write { .. }) => {
-                let connection = connection.filter(|_| self.watches).cloned();
-                let mark = self.hub().with(|core, _| core.mark(self.key()));
-                state.given = Given { mark, is_torn: true, connection };
-                Poll::Ready(Polled::Some(None))
-            }
-            Poll::Ready(Turn::End(close)) => Poll::Ready(Polled::Ended(close)),
-            Poll::Pending => match self.question() {
-                Some(question) => {
-                    state.answers += 1;
-                    Poll::Ready(Polled::Some(Some(question)))
-                }
-                None => {
-                    state.parked = Some(cx.waker().clone());
-                    Poll::Pending
-                }
-            },
+        let batch = match self.feed.poll(budget, None, cx) {
+            Poll::Ready(Ok((batch, _))) => Some(batch),
+            Poll::Ready(Err(close)) => return Poll::Ready(Polled::Ended(close)),
+            Poll::Pending => None,
+        };
+        let question = self.feed.series.and_then(|_| self.feed.mark(Some(&self.path)));
+        if batch.is_none() && question.is_none() {
+            state.parked = Some(cx.waker().clone());
+            return Poll::Pending;
         }
-    }
-
-    /// Returns the mark that the client of a series should confirm next by a post, unless it was
-    /// asked already.
-    fn question(&self) -> Option<(Mark, Option<Position>)> {
-        self.series?;
-        self.hub().with(|core, _| {
-            let mark = core.mark(self.key())?;
-            Some((mark, core.marked(self.key(), &self.path).cloned()))
-        })
+        if self.feed.series.is_some() {
+            state.answers += 1;
+        } else {
+            let connection = connection.filter(|_| self.watches).cloned();
+            let mark = self.feed.mark(None).map(|(mark, _)| mark);
+            state.given = Given { mark, is_torn: true, connection };
+        }
+        Poll::Ready(Polled::Some(batch, question))
     }
 
     /// Acknowledges a batch of which nothing is sent to the client, so that nothing waits for it.
     pub(super) fn skip(&self) {
         if let Some(mark) = mem::take(&mut self.state.lock().given).mark {
-            self.hub().with(|core, _| core.acknowledge(self.key(), mark));
+            self.feed.acknowledge(mark);
         }
     }
 
@@ -309,24 +286,16 @@ impl Poller {
             state.given.is_torn &= !is_whole;
             if !is_whole {
                 state.is_dropped = true;
-                self.hub().detach(self.key(), Detachment::Lost);
+                self.feed.hub().detach(self.feed.key(), Detachment::Lost);
             } else {
                 // In a series, each node greets its client again, and the client knows what it has.
-                let is_away = self.series.is_none();
-                self.hub().with(|core, _| {
-                    core.set_away(self.key(), is_away);
-                    core.set_implied(self.key(), implied);
+                let is_away = self.feed.series.is_none();
+                self.feed.hub().with(|core, _| {
+                    core.set_away(self.feed.key(), is_away);
+                    core.set_implied(self.feed.key(), implied);
                 });
             }
         }
-    }
-
-    fn hub(&self) -> &Hub {
-        self.opened.hub()
-    }
-
-    fn key(&self) -> AttachmentKey {
-        self.opened.attached().key
     }
 }
 
@@ -424,19 +393,16 @@ impl FromStr for Series {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::Future, pin::Pin, sync::Arc};
-
-    use super::{
-        super::{
-            opening::{Opened, fresh_id},
-            session_socket::BUDGET,
-        },
-        *,
-    };
+    use super::*;
     use crate::{
-        hub::{Call, Callee, Mailbox, Tasks},
-        id::NodeId,
-        proto::{Holder, Limits},
+        proto::Holder,
+        server::{
+            feed::{
+                BUDGET,
+                tests::{connect, path},
+            },
+            opening::fresh_id,
+        },
     };
 
     const POLLED: crate::Connection = crate::Connection {
@@ -444,28 +410,14 @@ mod tests {
         evidence: crate::Evidence::NextRequest,
     };
 
-    struct Nobody;
-
-    impl Callee for Nobody {
-        fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
-            Box::pin(async { Ok(()) })
-        }
-
-        fn end(&self, _: Close) {}
-    }
-
     fn poller() -> Poller {
-        let tasks = Tasks::default();
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
-        let mailbox = Arc::new(Mailbox::new(Nobody, tasks));
-        let attached = hub.attach(None, fresh_id(), "/chat", &Holder::default(), POLLED, None);
-        let opened = Opened::new(Arc::new(hub), mailbox, attached);
-        Poller::new(opened, TopicName::parse("/chat").unwrap(), true)
+        let (feed, _) = connect("X-Atmosphere-Transport=long-polling");
+        Poller::new(feed, path(), true)
     }
 
     fn park(poller: &Poller, ticket: Ticket) {
         let cx = Context::from_waker(Waker::noop());
-        let polled = poller.poll(ticket, BUDGET, None, &mut Batch::default(), &cx);
+        let polled = poller.poll(ticket, BUDGET, None, &cx);
         assert!(polled.is_pending());
     }
 
@@ -477,9 +429,10 @@ mod tests {
         poller.leave(begun.ticket, false, true);
         assert!(poller.is_over());
         assert!(poller.begin(None, None).is_err());
-        let session = poller.opened().attached().session;
+        let session = poller.feed().session();
         assert!(
             poller
+                .feed
                 .hub()
                 .attach(Some(session), fresh_id(), "/chat", &Holder::default(), POLLED, None)
                 .was_gone

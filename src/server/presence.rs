@@ -15,7 +15,7 @@ use ring::digest;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Negotiation, Transport, opening::Opened};
+use super::{Feed, Negotiation, Transport};
 use crate::{
     hub::{Following, Front, Hub, LISTED, PresenceChange, Watching},
     id::{Principal, SessionId, TopicName},
@@ -70,7 +70,7 @@ fn read_people(text: &str) -> Option<BTreeSet<Principal>> {
 }
 
 /// Begins to show a client who is present, if it has asked for that and can read it.
-pub(super) fn show(opened: &Opened, front: &dyn Front, asked: &Negotiation, topic: &TopicName) {
+pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &TopicName) {
     let can_read = match asked.transport {
         Transport::Sse => true,
         #[cfg(feature = "grpc")]
@@ -80,7 +80,7 @@ pub(super) fn show(opened: &Opened, front: &dyn Front, asked: &Negotiation, topi
     if asked.presence == Viewed::Nobody || !can_read {
         return;
     }
-    let (hub, key) = (opened.hub(), opened.attached().key);
+    let (hub, key) = (feed.hub(), feed.key());
     let Some(attributes) = front.shared_presence(topic.as_str()) else {
         hub.show_alone(key, encode(topic, Err(NOT_SHARED.to_owned())));
         return;

@@ -18,7 +18,6 @@
 //! is due.
 
 use std::{
-    cell::Cell,
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll, Waker, ready},
@@ -29,23 +28,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{debug, trace};
 
 use super::{
-    Greeting, Incoming, Negotiation, Socket, SocketError,
+    Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
     dialect::{Dialect, Said},
+    feed::BUDGET,
     frame,
     marking::Marking,
     negotiation::AskedHeartbeat,
-    opening::Opened,
     signals::{Alarm, Signals},
 };
 use crate::{
-    hub::{Call, Full, Hub, Mailbox, Turn, WantedMark, clock},
-    id::{PushKey, SessionId, TopicName},
+    hub::{Call, Full, WantedMark, clock},
+    id::{PushKey, TopicName},
     message::Message,
-    proto::{AttachmentKey, Batch, Budget, Close, CloseCode, Detachment, Mark, Position, Push},
+    proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
 };
-
-/// How much is taken from the logs at once.
-pub(super) const BUDGET: Budget = Budget { messages: 256, bytes: 64 << 10 };
 
 /// How much is read from a client before other tasks have their turn, and before the client is written to.
 const MAX_READ: usize = 32;
@@ -69,10 +65,7 @@ enum End {
 /// A WebSocket that is attached to a session.
 pub(super) struct Attachment<IO> {
     socket: Socket<IO>,
-    hub: Arc<Hub>,
-    mailbox: Arc<Mailbox>,
-    key: AttachmentKey,
-    session: SessionId,
+    feed: Feed,
     dialect: Dialect,
     marking: Marking,
     signals: Arc<Signals>,
@@ -122,18 +115,16 @@ struct Heartbeat {
 impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     pub(super) fn new(
         mut socket: Socket<IO>,
-        opened: Opened,
+        feed: Feed,
         negotiation: &Negotiation,
         path: &TopicName,
     ) -> Self {
         let now = clock::now();
-        let (hub, mailbox, attached) = opened.release();
-        let (key, session) = (attached.key, attached.session);
         let dialect = Dialect::new(negotiation, path);
-        let greeting = dialect.greeting(Greeting::of(negotiation), session);
-        let hello = dialect.hello(&attached, hub.id(), None, &negotiation.holder);
+        let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
+        let hello = dialect.hello(&feed, &negotiation.holder);
         greeting.into_iter().chain(hello).for_each(|frame| socket.push(frame));
-        let every = negotiation.heartbeat.or(hub.heartbeat());
+        let every = negotiation.heartbeat.or(feed.hub().heartbeat());
         let heartbeat = Heartbeat {
             every,
             due: now + every,
@@ -141,13 +132,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             written: false,
             is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
         };
-        debug!(resumed = attached.resumed, ?dialect, "attached");
+        debug!(resumed = feed.attached().resumed, ?dialect, "attached");
         Self {
             socket,
-            hub,
-            mailbox,
-            key,
-            session,
+            feed,
             marking: Marking::new(dialect.marks_within(), now),
             dialect,
             signals: Signals::new(),
@@ -181,7 +169,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             }
             End::Done => {
                 debug!("client left");
-                self.hub.with(|core, now| core.close_from(self.key, now));
+                self.feed.close();
                 Detachment::Left
             }
             End::Gone(why) => {
@@ -189,9 +177,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
                 why
             }
         };
-        self.hub.detach(self.key, why);
+        self.feed.detach(why);
         let closed = poll_fn(|cx| self.socket.poll_shutdown(cx));
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
+        // Boxed, or the task of every client would have room for this timer all the time.
+        let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
     }
 
     fn poll_serve(&mut self, cx: &mut Context<'_>, wakers: &Wakers) -> Poll<End> {
@@ -204,7 +193,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         // full.
         if self.signals.is_turn()
             && (self.signals.is_reading() || !self.socket.has_room())
-            && let Poll::Ready(close) = self.hub.poll_ended(self.key, &hub_waker)
+            && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
         {
             return Poll::Ready(End::Told(close, Detachment::Other));
         }
@@ -244,35 +233,27 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     /// Writes messages from the logs to the queue, as far as there is room. Ready once the session
     /// has ended. If it is pending and there is still room, everything was taken.
     fn poll_turns(&mut self, cx: &Context<'_>) -> Poll<Close> {
-        if !self.signals.is_turn() {
-            return Poll::Pending; // The hub has this task's waker, and has not called it.
-        }
-        let mut batch = BATCH.take();
-        let polled = loop {
-            if !self.socket.has_room() || !self.signals.take_turn() {
-                break Poll::Pending;
-            }
+        while self.socket.has_room() && self.signals.take_turn() {
             let topic = self.dialect.told_position();
             let from = self.marking.with_messages_from();
             let mark = self.marked.is_none().then_some(WantedMark { from, topic });
-            match self.hub.poll_marked_turn(self.key, BUDGET, mark, &mut batch, cx) {
-                Poll::Ready(Turn::Write { now }) => self.write(&mut batch, now),
-                Poll::Ready(Turn::End(close)) => break Poll::Ready(close),
-                Poll::Pending => break Poll::Pending,
-            }
+            let (mut batch, now) = match ready!(self.feed.poll(BUDGET, mark, cx)) {
+                Ok(taken) => taken,
+                Err(close) => return Poll::Ready(close),
+            };
+            self.write(&mut batch, now);
             if batch.more {
                 self.signals.set_turn();
             }
-        };
-        BATCH.set(batch);
-        polled
+        }
+        Poll::Pending
     }
 
     /// Reads what the client sends, as far as the handler keeps up.
     fn poll_incoming(&mut self, cx: &mut Context<'_>, reading: &Waker) -> Poll<End> {
         match self.blocked.take() {
-            Some(Blocked::Mailbox(call)) if self.mailbox.poll_room(cx).is_ready() => {
-                self.mailbox.post(call);
+            Some(Blocked::Mailbox(call)) if self.feed.mailbox().poll_room(cx).is_ready() => {
+                self.feed.mailbox().post(call);
                 self.signals.set_reading();
             }
             blocked => self.blocked = blocked,
@@ -332,7 +313,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         }
         if self.beaten.take_if(|ping| *ping <= number).is_some() {
             // A handler that does not keep up may miss a heartbeat.
-            let _ = self.mailbox.try_post(Call::Heartbeat);
+            let _ = self.feed.mailbox().try_post(Call::Heartbeat);
         }
         if self.dialect.confirms_by_pong()
             && let Some((mark, ping)) = self.marked
@@ -353,7 +334,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         match self.dialect.read(message)? {
             Said::Message(message) => self.tell(Call::Message(message)),
             Said::Fleeting(message) => {
-                let _ = self.mailbox.try_call(Call::Message(message)); // Or it is dropped.
+                let _ = self.feed.mailbox().try_call(Call::Message(message)); // Or it is dropped.
             }
             Said::Heartbeat => self.tell(Call::Heartbeat),
             Said::Confirmed(mark) => self.acknowledge(mark),
@@ -363,14 +344,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     }
 
     fn tell(&mut self, call: Call) {
-        if let Err(Full(call)) = self.mailbox.try_call(call) {
+        if let Err(Full(call)) = self.feed.mailbox().try_call(call) {
             self.blocked = Some(Blocked::Mailbox(call));
         }
     }
 
     /// Passes a push to the core, or keeps it until the core accepts it.
     fn push(&mut self, key: PushKey, message: Message) {
-        match self.hub.with(|core, now| core.push(self.key, &key, &message, now)) {
+        match self.feed.hub().with(|core, now| core.push(self.feed.key(), &key, &message, now)) {
             Push::Later => self.blocked = Some(Blocked::Push(key, message)),
             Push::Refused(refused) => {
                 self.socket.push(self.dialect.refused(key, &refused.to_string()));
@@ -384,7 +365,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         match self.blocked.take() {
             Some(Blocked::Push(key, message)) => self.push(key, message),
             Some(Blocked::Takeover) => {
-                let is_due = self.hub.look(|core| core.is_taking_over(self.session));
+                let is_due = self.feed.hub().look(|core| core.is_taking_over(self.feed.session()));
                 self.blocked = is_due.then_some(Blocked::Takeover);
             }
             blocked => {
@@ -401,7 +382,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     fn acknowledge(&mut self, confirmed: Mark) {
         if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
             trace!(number = mark.get(), "acknowledged");
-            self.hub.with(|core, _| core.acknowledge(self.key, mark));
+            self.feed.acknowledge(mark);
             if self.marking.due().is_some() {
                 self.set_alarm();
             }
@@ -418,20 +399,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         for acknowledgement in batch.acknowledged.drain(..) {
             self.socket.push(self.dialect.acknowledged(acknowledgement));
         }
-        let presence = batch.presence.take();
-        let presence = presence.and_then(|text| self.dialect.presence(&text));
-        presence.into_iter().for_each(|frame| self.socket.push(frame));
-        for entry in batch.fleeting.drain(..) {
-            self.socket.push(self.dialect.message(&entry).clone());
-        }
+        self.dialect.write(batch, |frame| self.socket.push(frame.clone()));
         let mut mark = batch.mark.take();
-        if !batch.is_empty() {
-            self.write_messages(batch);
+        if !batch.entries.is_empty() || !batch.gaps.is_empty() {
+            trace!(messages = batch.entries.len(), "writing");
+            self.heartbeat.written = true;
             // Filters withhold messages after the batch was taken, so it has no mark then.
             let is_due = self.marked.is_none() && now >= self.marking.with_messages_from();
             self.marking.handle_messages(now);
             if mark.is_none() && is_due {
-                mark = self.hub.mark(self.key, self.dialect.told_position());
+                mark = self.feed.mark(self.dialect.told_position());
             }
         }
         if mark.is_some() {
@@ -440,18 +417,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         if self.next_alarm() != self.alarm.due() {
             self.set_alarm(); // While messages flow, this postpones it each time.
         }
-    }
-
-    fn write_messages(&mut self, batch: &mut Batch) {
-        for gap in batch.gaps.drain(..) {
-            self.dialect.gap(&gap).into_iter().for_each(|frame| self.socket.push(frame));
-            self.mailbox.post(Call::Gap(gap));
-        }
-        trace!(messages = batch.entries.len(), "writing");
-        for entry in batch.entries.drain(..) {
-            self.socket.push(self.dialect.message(&entry).clone());
-        }
-        self.heartbeat.written = true;
     }
 
     /// Asks the client to confirm what it was sent, if there is a mark for that.
@@ -475,7 +440,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
                 return Poll::Ready(close);
             }
             if self.mark_due().is_some_and(|due| due <= now) {
-                self.mark(self.hub.mark(self.key, self.dialect.told_position()));
+                self.mark(self.feed.mark(self.dialect.told_position()));
             }
             self.set_alarm();
         }
@@ -518,9 +483,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     }
 }
 
+#[cfg(feature = "socketio")]
 thread_local! {
     /// The buffer for batches from the logs. It is taken out while it is in use.
-    pub(super) static BATCH: Cell<Batch> = Cell::default();
+    pub(super) static BATCH: std::cell::Cell<Batch> = Default::default();
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@
 
 use std::{
     collections::VecDeque,
-    sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -20,22 +19,13 @@ use bytes::{Bytes, BytesMut};
 use tracing::debug;
 
 use super::{
-    ClientVersion, Greeting, Negotiation, Transport,
+    ClientVersion, Feed, Greeting, Negotiation, Transport,
     dialect::Dialect,
+    feed::{BUDGET, TimedMark},
     negotiation::AskedHeartbeat,
-    opening::Opened,
-    session_socket::{BATCH, BUDGET},
     signals::Alarm,
 };
-use crate::{
-    hub::{Call, Turn, clock},
-    id::TopicName,
-    proto::{Batch, Mark, Position},
-};
-
-/// How long a connection must stay sound until what was written counts as received. This is a bit
-/// longer than the system waits for a sign of life from the client.
-pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
+use crate::{hub::clock, id::TopicName, proto::Batch};
 
 /// How long a stream without heartbeats may send nothing. Nobody could tell whether its client is
 /// still there. So the stream then ends, and a client that is there reconnects.
@@ -57,7 +47,7 @@ pub(super) const PADDING_SPACES: usize = 2048;
 /// The body of an event stream or a streamed response.
 #[derive(Debug)]
 pub(super) struct Stream {
-    opened: Opened,
+    feed: Feed,
     dialect: Dialect,
     path: TopicName,
     is_events: bool,
@@ -67,8 +57,7 @@ pub(super) struct Stream {
     heartbeat: Option<Bytes>,
     every: Duration,
     beat_at: Instant,
-    /// The mark after what was written last, and the time at which that counts as received.
-    marked: Option<(Mark, Instant)>,
+    mark: TimedMark,
     /// True if a piece was returned that may not be written yet.
     is_given: bool,
     alarm: Alarm,
@@ -76,12 +65,11 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(opened: Opened, negotiation: &Negotiation, path: &TopicName) -> Self {
+    pub(super) fn new(feed: Feed, negotiation: &Negotiation, path: &TopicName) -> Self {
         let dialect = Dialect::new(negotiation, path);
         let is_events = negotiation.transport == Transport::Sse;
-        let greeting = dialect.greeting(Greeting::of(negotiation), opened.attached().session);
-        let (node, series) = (opened.hub().id(), opened.series());
-        let hello = dialect.hello(opened.attached(), node, series, &negotiation.holder);
+        let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
+        let hello = dialect.hello(&feed, &negotiation.holder);
         let mut first = match is_events {
             true => BytesMut::from(RETRY),
             false => padding(negotiation),
@@ -95,13 +83,13 @@ impl Stream {
             (false, false) => None,
         };
         let every = match heartbeat {
-            Some(_) => negotiation.heartbeat.or(opened.hub().heartbeat()),
+            Some(_) => negotiation.heartbeat.or(feed.hub().heartbeat()),
             None => QUIET_FOR,
         };
         let beat_at = clock::now() + every;
-        debug!(resumed = opened.attached().resumed, ?dialect, "streaming");
+        debug!(resumed = feed.attached().resumed, ?dialect, "streaming");
         Self {
-            opened,
+            feed,
             dialect,
             path: path.clone(),
             is_events,
@@ -109,7 +97,7 @@ impl Stream {
             heartbeat,
             every,
             beat_at,
-            marked: None,
+            mark: TimedMark::default(),
             is_given: false,
             alarm: Alarm::new(beat_at),
             is_over: false,
@@ -119,8 +107,8 @@ impl Stream {
     /// Returns the next piece, or `None` at the end. Must be called only after the last piece was
     /// written.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.next.is_empty() && std::mem::take(&mut self.is_given) {
-            self.mark(clock::now());
+        if self.next.is_empty() && std::mem::take(&mut self.is_given) && !self.dialect.answers() {
+            self.mark.start(&self.feed);
         }
         loop {
             if let Some(next) = self.next.pop_front() {
@@ -129,26 +117,18 @@ impl Stream {
             if self.is_over {
                 return Poll::Ready(None);
             }
-            let mut batch = BATCH.take();
-            let key = self.opened.attached().key;
-            let piece = match self.opened.hub().poll_turn(key, BUDGET, &mut batch, cx) {
-                Poll::Ready(Turn::Write { now }) => self.encode(&mut batch, now),
-                Poll::Ready(Turn::End(close)) => {
+            let piece = match self.feed.poll(BUDGET, None, cx) {
+                Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
+                Poll::Ready(Err(close)) => {
                     debug!(code = close.code.get(), reason = %close.reason, "ending");
                     self.is_over = true;
                     self.dialect.closed(&close).unwrap_or_default()
                 }
-                Poll::Pending => {
-                    match self.question().map_or_else(|| self.poll_alarm(cx), Poll::Ready) {
-                        Poll::Ready(piece) => piece,
-                        Poll::Pending => {
-                            BATCH.set(batch);
-                            return Poll::Pending;
-                        }
-                    }
-                }
+                Poll::Pending => match self.question() {
+                    Some(question) => question,
+                    None => ready!(self.poll_alarm(cx)),
+                },
             };
-            BATCH.set(batch);
             if !piece.is_empty() {
                 return Poll::Ready(Some(piece));
             }
@@ -157,26 +137,14 @@ impl Stream {
 
     /// Encodes a batch as one piece, with the client's position after it.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
-        let (hub, key) = (Arc::clone(self.opened.hub()), self.opened.attached().key);
-        batch.acknowledged.clear();
-        let presence = batch.presence.take().and_then(|text| self.dialect.presence(&text));
-        let mut told = BytesMut::from(&presence.unwrap_or_default()[..]);
-        for entry in batch.fleeting.drain(..) {
-            told.extend_from_slice(self.dialect.message(&entry));
-        }
-        for gap in batch.gaps.drain(..) {
-            told.extend_from_slice(&self.dialect.gap(&gap).unwrap_or_default());
-            self.opened.mailbox().post(Call::Gap(gap));
-        }
         let last = batch.entries.pop();
-        for entry in batch.entries.drain(..) {
-            told.extend_from_slice(self.dialect.message(&entry));
-        }
-        if self.is_events && !self.dialect.answers() {
-            let token = hub.with(|core, _| core.given(key, &self.path).map(Position::token));
-            if let Some(token) = token.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS) {
-                told.extend_from_slice(format!("id:{token}\r\n").as_bytes());
-            }
+        let mut told = BytesMut::new();
+        self.dialect.write(batch, |bytes| told.extend_from_slice(bytes));
+        if self.is_events
+            && !self.dialect.answers()
+            && let Some(token) = self.feed.token(&self.path)
+        {
+            told.extend_from_slice(format!("id:{token}\r\n").as_bytes());
         }
         self.beat_at = now + self.every;
         self.is_given = true;
@@ -202,35 +170,20 @@ impl Stream {
     /// this stream.
     fn question(&self) -> Option<Bytes> {
         let topic = self.dialect.told_position()?;
-        let key = self.opened.attached().key;
-        let (mark, position) = self.opened.hub().with(|core, _| {
-            let mark = core.mark(key)?;
-            Some((mark, core.marked(key, topic).cloned()))
-        })?;
+        let (mark, position) = self.feed.mark(Some(topic))?;
         Some(self.dialect.mark(mark, position.as_ref()))
-    }
-
-    /// Notes when what a plain client was sent will count as received.
-    fn mark(&mut self, now: Instant) {
-        if self.marked.is_none() && !self.dialect.answers() {
-            let (hub, key) = (self.opened.hub(), self.opened.attached().key);
-            let mark = hub.with(|core, _| core.mark(key));
-            self.marked = mark.map(|mark| (mark, now + SOUND_FOR));
-        }
     }
 
     /// Does what is due. Returns a heartbeat, or an empty piece if the stream ends.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
-            let due = self.marked.map_or(self.beat_at, |(_, due)| due.min(self.beat_at));
+            let due = self.mark.due().map_or(self.beat_at, |due| due.min(self.beat_at));
             if self.alarm.due() > due || self.alarm.due() <= clock::now() {
                 self.alarm.set(due);
             }
             let now = ready!(self.alarm.poll(cx));
-            if let Some((mark, _)) = self.marked.take_if(|(_, due)| *due <= now) {
-                let key = self.opened.attached().key;
-                self.opened.hub().with(|core, _| core.acknowledge(key, mark));
-                self.mark(now);
+            if self.mark.due().is_some_and(|due| due <= now) {
+                self.mark.acknowledge(&self.feed);
             }
             if self.beat_at <= now {
                 self.beat_at = now + self.every;
@@ -253,37 +206,14 @@ pub(super) fn padding(negotiation: &Negotiation) -> BytesMut {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::poll_fn, pin::Pin};
+    use std::future::poll_fn;
 
     use super::*;
-    use crate::{
-        hub::{Callee, Hub, Mailbox, Tasks},
-        id::NodeId,
-        proto::{Close, Limits},
-        server::opening::fresh_id,
-    };
-
-    struct Nobody;
-
-    impl Callee for Nobody {
-        fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
-            Box::pin(async { Ok(()) })
-        }
-
-        fn end(&self, _: Close) {}
-    }
+    use crate::server::feed::tests::{connect, path};
 
     fn stream(query: &str) -> Stream {
-        let tasks = Tasks::default();
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
-        let mailbox = Arc::new(Mailbox::new(Nobody, tasks));
-        let uri = format!("/chat?X-Atmosphere-Transport=streaming&{query}").parse().unwrap();
-        let negotiation = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
-        let holder = crate::proto::Holder::default();
-        let attached =
-            hub.attach(None, fresh_id(), "/chat", &holder, negotiation.connection(), None);
-        let opened = Opened::new(Arc::new(hub), mailbox, attached);
-        Stream::new(opened, &negotiation, &TopicName::parse("/chat").unwrap())
+        let (feed, negotiation) = connect(&format!("X-Atmosphere-Transport=streaming&{query}"));
+        Stream::new(feed, &negotiation, &path())
     }
 
     #[tokio::test(start_paused = true)]

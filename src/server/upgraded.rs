@@ -12,7 +12,7 @@ use tokio::{
 use tracing::{Span, debug};
 
 use super::{
-    Negotiation, Reader, Slot, Socket, bare_socket::Conversation, http::Watched, opening::Opened,
+    Feed, Negotiation, Reader, Slot, Socket, bare_socket::Conversation, http::Watched,
     session_socket::Attachment,
 };
 use crate::{
@@ -55,7 +55,7 @@ pub(super) fn upgrade(
 
 /// A WebSocket that becomes the attachment of a session.
 pub(super) struct Attach {
-    pub(super) opened: Opened,
+    pub(super) feed: Feed,
     pub(super) negotiation: Negotiation,
     pub(super) path: TopicName,
     pub(super) slot: Option<Slot>,
@@ -67,9 +67,9 @@ impl Upgrade for Attach {
         io: IO,
         unread: Bytes,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let Self { opened, negotiation, path, slot } = self;
+        let Self { feed, negotiation, path, slot } = self;
         let socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
-        let mut attachment = Attachment::new(socket, opened, &negotiation, &path);
+        let mut attachment = Attachment::new(socket, feed, &negotiation, &path);
         async move {
             attachment.run().await;
             drop(attachment);

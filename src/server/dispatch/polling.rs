@@ -7,7 +7,7 @@ use http::{Response, Version, request::Parts};
 use super::{Server, status_of};
 use crate::{
     id::TopicName,
-    proto::{Parting, Position},
+    proto::Parting,
     server::{
         Body, ClientVersion, Greeting, Negotiation, Slot, Transport,
         http::is_kept,
@@ -38,20 +38,19 @@ impl Server {
                 if matches!(lost, Some(Lost::Turn)) {
                     return Err(responses::out_of_turn());
                 }
-                let opened = self.open(negotiation, path, parts).await?;
+                let feed = self.open(negotiation, path, parts).await?;
                 self.count_client(parts);
                 let parting = match waits && lost.is_none() {
-                    true => opened.parting().await,
+                    true => feed.parting().await,
                     false => None,
                 };
                 is_certain |= parting == Some(Parting::Whole);
-                let session = opened.attached().session;
+                let session = feed.session();
                 let watches = !matches!(lost, Some(Lost::Attachment { watches: false }));
-                let poller = Arc::new(Poller::new(opened, path.clone(), watches));
+                let poller = Arc::new(Poller::new(feed, path.clone(), watches));
                 self.polls.insert(session, Arc::clone(&poller));
                 let begun = poller.start();
-                let was_gone =
-                    poller.opened().attached().was_gone || parting == Some(Parting::Lost);
+                let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);
                 let is_back = lost.is_some() || was_gone;
                 (poller, Begun { is_back, ..begun })
             }
@@ -74,7 +73,7 @@ impl Server {
             _ if negotiation.postman => answer_series(poll).await?,
             _ => self.answer_whole(poll, &poller, path).await?,
         };
-        responses::name_session(&mut response, poller.opened().attached().session);
+        responses::name_session(&mut response, poller.feed().session());
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
     }
@@ -98,9 +97,7 @@ impl Server {
             true => responses::nothing_new(),
             false => responses::text(responses::TEXT_PLAIN, Body::from(answer)),
         };
-        let key = poller.opened().attached().key;
-        let token = self.hub.with(|core, _| core.given(key, path).map(Position::token));
-        if let Some(token) = token.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS) {
+        if let Some(token) = poller.feed().token(path) {
             responses::name_position(&mut response, &token);
         }
         Ok(response)

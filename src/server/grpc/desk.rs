@@ -13,10 +13,7 @@ use crate::{
     hub::{Call, Front, Hub, Tasks},
     id::{SessionId, TopicName},
     proto::{Close, CloseCode, CloseReason, Holder},
-    server::{
-        Negotiation, Transport,
-        opening::{self, Opened},
-    },
+    server::{Feed, Negotiation, Transport, opening},
 };
 
 /// The place that carries out the requests of all gRPC calls.
@@ -74,10 +71,10 @@ impl Desk {
             return Err(Status::resource_exhausted(why));
         }
         let asked = (&negotiation, request);
-        let opened = Opened::open(&self.hub, &*self.front, &self.tasks, asked, &topic).await;
-        match self.hub.ended(opened.attached().key) {
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &topic).await;
+        match feed.ended() {
             Some(close) => Err(status_of(&close)),
-            None => Ok(Subscription::new(opened, topic)),
+            None => Ok(Subscription::new(feed, topic)),
         }
     }
 

@@ -9,7 +9,6 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Instant,
 };
 
 use bytes::Bytes;
@@ -20,26 +19,24 @@ use tracing::debug;
 
 use super::{desk, message::AtmosphereMessage};
 use crate::{
-    hub::{Call, Mailbox, Turn, clock},
+    hub::{Mailbox, clock},
     id::{SessionId, TopicName},
-    proto::{Batch, Close, Core, Entry, Mark, Position},
+    proto::{Batch, Close, Core, Entry, Position},
     server::{
+        Feed,
         dialect::form,
+        feed::{BUDGET, TimedMark},
         history,
-        opening::Opened,
-        session_socket::{BATCH, BUDGET},
         signals::Alarm,
-        stream::SOUND_FOR,
     },
 };
 
 /// A topic that a client reads. Its session is detached when this is dropped.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    opened: Opened,
+    feed: Feed,
     topic: TopicName,
-    /// The mark after what was written last, and the time at which that counts as received.
-    marked: Option<(Mark, Instant)>,
+    mark: TimedMark,
     /// True if the client acknowledges by position.
     acknowledges: bool,
     alarm: Alarm,
@@ -49,52 +46,38 @@ pub(super) struct Subscription {
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
 impl Subscription {
-    pub(super) fn new(opened: Opened, topic: TopicName) -> Self {
-        debug!(resumed = opened.attached().resumed, "subscribed");
-        let alarm = Alarm::new(clock::now() + SOUND_FOR);
-        Self { opened, topic, marked: None, acknowledges: false, alarm }
+    pub(super) fn new(feed: Feed, topic: TopicName) -> Self {
+        debug!(resumed = feed.attached().resumed, "subscribed");
+        let alarm = Alarm::new(clock::now() + TimedMark::DELAY);
+        Self { feed, topic, mark: TimedMark::default(), acknowledges: false, alarm }
     }
 
     /// Appends to `out` what is to be written. Ready once the session is over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
-        let mut batch = BATCH.take();
-        let key = self.opened.attached().key;
-        let polled = match self.opened.hub().poll_turn(key, BUDGET, &mut batch, cx) {
-            Poll::Ready(Turn::Write { now }) => {
-                self.write(&mut batch, now, out);
-                Poll::Pending
-            }
-            Poll::Ready(Turn::End(close)) => Poll::Ready(close),
-            Poll::Pending => Poll::Pending,
-        };
-        BATCH.set(batch);
-        if polled.is_pending() {
-            self.poll_alarm(cx);
+        match self.feed.poll(BUDGET, None, cx) {
+            Poll::Ready(Ok((mut batch, _))) => self.write(&mut batch, out),
+            Poll::Ready(Err(close)) => return Poll::Ready(close),
+            Poll::Pending => {}
         }
-        polled
+        self.poll_alarm(cx);
+        Poll::Pending
     }
 
     /// Acknowledges everything up to `position`.
     pub(super) fn acknowledge(&mut self, position: &Position) {
         self.acknowledges = true;
-        let key = self.opened.attached().key;
-        let has = |marked: &Position| position.includes(marked);
-        let is_marked =
-            self.opened.hub().with(|core, _| core.marked(key, &self.topic).is_none_or(has));
-        if let Some((mark, _)) = self.marked.take_if(|_| is_marked) {
-            self.opened.hub().with(|core, _| core.acknowledge(key, mark));
-            self.mark(clock::now());
+        if self.feed.has_reached_mark(&self.topic, position) {
+            self.mark.acknowledge(&self.feed);
         }
     }
 
     /// Closes the session for good, because the client unsubscribed.
     pub(super) fn close(self) {
-        let key = self.opened.attached().key;
-        self.opened.hub().with(|core, now| core.close_from(key, now));
+        self.feed.close();
     }
 
     pub(super) fn session(&self) -> SessionId {
-        self.opened.attached().session
+        self.feed.session()
     }
 
     pub(super) fn topic(&self) -> &str {
@@ -102,7 +85,7 @@ impl Subscription {
     }
 
     pub(super) fn mailbox(&self) -> &Arc<Mailbox> {
-        self.opened.mailbox()
+        self.feed.mailbox()
     }
 
     /// Returns the confirmation that the client has subscribed, and the older messages that it has asked for. Without a
@@ -111,9 +94,9 @@ impl Subscription {
     pub(super) fn ack(&self, asked: AskedHistory) -> Vec<Bytes> {
         let ack = AtmosphereMessage::ack(self.topic.as_str(), self.session());
         let page = asked.and_then(|(at_most, before)| {
-            let given = |core: &Core| core.given(self.opened.attached().key, &self.topic).cloned();
+            let given = |core: &Core| core.given(self.feed.key(), &self.topic).cloned();
             let before = |core: &Core| before.or_else(|| given(core));
-            history::page_for(self.opened.hub(), self.session(), &self.topic, before, at_most)
+            history::page_for(self.feed.hub(), self.session(), &self.topic, before, at_most)
         });
         let Some(page) = page else { return vec![ack.encode_to_vec().into()] };
         let messages = page.entries.iter().map(|entry| delivery(entry, self.topic.as_str()));
@@ -121,15 +104,13 @@ impl Subscription {
         [ack].into_iter().chain(messages).collect()
     }
 
-    fn write(&mut self, batch: &mut Batch, now: Instant, out: &mut VecDeque<Bytes>) {
-        batch.acknowledged.clear();
+    fn write(&mut self, batch: &mut Batch, out: &mut VecDeque<Bytes>) {
         if let Some(text) = batch.presence.take() {
             let shown = AtmosphereMessage::presence(self.topic.as_str(), &text);
             out.push_back(shown.encode_to_vec().into());
         }
         for gap in batch.gaps.drain(..) {
             out.push_back(AtmosphereMessage::gap(&gap).encode_to_vec().into());
-            self.opened.mailbox().post(Call::Gap(gap));
         }
         let subscribed = self.topic.as_str();
         let last = batch.entries.pop();
@@ -138,46 +119,28 @@ impl Subscription {
         }
         if let Some(last) = last {
             let last = delivery(&last, subscribed);
-            out.push_back(match self.position() {
+            out.push_back(match self.feed.token(&self.topic) {
                 Some(token) => {
                     Bytes::from([&last[..], &AtmosphereMessage::position(token)[..]].concat())
                 }
                 None => last,
             });
         }
-        self.mark(now);
-    }
-
-    /// Returns the client's position after the messages read so far, unless its token is too long
-    /// to be handed back.
-    fn position(&self) -> Option<String> {
-        let key = self.opened.attached().key;
-        let given = |position: &Position| position.token();
-        let token = self.opened.hub().with(|core, _| core.given(key, &self.topic).map(given));
-        token.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS)
-    }
-
-    fn mark(&mut self, now: Instant) {
-        if self.marked.is_none() {
-            let key = self.opened.attached().key;
-            let mark = self.opened.hub().with(|core, _| core.mark(key));
-            self.marked = mark.map(|mark| (mark, now + SOUND_FOR));
-        }
+        self.mark.start(&self.feed);
     }
 
     /// Acknowledges what was written long enough ago.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) {
-        while let Some((mark, due)) = self.marked
+        while let Some(due) = self.mark.due()
             && !self.acknowledges
         {
             if self.alarm.due() != due {
                 self.alarm.set(due);
             }
-            let Poll::Ready(now) = self.alarm.poll(cx) else { return };
-            let key = self.opened.attached().key;
-            self.opened.hub().with(|core, _| core.acknowledge(key, mark));
-            self.marked = None;
-            self.mark(now);
+            if self.alarm.poll(cx).is_pending() {
+                return;
+            }
+            self.mark.acknowledge(&self.feed);
         }
     }
 }
@@ -193,20 +156,20 @@ fn delivery(entry: &Entry, subscribed: &str) -> Bytes {
 }
 
 /// The response stream of a `Subscribe` call: a confirmation, then the messages of one topic.
-pub(super) struct Feed {
+pub(super) struct SubscribeCall {
     /// `None` once the session is over.
     subscription: Option<Subscription>,
     out: VecDeque<Bytes>,
 }
 
-impl Feed {
+impl SubscribeCall {
     pub(super) fn new(subscription: Subscription, asked: AskedHistory) -> Self {
         let out = VecDeque::from(subscription.ack(asked));
         Self { subscription: Some(subscription), out }
     }
 }
 
-impl Stream for Feed {
+impl Stream for SubscribeCall {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -1,49 +1,25 @@
 //! Tests of the node's side of a WebSocket that is attached to a session, with a client that sends
 //! raw bytes.
 
-use std::{future::Future, pin::Pin};
-
 use bytes::Bytes;
-use http::HeaderMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
 use crate::{
-    hub::{Callee, HEARTBEAT, Tasks},
-    id::NodeId,
-    proto::{Limits, Presence, Recipients},
+    hub::{HEARTBEAT, Hub},
+    id::SessionId,
+    proto::{Presence, Recipients},
+    server::feed::tests::{SESSION, connect, path},
 };
-
-struct Nobody;
-
-impl Callee for Nobody {
-    fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn end(&self, _: Close) {}
-}
-
-const SESSION: SessionId = SessionId::from_bits(7);
-
-fn path() -> TopicName {
-    TopicName::parse("/chat").unwrap()
-}
 
 /// Attaches a client that connects with this query, and returns the client, the hub and the
 /// attachment.
 fn attach(query: &str) -> (DuplexStream, Arc<Hub>, Attachment<DuplexStream>) {
-    let tasks = Tasks::default();
-    let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
-    let (hub, mailbox) = (Arc::new(hub), Arc::new(Mailbox::new(Nobody, tasks)));
+    let (feed, negotiation) = connect(query);
+    let hub = Arc::clone(feed.hub());
     let (client, server) = tokio::io::duplex(4096);
-    let uri = format!("/chat?{query}").parse().unwrap();
-    let negotiation = Negotiation::read(&uri, &HeaderMap::new()).unwrap();
-    let (holder, connection) = (&negotiation.holder, negotiation.connection());
-    let attached = hub.attach(None, SESSION, path().as_str(), holder, connection, None);
     let socket = Socket::new(server, Bytes::new(), crate::server::Reader::new(1024));
-    let opened = Opened::new(Arc::clone(&hub), mailbox, attached);
-    (client, hub, Attachment::new(socket, opened, &negotiation, &path()))
+    (client, hub, Attachment::new(socket, feed, &negotiation, &path()))
 }
 
 /// Returns the recorded reason why a client is gone, after it sent `bytes` and closed its side.

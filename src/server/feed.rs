@@ -1,0 +1,248 @@
+//! Feeds the messages of a session to one client, whatever its transport.
+//!
+//! A transport repeats these steps:
+//!
+//! 1. [`Feed::poll`] takes a batch from the topics' logs, and the transport writes it.
+//! 2. [`Feed::mark`] sets a mark behind everything that was taken. One mark at a time is open.
+//! 3. The transport waits for evidence that the client has received everything before the mark: a
+//!    pong, a confirmation, the next poll, or a [`TimedMark`].
+//! 4. [`Feed::acknowledge`] moves the session's position to the mark.
+
+use std::{
+    cell::Cell,
+    ops::{Deref, DerefMut},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    hub::{Call, Hub, Mailbox, Turn, WantedMark, clock},
+    id::{SessionId, TopicName},
+    proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position},
+};
+
+/// How much is taken from the logs at once.
+pub(crate) const BUDGET: Budget = Budget { messages: 256, bytes: 64 << 10 };
+
+/// A session that is attached to a client. Dropping it detaches the session as after a lost connection.
+#[derive(Debug)]
+pub(crate) struct Feed {
+    hub: Arc<Hub>,
+    mailbox: Arc<Mailbox>,
+    attached: Attached,
+    /// The name of the series of requests that form this connection, if a client speaks postman
+    /// over requests.
+    pub(super) series: Option<u64>,
+    is_detached: AtomicBool,
+}
+
+impl Feed {
+    pub(crate) fn new(hub: Arc<Hub>, mailbox: Arc<Mailbox>, attached: Attached) -> Self {
+        Self { hub, mailbox, attached, series: None, is_detached: AtomicBool::new(false) }
+    }
+
+    /// Detaches the session, which its client may resume. Only the first call has an effect.
+    pub(crate) fn detach(&self, why: Detachment) {
+        if !self.is_detached.swap(true, Ordering::Relaxed) {
+            self.hub.detach(self.key(), why);
+        }
+    }
+
+    /// Returns the parts of the attachment, which the caller must detach.
+    #[cfg(feature = "socketio")]
+    pub(super) fn release(mut self) -> (Arc<Hub>, Arc<Mailbox>, Attached) {
+        *self.is_detached.get_mut() = true;
+        (Arc::clone(&self.hub), Arc::clone(&self.mailbox), self.attached)
+    }
+
+    /// Takes the next batch, and reports its gaps to the handler. Unless there is [more](Batch::more), the
+    /// task is woken once there is another one. `mark` asks for a mark under the same lock.
+    ///
+    /// # Errors
+    ///
+    /// The session is over, or another connection has taken it over.
+    #[inline]
+    pub(crate) fn poll(
+        &self,
+        budget: Budget,
+        mark: Option<WantedMark<'_>>,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(PooledBatch, Instant), Close>> {
+        let mut batch = PooledBatch(Some(SPARE_BATCH.take().unwrap_or_default()));
+        let turn = ready!(self.hub.poll_marked_turn(self.key(), budget, mark, &mut batch, cx));
+        for gap in &batch.gaps {
+            self.mailbox.post(Call::Gap(gap.clone()));
+        }
+        Poll::Ready(match turn {
+            Turn::Write { now } => Ok((batch, now)),
+            Turn::End(close) => Err(close),
+        })
+    }
+
+    /// Sets a mark behind everything that was taken, and returns it with its position in `topic`. Returns
+    /// `None` if a mark is open or nothing is new.
+    pub(crate) fn mark(&self, topic: Option<&TopicName>) -> Option<(Mark, Option<Position>)> {
+        self.hub.mark(self.key(), topic)
+    }
+
+    /// Records that the client has everything before `mark`. A mark that is not open has no effect.
+    pub(crate) fn acknowledge(&self, mark: Mark) {
+        self.hub.with(|core, _| core.acknowledge(self.key(), mark));
+    }
+
+    /// Returns true if a client at `position` has everything of `topic` before the open mark.
+    pub(super) fn has_reached_mark(&self, topic: &TopicName, position: &Position) -> bool {
+        self.hub.look(|core| core.marked(self.key(), topic).is_none_or(|it| position.includes(it)))
+    }
+
+    /// Returns the [token](token_of) of the position in `topic` after everything that was taken.
+    pub(super) fn token(&self, topic: &TopicName) -> Option<String> {
+        self.hub.look(|core| core.given(self.key(), topic).and_then(token_of))
+    }
+
+    /// Closes the session for good.
+    pub(crate) fn close(&self) {
+        self.hub.with(|core, now| core.close_from(self.key(), now));
+    }
+
+    /// Returns why this node ended the attachment, if it did.
+    pub(crate) fn ended(&self) -> Option<Close> {
+        self.hub.ended(self.key())
+    }
+
+    pub(crate) fn hub(&self) -> &Arc<Hub> {
+        &self.hub
+    }
+
+    pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
+        &self.mailbox
+    }
+
+    pub(crate) fn attached(&self) -> &Attached {
+        &self.attached
+    }
+
+    pub(crate) fn key(&self) -> AttachmentKey {
+        self.attached.key
+    }
+
+    pub(crate) fn session(&self) -> SessionId {
+        self.attached.session
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.detach(Detachment::Lost);
+    }
+}
+
+/// Returns the token of a position, unless it is too long for the client to send it back.
+pub(super) fn token_of(position: &Position) -> Option<String> {
+    Some(position.token()).filter(|token| token.len() <= Position::MAX_TOKEN_CHARS)
+}
+
+/// A batch whose memory the thread reuses once this is dropped, so that no client keeps a buffer.
+#[derive(Debug)]
+pub(crate) struct PooledBatch(Option<Box<Batch>>);
+
+thread_local! {
+    static SPARE_BATCH: Cell<Option<Box<Batch>>> = const { Cell::new(None) };
+}
+
+impl Deref for PooledBatch {
+    type Target = Batch;
+
+    fn deref(&self) -> &Batch {
+        self.0.as_ref().expect("only `drop` takes the batch")
+    }
+}
+
+impl DerefMut for PooledBatch {
+    fn deref_mut(&mut self) -> &mut Batch {
+        self.0.as_mut().expect("only `drop` takes the batch")
+    }
+}
+
+impl Drop for PooledBatch {
+    fn drop(&mut self) {
+        self.entries.clear();
+        self.fleeting.clear();
+        self.gaps.clear();
+        self.acknowledged.clear();
+        self.presence = None;
+        let _ = SPARE_BATCH.try_with(|spare| spare.set(self.0.take())); // The thread may be ending.
+    }
+}
+
+/// The open mark of a client that confirms nothing. The mark is due to be acknowledged once the connection has
+/// lasted for so long that the operating system would have noticed a loss.
+#[derive(Debug, Default)]
+pub(super) struct TimedMark(Option<(Mark, Instant)>);
+
+impl TimedMark {
+    /// A bit longer than the operating system waits for a sign of life from the client.
+    pub(super) const DELAY: Duration = Duration::from_secs(32);
+
+    /// Sets a mark behind everything that was taken, unless one is open.
+    pub(super) fn start(&mut self, feed: &Feed) {
+        if self.0.is_none() {
+            self.0 = feed.mark(None).map(|(mark, _)| (mark, clock::now() + Self::DELAY));
+        }
+    }
+
+    /// Acknowledges the open mark, and sets the next one.
+    pub(super) fn acknowledge(&mut self, feed: &Feed) {
+        if let Some((mark, _)) = self.0.take() {
+            feed.acknowledge(mark);
+            self.start(feed);
+        }
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.0.map(|(_, due)| due)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::pin::Pin;
+
+    use super::*;
+    use crate::{
+        hub::{Callee, Tasks},
+        id::NodeId,
+        proto::Limits,
+        server::Negotiation,
+    };
+
+    pub(crate) const SESSION: SessionId = SessionId::from_bits(7);
+
+    struct Nobody;
+
+    impl Callee for Nobody {
+        fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn end(&self, _: Close) {}
+    }
+
+    pub(crate) fn path() -> TopicName {
+        TopicName::parse("/chat").unwrap()
+    }
+
+    /// Attaches a client with this query to a new node, whose handler does nothing.
+    pub(crate) fn connect(query: &str) -> (Feed, Negotiation) {
+        let tasks = Tasks::default();
+        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
+        let uri = format!("/chat?{query}").parse().unwrap();
+        let asked = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
+        let attached = hub.attach(None, SESSION, "/chat", &asked.holder, asked.connection(), None);
+        (Feed::new(Arc::new(hub), Arc::new(Mailbox::new(Nobody, tasks)), attached), asked)
+    }
+}
