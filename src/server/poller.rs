@@ -212,27 +212,29 @@ impl Poller {
 
     /// Acknowledges the last answer, unless the client may not have received it.
     fn settle(&self, given: Given, at: Option<&Position>) -> Result<(), Lost> {
-        let (key, session) = (self.feed.key(), self.feed.session());
-        let Some(mark) = given.mark else {
-            if let Some(at) = at {
-                self.feed.hub().with(|core, _| core.resume_at(session, &self.path, at));
+        if let Some(mark) = given.mark {
+            let is_dropped = given.connection.is_some_and(|it| it.strong_count() == 0);
+            let has_arrived = match at {
+                Some(at) => self.feed.has_reached_mark(&self.path, at),
+                None => !given.is_torn && !is_dropped,
+            };
+            if !has_arrived {
+                return Err(Lost::Attachment { watches: self.watches && !is_dropped });
             }
-            return Ok(());
-        };
-        let is_dropped = given.connection.is_some_and(|connection| connection.strong_count() == 0);
-        let has = match at {
-            Some(at) => self.feed.has_reached_mark(&self.path, at),
-            None => !given.is_torn && !is_dropped,
-        };
-        if !has {
-            return Err(Lost::Attachment { watches: self.watches && !is_dropped });
+            self.feed.acknowledge(mark);
         }
-        // A client that has more than it got here was at another node, and this one has yet to hear of that.
-        let was_elsewhere = self.feed.hub().with(|core, _| {
-            core.acknowledge(key, mark);
-            at.zip(core.given(key, &self.path)).is_some_and(|(at, given)| !given.includes(at))
-        });
-        if was_elsewhere { Err(Lost::Attachment { watches: self.watches }) } else { Ok(()) }
+        let Some(at) = at else { return Ok(()) };
+        self.feed.hub().with(|core, _| {
+            // A client that has more than it got here was at another node. Attaching it again waits until
+            // this node has those messages, which it would otherwise send once more.
+            if core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at)) {
+                return Err(Lost::Attachment { watches: self.watches });
+            }
+            if given.mark.is_none() {
+                core.resume_at(self.feed.session(), &self.path, at);
+            }
+            Ok(())
+        })
     }
 
     /// Waits for something to send. `connection` will carry the answer.
@@ -395,11 +397,12 @@ impl FromStr for Series {
 mod tests {
     use super::*;
     use crate::{
-        proto::Holder,
+        id::{NodeId, Seq},
+        proto::{Holder, Recipients},
         server::{
             feed::{
                 BUDGET,
-                tests::{connect, path},
+                tests::{SESSION, connect, path},
             },
             opening::fresh_id,
         },
@@ -452,6 +455,30 @@ mod tests {
         park(&poller, second.ticket);
         poller.leave(second.ticket, true, true);
         assert!(!poller.begin(None, None).unwrap().is_back);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_got_more_from_another_node_is_attached_again() {
+        for (has_mark, is_ahead) in [(true, true), (true, false), (false, true), (false, false)] {
+            let poller = poller();
+            let hub = poller.feed.hub();
+            hub.with(|core, now| {
+                core.join(SESSION, &path(), now).unwrap();
+                if has_mark {
+                    core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
+                }
+            });
+            let ticket = poller.start().ticket;
+            let polled = poller.poll(ticket, BUDGET, None, &Context::from_waker(Waker::noop()));
+            assert_eq!(polled.is_ready(), has_mark);
+            poller.leave(ticket, true, false);
+            let mut at = hub.look(|core| core.given(poller.feed.key(), &path()).unwrap().clone());
+            if is_ahead {
+                at.advance(NodeId::from_bits(2), Seq::FIRST.next());
+            }
+            let is_lost = matches!(poller.begin(Some(&at), None), Err(Lost::Attachment { .. }));
+            assert_eq!(is_lost, is_ahead, "the last answer had a mark: {has_mark}");
+        }
     }
 
     #[test]
