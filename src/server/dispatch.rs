@@ -30,7 +30,7 @@ use crate::{
     hub::{Call, Front, Hub, Tasks, clock},
     id::{SessionId, TopicName},
     path::{self, InvalidPath},
-    proto::{Close, CloseCode, CloseReason, Core, wire::MAX_MESSAGE_BYTES},
+    proto::{CloseReason, Core, wire::MAX_MESSAGE_BYTES},
 };
 
 /// How long a client may take for the body of a request.
@@ -341,7 +341,7 @@ impl Server {
         let asked = (negotiation, request_of(parts));
         let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, path).await;
         match feed.ended() {
-            Some(close) => Err(responses::error(status_of(&close), &close.reason)),
+            Some(close) => Err(responses::ended(close)),
             None => Ok(feed),
         }
     }
@@ -409,7 +409,7 @@ impl Server {
                 }
                 Ok(response)
             }
-            Err(close) => Err(responses::error(status_of(&close), &close.reason)),
+            Err(close) => Err(responses::ended(close)),
         }
     }
 
@@ -475,18 +475,6 @@ impl fmt::Debug for Server {
 /// Returns true if a retry may help after a response with this status.
 fn is_temporary(status: StatusCode) -> bool {
     matches!(status.as_u16(), 500 | 502..=504)
-}
-
-fn status_of(close: &Close) -> StatusCode {
-    match close.code {
-        CloseCode::Forbidden => StatusCode::FORBIDDEN,
-        CloseCode::GoingAway | CloseCode::SlowConsumer => StatusCode::SERVICE_UNAVAILABLE,
-        CloseCode::Normal => StatusCode::GONE,
-        CloseCode::NotText | CloseCode::Policy | CloseCode::Protocol => StatusCode::BAD_REQUEST,
-        CloseCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        CloseCode::Superseded => StatusCode::CONFLICT,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
 }
 
 /// Returns what is kept of the request by which a client connects.

@@ -3,6 +3,7 @@
 
 use std::{
     fmt,
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -50,6 +51,10 @@ pub(super) struct LongPoll {
     /// True if the next poll acknowledges this answer: the client polls again only after it has the
     /// answer, and reports no position.
     is_implicit: bool,
+    /// True if the response has an ETag, so that `token` is kept up to date.
+    has_etag: bool,
+    /// The client's position after the answer.
+    token: Option<String>,
     alarm: Alarm,
     progress: Progress,
 }
@@ -133,6 +138,8 @@ impl LongPoll {
             is_implicit: negotiation.position.is_none()
                 && (negotiation.is_stock() || negotiation.asked.session().is_some())
                 && !negotiation.postman,
+            has_etag: false,
+            token: None,
             alarm: Alarm::new(clock::now() + patience),
             progress: Progress::Parked,
         }
@@ -163,6 +170,38 @@ impl LongPoll {
         })
     }
 
+    /// Waits for the whole answer, and ends the poll. If `has_etag`, this also returns the token of the
+    /// client's position after the answer.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the session ended.
+    pub(super) async fn answer(
+        &mut self,
+        has_etag: bool,
+    ) -> Result<(Bytes, Option<String>), Close> {
+        self.has_etag = has_etag;
+        self.note_position()?;
+        let answer = poll_fn(|cx| self.poll_answer(cx)).await?;
+        self.finish();
+        Ok((answer, self.token.take()))
+    }
+
+    /// Notes the position for the ETag. It is gone once another connection takes the session over, which may
+    /// happen while the answer is held.
+    fn note_position(&mut self) -> Result<(), Close> {
+        if self.has_etag {
+            let feed = self.poller.feed();
+            self.token = feed.token(self.poller.path());
+            if self.token.is_none()
+                && let Some(close) = feed.ended()
+            {
+                return Err(close);
+            }
+        }
+        Ok(())
+    }
+
     /// Answers the poll at once, even if there is nothing to send.
     pub(super) fn hurry(&mut self) {
         self.alarm.set(clock::now());
@@ -174,11 +213,7 @@ impl LongPoll {
     }
 
     /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
-    ///
-    /// # Errors
-    ///
-    /// The reason why the session ended.
-    pub(super) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held.is_none() {
             let answer = match ready!(self.poll_said(cx)) {
                 Ok(answer) => answer,
@@ -216,20 +251,21 @@ impl LongPoll {
                     answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
                     answer => answer,
                 },
-                Poll::Ready(Polled::Superseded) => self.idle.clone(),
+                Poll::Ready(Polled::Superseded) => return Poll::Ready(Ok(self.idle.clone())),
                 Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
                 Poll::Pending => {
                     ready!(self.alarm.poll(cx));
                     self.hello_alone()
                 }
             };
+            self.note_position()?;
             return Poll::Ready(Ok(answer));
         }
     }
 
     /// Notes that the client has fetched the whole answer, as far as the node can see. This does
     /// not wait until the poll is dropped, because the client may have polled again by then.
-    pub(super) fn finish(&mut self) {
+    fn finish(&mut self) {
         if self.progress != Progress::Done {
             self.progress = Progress::Done;
             self.poller.leave(self.ticket, true, self.is_implicit);
@@ -285,6 +321,33 @@ impl fmt::Debug for LongPoll {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        proto::Recipients,
+        server::{
+            feed::tests::{SESSION, connect, path},
+            opening::fresh_id,
+        },
+    };
+
+    #[tokio::test]
+    async fn an_answer_keeps_its_etag_if_the_session_is_taken_over_while_it_is_held() {
+        let (feed, asked) = connect("X-Atmosphere-Transport=long-polling");
+        let hub = Arc::clone(feed.hub());
+        hub.with(|core, now| {
+            core.join(SESSION, &path(), now).unwrap();
+            core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
+        });
+        let poller = Arc::new(Poller::new(feed, path(), true));
+        let ticket = poller.start().ticket;
+        let mut poll =
+            LongPoll::new(Arc::clone(&poller), ticket, None, &asked, Greeting::Nothing, true);
+        let mut answer = std::pin::pin!(poll.answer(true));
+        assert!(poll_fn(|cx| Poll::Ready(answer.as_mut().poll(cx))).await.is_pending());
+        let token = poller.feed().token(&path()).unwrap();
+        hub.attach(Some(SESSION), fresh_id(), "/chat", &asked.holder, asked.connection(), None);
+        assert_eq!(poller.feed().token(&path()), None);
+        assert_eq!(answer.await.unwrap(), (Bytes::from("m"), Some(token)));
+    }
 
     #[test]
     fn an_answer_that_javascript_trims_to_nothing_is_blank() {

@@ -21,7 +21,10 @@ use super::{
     Body, Negotiation, NegotiationError, Origin, ReceiveError, Transport, http::GoesOn,
     parameters::AmbiguousHead, websocket::UpgradeError,
 };
-use crate::id::SessionId;
+use crate::{
+    id::SessionId,
+    proto::{Close, CloseCode},
+};
 
 /// Returns a success without content.
 pub(crate) fn done() -> Response<Body> {
@@ -66,6 +69,20 @@ pub(crate) fn error(status: StatusCode, sentence: &str) -> Response<Body> {
         headers.insert(ERROR, sentence);
     }
     response
+}
+
+/// Returns the error for a request whose session has ended.
+pub(super) fn ended(Close { code, reason, .. }: Close) -> Response<Body> {
+    let status = match code {
+        CloseCode::Forbidden => StatusCode::FORBIDDEN,
+        CloseCode::GoingAway | CloseCode::SlowConsumer => StatusCode::SERVICE_UNAVAILABLE,
+        CloseCode::Normal => StatusCode::GONE,
+        CloseCode::NotText | CloseCode::Policy | CloseCode::Protocol => StatusCode::BAD_REQUEST,
+        CloseCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        CloseCode::Superseded => StatusCode::CONFLICT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    error(status, &reason)
 }
 
 /// Returns the error for a path without a handler.

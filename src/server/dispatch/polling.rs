@@ -1,10 +1,10 @@
 //! Answers long polls.
 
-use std::{future::poll_fn, sync::Arc};
+use std::sync::Arc;
 
 use http::{Response, Version, request::Parts};
 
-use super::{Server, status_of};
+use super::Server;
 use crate::{
     id::TopicName,
     proto::Parting,
@@ -57,47 +57,34 @@ impl Server {
         };
         let greeting = Greeting::of_poll(negotiation, is_back);
         let connection = connection_of(negotiation, parts);
-        let poll = LongPoll::new(
-            Arc::clone(&poller),
-            ticket,
-            connection,
-            negotiation,
-            greeting,
-            is_certain,
-        );
+        let session = poller.feed().session();
+        let poll = LongPoll::new(poller, ticket, connection, negotiation, greeting, is_certain);
         let mut response = match negotiation.transport {
             Transport::Jsonp => responses::going_on(responses::SCRIPT, Body::from(poll)),
             _ if negotiation.is_stock() => {
                 responses::going_on(responses::TEXT_PLAIN, Body::from(poll))
             }
             _ if negotiation.postman => answer_series(poll).await?,
-            _ => self.answer_whole(poll, &poller, path).await?,
+            _ => self.answer_whole(poll).await?,
         };
-        responses::name_session(&mut response, poller.feed().session());
+        responses::name_session(&mut response, session);
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
     }
 
     /// Answers a plain poll, and adds the position that its client has reached with the answer.
-    async fn answer_whole(
-        &self,
-        mut poll: LongPoll,
-        poller: &Poller,
-        path: &TopicName,
-    ) -> Result<Response<Body>, Response<Body>> {
+    async fn answer_whole(&self, mut poll: LongPoll) -> Result<Response<Body>, Response<Body>> {
         let place = self.admission.parking.take(1);
         if place.is_none() {
             poll.hurry();
         }
-        let answer = poll_fn(|cx| poll.poll_answer(cx)).await;
-        let answer = answer.map_err(|end| responses::error(status_of(&end), &end.reason))?;
-        poll.finish();
+        let (answer, token) = poll.answer(true).await.map_err(responses::ended)?;
         let mut response = match answer.is_empty() {
             true if place.is_none() => responses::nothing_yet(),
             true => responses::nothing_new(),
             false => responses::text(responses::TEXT_PLAIN, Body::from(answer)),
         };
-        if let Some(token) = poller.feed().token(path) {
+        if let Some(token) = token {
             responses::name_position(&mut response, &token);
         }
         Ok(response)
@@ -106,9 +93,7 @@ impl Server {
 
 /// Answers a poll of a client that speaks postman with a piece of an event stream.
 async fn answer_series(mut poll: LongPoll) -> Result<Response<Body>, Response<Body>> {
-    let answer = poll_fn(|cx| poll.poll_answer(cx)).await;
-    let answer = answer.map_err(|end| responses::error(status_of(&end), &end.reason))?;
-    poll.finish();
+    let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
     Ok(match answer.is_empty() {
         true => responses::nothing_new(),
         false => responses::text(responses::EVENTS, Body::from(answer)),
