@@ -288,7 +288,7 @@ impl Poller {
             state.given.is_torn &= !is_whole;
             if !is_whole {
                 state.is_dropped = true;
-                self.feed.hub().detach(self.feed.key(), Detachment::Lost);
+                self.feed.detach(Detachment::Lost);
             } else {
                 // In a series, each node greets its client again, and the client knows what it has.
                 let is_away = self.feed.series.is_none();
@@ -479,6 +479,16 @@ mod tests {
             let is_lost = matches!(poller.begin(Some(&at), None), Err(Lost::Attachment { .. }));
             assert_eq!(is_lost, is_ahead, "the last answer had a mark: {has_mark}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_dropped_poll_counts_as_one_lost_connection() {
+        let poller = poller();
+        let hub = Arc::clone(poller.feed.hub());
+        hub.count_statistics(true);
+        poller.leave(poller.start().ticket, false, true);
+        drop(poller);
+        assert!(hub.statistics().unwrap().detached.contains(&(Detachment::Lost, 1)));
     }
 
     #[test]
