@@ -46,14 +46,14 @@ pub(crate) struct Slot {
     pub(crate) remote: Option<SocketAddr>,
     /// True if the connection uses TLS.
     pub(crate) is_secure: bool,
-    _permit: Arc<OwnedSemaphorePermit>,
+    pub(super) permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl Slot {
     /// Returns a reference to the connection, which is over once all clones of its slot are
     /// dropped.
     pub(super) fn connection(&self) -> Connection {
-        let permit: Arc<dyn Send + Sync> = Arc::clone(&self._permit) as _;
+        let permit: Arc<dyn Send + Sync> = Arc::clone(&self.permit) as _;
         Arc::downgrade(&permit)
     }
 }
@@ -115,7 +115,7 @@ impl Slots {
         let permit = self.connections.take(1)?;
         let local = stream.local_addr().ok().map(|addr| addr.ip());
         let remote = stream.peer_addr().ok();
-        Some(Slot { local, remote, is_secure, _permit: Arc::new(permit) })
+        Some(Slot { local, remote, is_secure, permit: Arc::new(permit) })
     }
 
     /// Returns a permit to tell a client that the node is full, unless too many clients are being

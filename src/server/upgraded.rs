@@ -70,10 +70,11 @@ impl Upgrade for Attach {
         let Self { feed, negotiation, path, slot } = self;
         let socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
         let mut attachment = Attachment::new(socket, feed, &negotiation, &path);
+        let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
         async move {
             attachment.run().await;
             drop(attachment);
-            drop(slot);
+            drop(permit);
         }
     }
 }
@@ -102,11 +103,12 @@ impl Upgrade for Converse {
         mailbox.post(Happening::Opened(request));
         let mut conversation = Conversation::new(socket, line, mailbox, heartbeat);
         time_left.into_iter().for_each(|left| conversation.end_after(left));
+        let permit = slot.map(|slot| slot.permit);
         async move {
             conversation.run(&tasks).await;
             drop(conversation);
             drop(counted);
-            drop(slot);
+            drop(permit);
         }
     }
 }

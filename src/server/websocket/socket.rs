@@ -57,6 +57,8 @@ pub(crate) struct Socket<IO> {
 impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     /// Creates the WebSocket on `io`. `unread` was read from it already.
     pub(crate) fn new(io: IO, unread: Bytes, reader: Reader) -> Self {
+        // An empty slice would keep the read buffer of the HTTP server alive.
+        let unread = if unread.is_empty() { Bytes::new() } else { unread };
         Self { io, state: State::Open, reader, unread, queue: WriteQueue::default(), pong: None }
     }
 

@@ -332,3 +332,12 @@ async fn an_idle_socket_takes_little_memory() {
     assert!(near.unread.is_empty() && !near.reader.is_within_message());
     assert!(size_of::<Socket<()>>() <= 256, "{}", size_of::<Socket<()>>());
 }
+
+#[test]
+fn an_idle_socket_frees_the_buffer_of_its_handshake() {
+    let mut buffer = bytes::BytesMut::from("GET / HTTP/1.1");
+    let head = buffer.split().freeze();
+    let (io, _client) = tokio::io::duplex(1);
+    let _socket = Socket::new(io, buffer.freeze(), Reader::new(1));
+    assert!(head.is_unique());
+}
