@@ -69,29 +69,15 @@ fn frame(opcode: u8, prefix: &[u8], payload: &[u8]) -> Bytes {
 
 /// Returns the header of a frame, with room for its payload.
 fn begin(opcode: u8, len: usize) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(header_bytes(len) + len);
-    frame.push(FINAL | opcode);
-    match header_bytes(len) {
-        TINY_HEADER => frame.push(len as u8),
-        SHORT_HEADER => {
-            frame.push(SHORT);
-            frame.extend_from_slice(&(len as u16).to_be_bytes());
-        }
-        _ => {
-            frame.push(LONG);
-            frame.extend_from_slice(&(len as u64).to_be_bytes());
-        }
-    }
+    let (second, extended_bytes) = match len {
+        0..=MAX_TINY => (len as u8, 0),
+        _ if len <= usize::from(u16::MAX) => (SHORT, 2),
+        _ => (LONG, 8),
+    };
+    let mut frame = Vec::with_capacity(2 + extended_bytes + len);
+    frame.extend_from_slice(&[FINAL | opcode, second]);
+    frame.extend_from_slice(&(len as u64).to_be_bytes()[8 - extended_bytes..]);
     frame
-}
-
-/// Returns the length of an unmasked frame's header.
-fn header_bytes(payload_len: usize) -> usize {
-    match payload_len {
-        len if len <= MAX_TINY => TINY_HEADER,
-        len if len <= MAX_SHORT => SHORT_HEADER,
-        _ => LONG_HEADER,
-    }
 }
 
 /// The types of frames.
@@ -104,16 +90,6 @@ pub(crate) mod opcode {
     pub(crate) const PONG: u8 = 0xa;
 }
 
-/// The codes of close frames (RFC 6455, section 7.4).
-pub(crate) mod close_code {
-    /// A frame broke a rule.
-    pub(crate) const PROTOCOL: u16 = 1002;
-    /// A text was not UTF-8.
-    pub(crate) const NOT_TEXT: u16 = 1007;
-    /// A message was too long.
-    pub(crate) const TOO_BIG: u16 = 1009;
-}
-
 /// The first bit of a frame. If it is set, no more frames of its message follow.
 pub(crate) const FINAL: u8 = 0x80;
 /// In place of a length: the length is in the next two bytes.
@@ -122,10 +98,6 @@ pub(crate) const SHORT: u8 = 126;
 pub(crate) const LONG: u8 = 127;
 /// The longest payload of a control frame, and of a frame whose length is in its second byte.
 pub(crate) const MAX_TINY: usize = 125;
-const MAX_SHORT: usize = u16::MAX as usize;
-const TINY_HEADER: usize = 2;
-const SHORT_HEADER: usize = 4;
-const LONG_HEADER: usize = 10;
 /// The space in a control frame after the close code.
 const MAX_REASON_BYTES: usize = MAX_TINY - 2;
 

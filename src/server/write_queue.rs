@@ -67,9 +67,9 @@ impl WriteQueue {
         // pieces together for it again would be wasted.
         let mut cut = false;
         while !self.pieces.is_empty() {
-            let (offered, written) = match self.shape() {
-                Shape::Small(count) if !cut => ready!(self.poll_write_copied(cx, io, count)),
-                Shape::Large if !cut && io.is_write_vectored() => {
+            let (offered, written) = match self.small_pieces() {
+                count @ 2.. if !cut => ready!(self.poll_write_copied(cx, io, count)),
+                _ if !cut && self.pieces.len() > 1 && io.is_write_vectored() => {
                     ready!(self.poll_write_gathered(cx, io))
                 }
                 _ => ready!(self.poll_write_first(cx, io)),
@@ -119,21 +119,14 @@ impl WriteQueue {
         self.written_bytes + self.waiting_bytes as u64
     }
 
-    /// Returns how the first pieces are written best.
-    fn shape(&self) -> Shape {
-        let (mut small, mut bytes) = (0, 0);
-        for piece in &self.pieces {
+    /// Returns how many pieces at the front are small enough to be copied into one buffer.
+    fn small_pieces(&self) -> usize {
+        let mut bytes = 0;
+        let fits = |piece: &&Bytes| {
             bytes += piece.len();
-            if piece.len() >= LARGE_BYTES || bytes > BATCH_BYTES {
-                break;
-            }
-            small += 1;
-        }
-        match small {
-            _ if self.pieces.len() == 1 => Shape::One,
-            0 | 1 => Shape::Large,
-            count => Shape::Small(count),
-        }
+            piece.len() < LARGE_BYTES && bytes <= BATCH_BYTES
+        };
+        self.pieces.iter().take_while(fits).count()
     }
 
     fn poll_write_first<IO: AsyncWrite + Unpin>(
@@ -203,16 +196,6 @@ impl WriteQueue {
         debug_assert!(self.pieces.iter().all(|piece| !piece.is_empty()));
         debug_assert_eq!(self.waiting_bytes, self.pieces.iter().map(Bytes::len).sum::<usize>());
     }
-}
-
-/// The pieces at the front of a queue.
-enum Shape {
-    /// A single piece, with nothing behind it.
-    One,
-    /// This many pieces, at least two, that are small enough to be copied.
-    Small(usize),
-    /// A large piece, or a small one before a large one.
-    Large,
 }
 
 thread_local! {

@@ -17,55 +17,35 @@ use std::mem;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::Incoming;
 use crate::{
     message::Message,
     proto::CloseCode,
-    server::frame::{self, close_code, opcode},
+    server::frame::{self, opcode},
 };
 
 /// A decoder for the frames of one client.
 #[derive(Debug)]
 pub(crate) struct Reader {
     limit_bytes: usize,
-    beyond: Beyond,
+    /// True if a message beyond the limit is passed on in pieces, and not refused.
+    in_pieces: bool,
     stage: Stage,
     /// The message whose last frame is still to come, as far as it has arrived.
     message: Option<Fragments>,
-}
-
-/// A frame or message from a client.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum ClientFrame {
-    /// A complete message, in however many frames it came.
-    Message(Message),
-    /// A piece of a message that is too long to be passed on as a whole.
-    Piece { piece: Message, is_last: bool },
-    /// A ping, whose payload must be sent back in a pong.
-    Ping(Bytes),
-    /// A pong, which may answer a ping or come unasked.
-    Pong(Bytes),
-    /// The client's close frame. The code is [`CloseCode::NONE`] if the client names none.
-    Close { code: u16, reason: String },
-}
-
-/// The treatment of a message that is longer than the limit.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Beyond {
-    Refused,
-    InPieces,
 }
 
 impl Reader {
     /// Creates a reader that refuses messages of more than `limit_bytes`.
     pub(crate) fn new(limit_bytes: usize) -> Self {
         let stage = Stage::Head(Head::default());
-        Self { limit_bytes, beyond: Beyond::Refused, stage, message: None }
+        Self { limit_bytes, in_pieces: false, stage, message: None }
     }
 
     /// Creates a reader that passes on messages of more than `limit_bytes` in pieces, as they
     /// arrive.
     pub(crate) fn in_pieces(limit_bytes: usize) -> Self {
-        Self { beyond: Beyond::InPieces, ..Self::new(limit_bytes) }
+        Self { in_pieces: true, ..Self::new(limit_bytes) }
     }
 
     /// Takes bytes from the front of `input` until they complete a frame or are used up.
@@ -73,21 +53,24 @@ impl Reader {
     /// # Errors
     ///
     /// [`Violation`] if the client broke a rule. The reader must not be used again.
-    pub(crate) fn read(&mut self, input: &mut &[u8]) -> Result<Option<ClientFrame>, Violation> {
+    pub(crate) fn read(&mut self, input: &mut &[u8]) -> Result<Option<Incoming>, Violation> {
         loop {
             match &mut self.stage {
                 Stage::Head(head) => {
-                    let Some(header) = head.read(input)? else { return Ok(None) };
-                    self.begin(header)?;
+                    let Some(payload) = head.read(input)? else { return Ok(None) };
+                    self.begin(payload)?;
                 }
                 Stage::Data(payload) => {
                     let message = self.message.as_mut().expect("a data frame belongs to a message");
                     let is_read = payload.read(input, &mut message.bytes);
-                    let frame = match is_read {
-                        true => self.end_data()?,
-                        false if message.is_long => message.take_piece(false)?,
-                        false => None,
-                    };
+                    let is_last = is_read && payload.is_final;
+                    let frame = message.take_frame(is_last)?;
+                    if is_read {
+                        self.stage = Stage::Head(Head::default());
+                    }
+                    if is_last {
+                        self.message = None;
+                    }
                     if frame.is_some() || !is_read {
                         return Ok(frame);
                     }
@@ -96,7 +79,13 @@ impl Reader {
                     if !payload.read(input, bytes) {
                         return Ok(None);
                     }
-                    return self.end_control().map(Some);
+                    let frame = match payload.opcode {
+                        opcode::PING => Incoming::Ping(mem::take(bytes).into()),
+                        opcode::PONG => Incoming::Pong(mem::take(bytes).into()),
+                        _ => read_close(bytes)?,
+                    };
+                    self.stage = Stage::Head(Head::default());
+                    return Ok(Some(frame));
                 }
             }
         }
@@ -108,70 +97,40 @@ impl Reader {
         !matches!(self.stage, Stage::Head(Head { len: 0, .. })) || self.message.is_some()
     }
 
-    fn begin(&mut self, header: Header) -> Result<(), Violation> {
-        if header.is_control() {
-            if !header.is_final {
+    fn begin(&mut self, payload: Payload) -> Result<(), Violation> {
+        if payload.opcode >= opcode::CLOSE {
+            if !payload.is_final {
                 return Err(Violation::FragmentedControl);
             }
-            if header.payload_bytes > frame::MAX_TINY as u64 {
+            if payload.missing_bytes > frame::MAX_TINY {
                 return Err(Violation::LongControl);
             }
-            self.stage = Stage::Control { payload: Payload::new(header), bytes: Vec::new() };
+            self.stage = Stage::Control { payload, bytes: Vec::new() };
             return Ok(());
         }
-        let continues = header.opcode == opcode::CONTINUATION;
+        let continues = payload.opcode == opcode::CONTINUATION;
         match &self.message {
             Some(_) if !continues => return Err(Violation::Unfinished),
             None if continues => return Err(Violation::NothingToContinue),
             _ => {}
         }
-        let is_text = header.opcode == opcode::TEXT;
+        let is_text = payload.opcode == opcode::TEXT;
         let message = self.message.get_or_insert_with(|| Fragments::new(is_text));
         let left_bytes = self.limit_bytes.saturating_sub(message.bytes.len());
-        if header.payload_bytes > left_bytes as u64 {
-            match self.beyond {
-                Beyond::Refused => return Err(Violation::TooBig(self.limit_bytes)),
-                Beyond::InPieces => message.is_long = true,
+        if payload.missing_bytes > left_bytes {
+            if !self.in_pieces {
+                return Err(Violation::TooBig(self.limit_bytes));
             }
+            message.is_long = true;
         }
-        self.stage = Stage::Data(Payload::new(header));
+        self.stage = Stage::Data(payload);
         Ok(())
-    }
-
-    fn end_data(&mut self) -> Result<Option<ClientFrame>, Violation> {
-        let Stage::Data(payload) = self.take_stage() else { unreachable!("the stage is data") };
-        let is_last = payload.header.is_final;
-        let message = self.message.as_mut().expect("a data frame belongs to a message");
-        let frame = match message.is_long {
-            true => message.take_piece(is_last)?,
-            false if is_last => Some(ClientFrame::Message(message.take(is_last)?)),
-            false => None,
-        };
-        if is_last {
-            self.message = None;
-        }
-        Ok(frame)
-    }
-
-    fn end_control(&mut self) -> Result<ClientFrame, Violation> {
-        let Stage::Control { payload, bytes } = self.take_stage() else {
-            unreachable!("the stage is a control frame")
-        };
-        match payload.header.opcode {
-            opcode::PING => Ok(ClientFrame::Ping(Bytes::from(bytes))),
-            opcode::PONG => Ok(ClientFrame::Pong(Bytes::from(bytes))),
-            _ => read_close(&bytes),
-        }
-    }
-
-    fn take_stage(&mut self) -> Stage {
-        mem::replace(&mut self.stage, Stage::Head(Head::default()))
     }
 }
 
-fn read_close(payload: &[u8]) -> Result<ClientFrame, Violation> {
+fn read_close(payload: &[u8]) -> Result<Incoming, Violation> {
     let (code, reason) = match payload {
-        [] => return Ok(ClientFrame::Close { code: CloseCode::NONE, reason: String::new() }),
+        [] => return Ok(Incoming::Closed { code: CloseCode::NONE, reason: String::new() }),
         [high, low, reason @ ..] => (u16::from_be_bytes([*high, *low]), reason),
         [_] => return Err(Violation::CloseCode),
     };
@@ -179,7 +138,7 @@ fn read_close(payload: &[u8]) -> Result<ClientFrame, Violation> {
         return Err(Violation::CloseCode);
     }
     let reason = str::from_utf8(reason).map_err(|_| Violation::NotText)?;
-    Ok(ClientFrame::Close { code, reason: reason.to_owned() })
+    Ok(Incoming::Closed { code, reason: reason.to_owned() })
 }
 
 /// The part of a frame that is read next.
@@ -210,11 +169,14 @@ impl Fragments {
         Self { is_text, is_long: false, bytes: Vec::new() }
     }
 
-    /// Takes what can be passed on of a message that is too long, if there is anything.
-    fn take_piece(&mut self, is_last: bool) -> Result<Option<ClientFrame>, Violation> {
+    /// Takes what can be passed on: a complete message, or a piece of one that is too long.
+    fn take_frame(&mut self, is_last: bool) -> Result<Option<Incoming>, Violation> {
+        if !self.is_long {
+            return is_last.then(|| self.take(true).map(Incoming::Message)).transpose();
+        }
         let piece = self.take(is_last)?;
         let is_worth_it = is_last || !piece.is_empty();
-        Ok(is_worth_it.then_some(ClientFrame::Piece { piece, is_last }))
+        Ok(is_worth_it.then_some(Incoming::Piece { piece, is_last }))
     }
 
     /// Takes all bytes, except the beginning of a character whose rest may still come.
@@ -251,7 +213,7 @@ impl Head {
     /// Two bytes, up to eight more for the length, and four for the mask.
     const MAX_BYTES: usize = 14;
 
-    fn read(&mut self, input: &mut &[u8]) -> Result<Option<Header>, Violation> {
+    fn read(&mut self, input: &mut &[u8]) -> Result<Option<Payload>, Violation> {
         if !self.fill(input, 2) {
             return Ok(None);
         }
@@ -272,11 +234,11 @@ impl Head {
             _ => self.bytes[2..mask_at].iter().fold(0, fold),
         };
         let mask = self.bytes[mask_at..].first_chunk().expect("the mask was read");
-        Ok(Some(Header {
+        Ok(Some(Payload {
             is_final: first & frame::FINAL != 0,
             opcode: first & OPCODE,
             mask: *mask,
-            payload_bytes,
+            missing_bytes: usize::try_from(payload_bytes).unwrap_or(usize::MAX),
         }))
     }
 
@@ -301,35 +263,17 @@ fn check(first: u8, second: u8) -> Result<(), Violation> {
     }
 }
 
-/// The decoded header of a frame.
-#[derive(Clone, Copy, Debug)]
-struct Header {
-    is_final: bool,
-    opcode: u8,
-    mask: [u8; 4],
-    payload_bytes: u64,
-}
-
-impl Header {
-    fn is_control(self) -> bool {
-        self.opcode >= opcode::CLOSE
-    }
-}
-
-/// A payload that is being read.
+/// The payload of a frame whose header is decoded.
 #[derive(Debug)]
 struct Payload {
-    /// Its mask is rotated so that it begins with the next byte.
-    header: Header,
+    is_final: bool,
+    opcode: u8,
+    /// Rotated so that it begins with the next byte.
+    mask: [u8; 4],
     missing_bytes: usize,
 }
 
 impl Payload {
-    /// Creates the payload of a frame. Its length must have been checked against the limits.
-    fn new(header: Header) -> Self {
-        Self { header, missing_bytes: header.payload_bytes as usize }
-    }
-
     /// Takes the payload's bytes from the front of `input`, and appends them to `bytes` unmasked.
     /// Returns true if the payload is complete.
     fn read(&mut self, input: &mut &[u8], bytes: &mut Vec<u8>) -> bool {
@@ -340,8 +284,8 @@ impl Payload {
         }
         let start = bytes.len();
         bytes.extend_from_slice(taken);
-        unmask(&mut bytes[start..], self.header.mask);
-        self.header.mask.rotate_left(taken.len() % 4);
+        unmask(&mut bytes[start..], self.mask);
+        self.mask.rotate_left(taken.len() % 4);
         self.missing_bytes -= taken.len();
         self.missing_bytes == 0
     }
@@ -406,9 +350,9 @@ impl Violation {
     /// Returns the code with which the connection is closed.
     pub(crate) fn code(self) -> u16 {
         match self {
-            Self::TooBig(_) => close_code::TOO_BIG,
-            Self::NotText => close_code::NOT_TEXT,
-            _ => close_code::PROTOCOL,
+            Self::TooBig(_) => CloseCode::TooLarge.get(),
+            Self::NotText => CloseCode::NotText.get(),
+            _ => CloseCode::Protocol.get(),
         }
     }
 }

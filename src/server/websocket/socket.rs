@@ -34,7 +34,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{ClientFrame, Reader, Violation};
+use super::{Reader, Violation};
 use crate::{
     message::Message,
     server::{WriteQueue, frame},
@@ -93,18 +93,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     ///
     /// Nothing is lost between two calls.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
-        while self.state.is_reading() {
-            let frame = match self.unread.is_empty() {
-                true => match ready!(self.poll_read(cx)) {
-                    Ok(frame) => frame,
-                    Err(error) => return Poll::Ready(self.fail(error)),
-                },
-                false => self.read_unread(),
+        while matches!(self.state, State::Open | State::Closing) {
+            let frame = if self.unread.is_empty() {
+                ready!(self.poll_read(cx))
+            } else {
+                self.read_unread()
             };
             match frame {
                 Ok(Some(frame)) => return Poll::Ready(self.handle_frame(frame)),
                 Ok(None) => {}
-                Err(violation) => return Poll::Ready(self.fail(violation.into())),
+                Err(error) => return Poll::Ready(self.fail(error)),
             }
         }
         Poll::Pending
@@ -174,48 +172,41 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         &self.queue
     }
 
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReadFrame, SocketError>> {
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<ReadFrame> {
         let Self { io, reader, unread, .. } = self;
         let polled = poll_read(io, cx, |mut bytes| {
             if bytes.is_empty() {
                 return Err(SocketError::Ended);
             }
-            let frame = reader.read(&mut bytes);
+            let frame = reader.read(&mut bytes)?;
             *unread = Bytes::copy_from_slice(bytes);
             Ok(frame)
         });
-        polled.map(|read| read.unwrap_or_else(|error| Err(SocketError::Io(error))))
+        polled.map(|read| read.unwrap_or_else(|error| Err(SocketError::Io(error.kind()))))
     }
 
     fn read_unread(&mut self) -> ReadFrame {
         let unread = mem::take(&mut self.unread);
         let mut rest = &unread[..];
-        let frame = self.reader.read(&mut rest);
+        let frame = self.reader.read(&mut rest)?;
         if !rest.is_empty() {
             self.unread = unread.slice_ref(rest);
         }
-        frame
+        Ok(frame)
     }
 
-    fn handle_frame(&mut self, frame: ClientFrame) -> Incoming {
-        match frame {
-            ClientFrame::Message(message) => Incoming::Message(message),
-            ClientFrame::Piece { piece, is_last } => Incoming::Piece { piece, is_last },
-            ClientFrame::Ping(payload) => {
-                let pong = frame::pong(&payload);
-                match self.queue.has_room() {
-                    true => self.push(pong),
-                    false => self.pong = self.is_open().then_some(pong),
-                }
-                Incoming::Ping(payload)
-            }
-            ClientFrame::Pong(payload) => Incoming::Pong(payload),
-            ClientFrame::Close { code, reason } => {
-                self.start_close(code, "");
+    /// Answers a ping or a close frame.
+    fn handle_frame(&mut self, frame: Incoming) -> Incoming {
+        match &frame {
+            Incoming::Ping(payload) if self.has_room() => self.push(frame::pong(payload)),
+            Incoming::Ping(payload) => self.pong = self.is_open().then(|| frame::pong(payload)),
+            Incoming::Closed { code, .. } => {
+                self.start_close(*code, "");
                 self.stop_reading();
-                Incoming::Closed { code, reason }
             }
+            _ => {}
         }
+        frame
     }
 
     fn fail(&mut self, error: SocketError) -> Incoming {
@@ -238,7 +229,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
 }
 
 /// An event on a WebSocket.
-#[derive(Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Incoming {
     /// The client sent a message.
     Message(Message),
@@ -257,7 +248,7 @@ pub(crate) enum Incoming {
 
 /// A WebSocket ended without a proper close. Messages that were not acknowledged may not have
 /// arrived. The client may connect again.
-#[derive(Debug, Error)]
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub(crate) enum SocketError {
     /// The client broke a rule, and the close frame tells it which.
     #[error("the client broke a rule")]
@@ -266,11 +257,11 @@ pub(crate) enum SocketError {
     #[error("the connection ended without a close")]
     Ended,
     /// Reading or writing failed.
-    #[error("the connection failed")]
-    Io(#[source] io::Error),
+    #[error("the connection failed: {0}")]
+    Io(io::ErrorKind),
 }
 
-type ReadFrame = Result<Option<ClientFrame>, Violation>;
+type ReadFrame = Result<Option<Incoming>, SocketError>;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum State {
@@ -282,12 +273,6 @@ enum State {
     Over,
     /// The node's direction of the connection is closed, too.
     Ended,
-}
-
-impl State {
-    fn is_reading(self) -> bool {
-        matches!(self, Self::Open | Self::Closing)
-    }
 }
 
 /// Reads once into the thread's buffer, and passes the bytes to `then`. An empty slice is the end

@@ -35,8 +35,8 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn text(text: &str) -> ClientFrame {
-    ClientFrame::Message(Message::from(text))
+fn text(text: &str) -> Incoming {
+    Incoming::Message(Message::from(text))
 }
 
 #[test]
@@ -56,12 +56,12 @@ fn messages_are_read_from_pieces_of_any_size() {
     .concat();
     let frames = [
         text("hello"),
-        ClientFrame::Ping(Bytes::from_static(b"ping")),
-        ClientFrame::Pong(Bytes::new()),
+        Incoming::Ping(Bytes::from_static(b"ping")),
+        Incoming::Pong(Bytes::new()),
         text(&long),
-        ClientFrame::Message(Message::binary(vec![0xff; 1024])),
+        Incoming::Message(Message::binary(vec![0xff; 1024])),
         text(""),
-        ClientFrame::Close { code: 1000, reason: "bye".into() },
+        Incoming::Closed { code: 1000, reason: "bye".into() },
     ];
     for chunk_bytes in [1, 2, 3, 5, 7, 13, 64, 1000, usize::MAX] {
         assert_eq!(feed(&bytes, chunk_bytes, LIMIT), (frames.to_vec(), None), "{chunk_bytes}");
@@ -116,11 +116,11 @@ fn in_pieces(bytes: &[u8], chunk_bytes: usize, limit_bytes: usize) -> Vec<(bool,
     for mut chunk in bytes.chunks(chunk_bytes) {
         while let Some(frame) = reader.read(&mut chunk).unwrap() {
             let (piece, is_last) = match frame {
-                ClientFrame::Message(message) => {
+                Incoming::Message(message) => {
                     messages.push((true, message));
                     continue;
                 }
-                ClientFrame::Piece { piece, is_last } => (piece, is_last),
+                Incoming::Piece { piece, is_last } => (piece, is_last),
                 _ => continue,
             };
             assert!(piece.len() <= limit_bytes + chunk_bytes + 3, "{}", piece.len());
@@ -186,7 +186,7 @@ fn a_character_split_between_two_pieces_is_checked() {
         let (mut reader, mut input) = (Reader::in_pieces(0), &bytes[..]);
         loop {
             match reader.read(&mut input) {
-                Ok(Some(ClientFrame::Piece { is_last: true, .. })) => break Ok(()),
+                Ok(Some(Incoming::Piece { is_last: true, .. })) => break Ok(()),
                 Ok(_) => assert!(!input.is_empty(), "the last piece comes before the input ends"),
                 Err(violation) => break Err(violation),
             }
@@ -220,7 +220,7 @@ fn a_reader_keeps_no_memory_after_a_message() {
     let payload = vec![7; 100_000];
     let bytes = frame(0x82, &payload);
     let mut frames = bytes.chunks(1500).flat_map(|mut chunk| reader.read(&mut chunk).unwrap());
-    assert_eq!(frames.next(), Some(ClientFrame::Message(Message::binary(payload))));
+    assert_eq!(frames.next(), Some(Incoming::Message(Message::binary(payload))));
     drop(frames);
     assert!(reader.message.is_none() && !reader.is_within_message());
 }
@@ -283,12 +283,12 @@ fn compare(bytes: &[u8], chunk_bytes: usize, seed: u64) {
         }
     };
     let (frames, violation) = feed(bytes, chunk_bytes, SMALL_LIMIT);
-    let closed = frames.iter().position(|frame| matches!(frame, ClientFrame::Close { .. }));
+    let closed = frames.iter().position(|frame| matches!(frame, Incoming::Closed { .. }));
     let before = &frames[..closed.unwrap_or(frames.len())];
     let ours: Vec<_> = before
         .iter()
         .filter_map(|frame| match frame {
-            ClientFrame::Message(message) => Some(message.clone()),
+            Incoming::Message(message) => Some(message.clone()),
             _ => None,
         })
         .collect();
