@@ -59,6 +59,7 @@ pub(super) struct Conversation<IO> {
 }
 
 /// The signs that the client is still there.
+#[derive(Default)]
 struct Heartbeat {
     every: Duration,
     /// The payload of the handler's last ping, until it is answered. This ping also checks that the
@@ -83,16 +84,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Conversation<IO> {
         every: Duration,
     ) -> Self {
         let alarm = Alarm::new(clock::now() + every);
-        let heartbeat = Heartbeat {
-            every,
-            asked: None,
-            is_asked: false,
-            silent: 0,
-            stuck: 0,
-            written_bytes: 0,
-        };
-        let (blocked, closing, expires) = (None, None, None);
-        Self { socket, line, mailbox, blocked, closing, heartbeat, expires, alarm }
+        let heartbeat = Heartbeat { every, ..Heartbeat::default() };
+        Self {
+            socket,
+            line,
+            mailbox,
+            blocked: None,
+            closing: None,
+            heartbeat,
+            expires: None,
+            alarm,
+        }
     }
 
     /// Ends the conversation after this time, because the client's credential expires.

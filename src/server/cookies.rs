@@ -17,8 +17,8 @@ use crate::id::BrowserId;
 
 /// The cookies of a cluster, which it reads and creates with its keys.
 pub(crate) struct Cookies {
-    /// The key that signs new cookies, and the other keys whose cookies are accepted.
-    seals: (Seal, Vec<Seal>),
+    /// The keys whose cookies are accepted, at least one. The first one signs new cookies.
+    seals: Vec<Seal>,
     /// True if pages of other sites may be clients.
     is_for_other_sites: bool,
 }
@@ -57,9 +57,8 @@ impl Cookies {
     /// Creates the cookies of a cluster with these keys. The first key signs, and all nodes accept
     /// its cookies. Returns `None` if there are no keys.
     pub(crate) fn new(keys: &[[u8; 32]], is_for_other_sites: bool) -> Option<Self> {
-        let (first, others) = keys.split_first()?;
-        let others = others.iter().map(|key| Seal::new(key)).collect();
-        Some(Self { seals: (Seal::new(first), others), is_for_other_sites })
+        let seals = keys.iter().map(|key| Seal::new(key)).collect();
+        (!keys.is_empty()).then_some(Self { seals, is_for_other_sites })
     }
 
     /// Returns the browser that sent these headers, if they have a valid cookie of this cluster.
@@ -68,8 +67,7 @@ impl Cookies {
         let mut pairs = cookies.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(';'));
         pairs.find_map(|pair| {
             let (name, value) = pair.trim().split_once('=')?;
-            let mut seals = std::iter::once(&self.seals.0).chain(&self.seals.1);
-            seals.find(|seal| seal.name == name)?.open(value)
+            self.seals.iter().find(|seal| seal.name == name)?.open(value)
         })
     }
 
@@ -82,7 +80,7 @@ impl Cookies {
             (true, false) => "; SameSite=Lax; Secure",
             (false, _) => "; SameSite=Lax",
         };
-        let seal = &self.seals.0;
+        let seal = &self.seals[0];
         let cookie = format!("{}={}; Path=/; HttpOnly{reach}", seal.name, seal.seal(browser));
         HeaderValue::try_from(cookie).expect("a cookie is ASCII")
     }
@@ -100,7 +98,7 @@ const ID_BYTES: usize = 16;
 
 impl fmt::Debug for Cookies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cookies").field("name", &self.seals.0.name).finish_non_exhaustive()
+        f.debug_struct("Cookies").field("name", &self.seals[0].name).finish_non_exhaustive()
     }
 }
 
@@ -162,7 +160,7 @@ mod tests {
         assert_eq!(read(&one, &format!("{whole}A")), None);
         let foreign = cookies(&[[2; 32]], false);
         let value = shown(&foreign).split_once('=').unwrap().1.to_owned();
-        assert_eq!(read(&one, &format!("{}={value}", one.seals.0.name)), None);
+        assert_eq!(read(&one, &format!("{}={value}", one.seals[0].name)), None);
         assert_eq!(read(&one, &shown(&foreign)), None, "the name differs");
     }
 

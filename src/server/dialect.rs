@@ -15,12 +15,8 @@ use bytes::Bytes;
 use ring::digest;
 
 use super::{
-    Feed, Framing, Greeting, Negotiation, Transport,
-    dispatch::{CLIENT_HEARTBEAT, LEGACY_ACK},
-    envelope::Envelope,
-    feed::token_of,
-    frame, greeting,
-    resume_point::FINAL_ID,
+    Feed, Framing, Greeting, Negotiation, Transport, envelope::Envelope, feed::token_of, frame,
+    greeting, resume_point::FINAL_ID,
 };
 use crate::{
     hub::clock,
@@ -31,6 +27,12 @@ use crate::{
         Acknowledgement, Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position,
     },
 };
+
+/// How often a client that supports it is asked to send a heartbeat.
+const CLIENT_HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A text that old clients may send once after the handshake. It has no meaning.
+pub(super) const LEGACY_ACK: &str = "...ACK...";
 
 /// How messages are encoded for one client.
 #[derive(Clone, Debug)]
@@ -80,14 +82,9 @@ impl Dialect {
         self.protocol
     }
 
-    /// Returns true if messages from the client may need an answer.
-    pub(super) fn answers(&self) -> bool {
+    /// Returns true if the client speaks postman: it confirms marks by frames, and its pushes are answered.
+    pub(super) fn is_postman(&self) -> bool {
         self.postman.is_some()
-    }
-
-    /// Returns true if a pong proves that the client has everything written before the ping.
-    pub(super) fn confirms_by_pong(&self) -> bool {
-        self.postman.is_none()
     }
 
     /// Returns the topic whose position is sent with each mark.
@@ -111,19 +108,14 @@ impl Dialect {
         let series = feed.series.map(|series| format!("{series:016x}"));
         let left = holder.principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
         let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-        Some(self.frame(&FromNode::Hello {
-            session,
-            node: feed.hub().id(),
-            resumed,
-            series,
-            expires,
-            answers: true,
-        }))
+        let node = feed.hub().id();
+        let hello = FromNode::Hello { session, node, resumed, series, expires, answers: true };
+        Some(self.frame(&hello))
     }
 
     /// Passes the presence, gaps and messages of a batch to `write`, in the order in which they are sent.
     pub(super) fn write(&self, batch: &Batch, mut write: impl FnMut(&Bytes)) {
-        if let Some(presence) = batch.presence.as_ref().and_then(|text| self.presence(text)) {
+        if let Some(presence) = batch.presence.as_ref().and_then(|it| self.notice("presence", it)) {
             write(&presence);
         }
         batch.fleeting.iter().for_each(|entry| write(self.message(entry)));
@@ -144,38 +136,26 @@ impl Dialect {
         entry.form(2 * form + is_framed, |entry| self.encode(entry))
     }
 
-    /// Returns a request to confirm everything that was written before.
+    /// Returns the postman frame that asks to confirm everything that was written before.
     pub(super) fn mark(&self, mark: Mark, position: Option<&Position>) -> Bytes {
-        if self.postman.is_none() {
-            return frame::ping(mark.get());
-        }
         self.frame(&FromNode::Mark { number: mark.get(), position: position.and_then(token_of) })
     }
 
     /// Returns the notice of messages that the client will not get, if the client can read it.
     fn gap(&self, gap: &Gap) -> Option<Bytes> {
         let (topic, from, to) = (gap.topic.clone(), gap.from.token(), gap.to.token());
-        let said = FromNode::Gap { topic, from, to };
-        match (&self.postman, self.envelope) {
-            (Some(_), _) => Some(self.frame(&said)),
-            (None, Envelope::Event) => Some(self.event("gap", &said.encode())),
-            (None, _) => None,
-        }
+        self.notice("gap", &FromNode::Gap { topic, from, to }.encode())
     }
 
-    /// Returns a frame about who is present, if the client can read it.
-    fn presence(&self, text: &str) -> Option<Bytes> {
-        match (&self.postman, self.envelope) {
-            (Some(_), _) => Some(self.envelope.wrap(self.framing, text)),
-            (None, Envelope::Event) => Some(self.event("presence", text)),
-            (None, _) => None,
+    /// Wraps a postman frame that is no message, if the client can read it. An `EventSource` gets it as an event
+    /// of the type `kind`, so that only pages that listen for it receive it.
+    fn notice(&self, kind: &str, text: &str) -> Option<Bytes> {
+        if self.is_postman() {
+            return Some(self.envelope.wrap(self.framing, text));
         }
-    }
-
-    /// Returns an event of another type than messages have, so that only pages that listen for it receive it.
-    fn event(&self, kind: &str, text: &str) -> Bytes {
-        let event = self.envelope.wrap(Framing::Bare, text);
-        Bytes::from([format!("event:{kind}\r\n").as_bytes(), &event[..]].concat())
+        let event =
+            (self.envelope == Envelope::Event).then(|| self.envelope.wrap(Framing::Bare, text))?;
+        Some(Bytes::from([format!("event:{kind}\r\n").as_bytes(), &event[..]].concat()))
     }
 
     /// Returns the confirmation that a message from the client is stored.

@@ -14,7 +14,9 @@ use tracing::{Span, debug_span};
 
 use super::{
     Admission, Body, ClientVersion, Feed, Framing, Negotiation, Origin, Posted, Slot, Transport,
-    content, history, opening,
+    content,
+    dialect::LEGACY_ACK,
+    history, opening,
     origin::answer_preflight,
     poller::Polls,
     receive,
@@ -40,11 +42,8 @@ const BODY_PATIENCE: Duration = Duration::from_secs(30);
 /// has a route there.
 const HEALTH: &str = "/healthz";
 
-/// How often a client that supports it is asked to send a heartbeat.
-pub(super) const CLIENT_HEARTBEAT: Duration = Duration::from_secs(60);
-
-/// A text that old clients may send once after the handshake. It has no meaning.
-pub(super) const LEGACY_ACK: &str = "...ACK...";
+/// The response to a request. A refusal is an `Err`, so that `?` returns it.
+type Answer = Result<Response<Body>, Response<Body>>;
 
 /// The HTTP service of a node.
 pub(crate) struct Server {
@@ -139,7 +138,7 @@ impl Server {
         upgrade: Option<OnUpgrade>,
         body: B,
         added: &mut HeaderMap,
-    ) -> Result<Response<Body>, Response<Body>>
+    ) -> Answer
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
@@ -180,22 +179,11 @@ impl Server {
         let received = self.reception.receive(parts, added).await;
         negotiation.holder = received.map_err(|answer| answer.map(Body::from))?;
         if negotiation.transport == Transport::Close {
-            if negotiation.postman {
-                let means = (&*self.front, &self.tasks);
-                return answer_posts(&self.hub, means, &negotiation, &path, &Bytes::new()).await;
-            }
-            return Ok(self.close(&negotiation, &path).await);
+            return self.close(&negotiation, &path).await;
         }
         match parts.method {
             Method::GET if websocket::is_upgrade(&parts.headers) => {
-                let mut response = websocket::accept(parts)?;
-                self.admission.subprotocols.answer(&mut response, &parts.headers);
-                let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-                self.check_room(&negotiation, &path)?;
-                self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
-                self.count_client(parts);
-                self.attach(upgrade, negotiation, path, parts).await;
-                Ok(response)
+                self.attach(upgrade, negotiation, path, parts).await
             }
             Method::GET if negotiation.transport != Transport::Undefined => {
                 self.suspend(&negotiation, &path, parts).await
@@ -211,7 +199,7 @@ impl Server {
         path: &TopicName,
         parts: &Parts,
         body: B,
-    ) -> Result<Response<Body>, Response<Body>>
+    ) -> Answer
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
@@ -232,7 +220,8 @@ impl Server {
         let answer = match negotiation.postman && parts.method == Method::POST {
             true => {
                 let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
-                answer_posts(&self.hub, (&*self.front, &self.tasks), negotiation, path, &body).await
+                let session = self.find_session(negotiation, path).await;
+                answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await
             }
             false => self.request(negotiation, path, parts, body).await,
         };
@@ -247,7 +236,7 @@ impl Server {
         path: &TopicName,
         parts: &Parts,
         body: Bytes,
-    ) -> Result<Response<Body>, Response<Body>> {
+    ) -> Answer {
         let session = self.find_session(negotiation, path).await;
         let request = Request::from_parts(parts.clone(), body.clone());
         let asked = session.unwrap_or_else(opening::fresh_id);
@@ -267,7 +256,7 @@ impl Server {
     /// of it, because the session may just have begun on another node.
     async fn find_session(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
         let asked = negotiation.asked.session()?;
-        if self.hub.with(|core, _| core.replica().session(asked).is_none()) {
+        if self.hub.look(|core| core.replica().session(asked).is_none()) {
             opening::catch_up(&self.hub, &self.tasks, asked).await;
         }
         self.session_of(negotiation, path)
@@ -277,7 +266,7 @@ impl Server {
     fn session_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
         let (path, holder) = (path.as_str(), &negotiation.holder);
         negotiation.asked.session().filter(|&session| {
-            self.hub.with(|core, _| core.replica().session_of(session, path, holder).is_some())
+            self.hub.look(|core| core.replica().session_of(session, path, holder).is_some())
         })
     }
 
@@ -309,12 +298,7 @@ impl Server {
     }
 
     /// Answers a client that waits for messages.
-    async fn suspend(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-    ) -> Result<Response<Body>, Response<Body>> {
+    async fn suspend(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
         match negotiation.transport {
             Transport::Sse | Transport::Streaming => self.stream(negotiation, path, parts).await,
             Transport::Jsonp if !self.admission.scripts => Err(responses::no_scripts()),
@@ -322,11 +306,7 @@ impl Server {
                 self.poll(negotiation, path, parts).await
             }
             Transport::WebSocket => Err(responses::not_a_websocket()),
-            #[cfg(feature = "grpc")]
-            Transport::Grpc => Ok(responses::done()),
-            #[cfg(feature = "socketio")]
-            Transport::SocketIoWebSocket | Transport::SocketIoPolling => Ok(responses::done()),
-            Transport::Close | Transport::Undefined => Ok(responses::done()),
+            _ => Ok(responses::done()),
         }
     }
 
@@ -346,12 +326,7 @@ impl Server {
         }
     }
 
-    async fn stream(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-    ) -> Result<Response<Body>, Response<Body>> {
+    async fn stream(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
         let feed = self.open(negotiation, path, parts).await?;
         self.count_client(parts);
         let session = feed.session();
@@ -366,13 +341,25 @@ impl Server {
         Ok(response)
     }
 
-    /// Closes the session of a client that leaves. The answer is a success even if there is no such
+    /// Closes the session of a client that leaves. A plain client gets a success even if there is no such
     /// session.
-    async fn close(&self, negotiation: &Negotiation, path: &TopicName) -> Response<Body> {
-        if let Some(session) = self.find_session(negotiation, path).await {
+    async fn close(&self, negotiation: &Negotiation, path: &TopicName) -> Answer {
+        let session = self.find_session(negotiation, path).await;
+        if negotiation.postman {
+            return answer_posts(
+                &self.hub,
+                &*self.front,
+                session,
+                negotiation,
+                path,
+                &Bytes::new(),
+            )
+            .await;
+        }
+        if let Some(session) = session {
             self.hub.with(|core, now| core.close(session, CloseReason::Client, now));
         }
-        responses::done()
+        Ok(responses::done())
     }
 
     /// Passes a posted message to the handler of the path, in the name of the session if the client
@@ -383,7 +370,7 @@ impl Server {
         path: &TopicName,
         parts: &Parts,
         body: Bytes,
-    ) -> Result<Response<Body>, Response<Body>> {
+    ) -> Answer {
         let session = self.session_of(negotiation, path);
         let principal = negotiation.holder.principal.as_ref();
         let mailbox = match session {
@@ -401,16 +388,12 @@ impl Server {
             Some(Framing::PADDING) if protocol => Call::Heartbeat,
             _ => Call::Message(message),
         };
-        match mailbox.ask(call).await {
-            Ok(()) => {
-                let mut response = responses::done();
-                if let Some(session) = session {
-                    responses::name_session(&mut response, session);
-                }
-                Ok(response)
-            }
-            Err(close) => Err(responses::ended(close)),
+        mailbox.ask(call).await.map_err(responses::ended)?;
+        let mut response = responses::done();
+        if let Some(session) = session {
+            responses::name_session(&mut response, session);
         }
+        Ok(response)
     }
 
     /// Makes the connection of a request the attachment of the session that it names, or of a new
@@ -420,17 +403,24 @@ impl Server {
     /// its answer.
     async fn attach(
         &self,
-        upgrade: OnUpgrade,
+        upgrade: Option<OnUpgrade>,
         negotiation: Negotiation,
         path: TopicName,
         parts: &Parts,
-    ) {
+    ) -> Answer {
+        let mut response = websocket::accept(parts)?;
+        self.admission.subprotocols.answer(&mut response, &parts.headers);
+        let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
+        self.check_room(&negotiation, &path)?;
+        self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+        self.count_client(parts);
         let (asked, slot) = ((&negotiation, request_of(parts)), parts.extensions.get().cloned());
         let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &path).await;
         let session = feed.session().to_string();
         let span = debug_span!(parent: &self.span, "session", id = &session[..8]);
         let attach = Attach { feed, negotiation, path, slot };
         upgraded::upgrade(upgrade, attach, &self.tasks, self.span.clone(), span);
+        Ok(response)
     }
 
     /// Passes the connection of a request to a handler of bare WebSockets.
@@ -440,7 +430,7 @@ impl Server {
         parts: &Parts,
         upgrade: Option<OnUpgrade>,
         added: &mut HeaderMap,
-    ) -> Result<Response<Body>, Response<Body>> {
+    ) -> Answer {
         let principal = self.reception.principal(parts, added).await;
         let principal = principal.map_err(|answer| answer.map(Body::from))?;
         let mut response = websocket::accept(parts)?;
@@ -449,11 +439,8 @@ impl Server {
         let time_left = principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
         let bare = self.front.bare(path.as_str(), principal);
         let bare = bare.expect("a handler serves the path");
-        let mut request = Request::new(());
-        *request.method_mut() = parts.method.clone();
-        *request.uri_mut() = parts.uri.clone();
-        *request.version_mut() = parts.version;
-        *request.headers_mut() = parts.headers.clone();
+        let mut request = Request::from_parts(parts.clone(), ());
+        request.extensions_mut().clear();
         if let Some(subprotocol) = selected {
             request.extensions_mut().insert(subprotocol);
         }

@@ -48,9 +48,7 @@ impl Greeting {
             _ => Self::Nothing,
         }
     }
-}
 
-impl Greeting {
     /// Returns what a polling client waits for, given whether it has lost a connection before.
     pub(crate) fn of_poll(negotiation: &Negotiation, is_back: bool) -> Self {
         let modern = negotiation.client == ClientVersion::Modern;

@@ -108,17 +108,12 @@ impl LongPoll {
         };
         let idle = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
         let padding = super::stream::padding(negotiation);
-        let patience = match negotiation.transport {
-            Transport::Polling => Duration::ZERO,
-            _ => {
-                let patience = negotiation.heartbeat.or(feed.hub().heartbeat());
-                match negotiation.heartbeat {
-                    // Browser tabs that share too few connections take turns to poll, each for a
-                    // moment.
-                    AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(patience),
-                    _ => patience,
-                }
-            }
+        let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
+        let patience = match negotiation.heartbeat {
+            _ if negotiation.transport == Transport::Polling => Duration::ZERO,
+            // Browser tabs that share too few connections take turns to poll, each for a moment.
+            AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
+            _ => heartbeat,
         };
         debug!(?dialect, greeted = greeting.is_some(), "polled");
         poller.feed().hub().counters().park();
@@ -215,14 +210,9 @@ impl LongPoll {
     /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held.is_none() {
-            let answer = match ready!(self.poll_said(cx)) {
-                Ok(answer) => answer,
-                Err(close) => {
-                    // Otherwise a JSONP answer would be repeated for ever.
-                    self.progress = Progress::Answered;
-                    return Poll::Ready(Err(close));
-                }
-            };
+            // An error is an answer too. Otherwise a JSONP answer would be repeated for ever.
+            let answer =
+                ready!(self.poll_said(cx)).inspect_err(|_| self.progress = Progress::Answered)?;
             self.held = Some((answer, look()));
         }
         let (_, look) = self.held.as_mut().expect("an answer is held");

@@ -6,12 +6,8 @@ use http::{HeaderMap, StatusCode, Uri, header};
 use thiserror::Error;
 
 use super::{
-    ClientVersion, Framing, Parameters,
-    envelope::Callback,
-    poller::{InvalidSeries, Series},
-    presence::Viewed,
-    resume_point::Place,
-    websocket,
+    ClientVersion, Framing, Parameters, envelope::Callback, parameters::list, poller::Series,
+    presence::Viewed, resume_point::Place, websocket,
 };
 use crate::{
     connection::{self, Connection},
@@ -23,7 +19,7 @@ use crate::{
 /// The client's options, as its request names them.
 ///
 /// An invalid value counts as missing if that is harmless. Otherwise it is an error.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Negotiation {
     pub(crate) asked: Asked,
     pub(crate) client: ClientVersion,
@@ -95,9 +91,9 @@ impl Negotiation {
                 None if parameters.has(name::PRESENCE) => Viewed::Invalid,
                 text => text.map_or(Viewed::Nobody, |text| Viewed::read(&text)),
             },
-            series: match value(name::SERIES).map(|text| text.parse()) {
+            series: match value(name::SERIES).and_then(|text| Series::read(&text)) {
                 None if parameters.has(name::SERIES) => return Err(NegotiationError::Series),
-                series => series.transpose().map_err(|InvalidSeries| NegotiationError::Series)?,
+                series => series,
             },
             callback: value(name::CALLBACK).and_then(|text| Callback::read(&text)),
             holder: Holder::default(),
@@ -122,20 +118,7 @@ impl Negotiation {
         position: Option<Position>,
         holder: Holder,
     ) -> Self {
-        Self {
-            asked: Asked::parse(tracking_id),
-            client: ClientVersion::Unknown,
-            transport,
-            framing: Framing::Bare,
-            protocol: false,
-            heartbeat: AskedHeartbeat::Default,
-            position,
-            postman: false,
-            presence: Viewed::Nobody,
-            series: None,
-            callback: None,
-            holder,
-        }
+        Self { asked: Asked::parse(tracking_id), transport, position, holder, ..Self::default() }
     }
 
     /// Returns true if the client waits for its first handshake, which carries its id.
@@ -207,35 +190,15 @@ impl Negotiation {
 
 /// Returns true if this is an `EventSource`, which need not name its transport.
 fn accepts_events(headers: &HeaderMap) -> bool {
-    let accepted = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    accepted.is_some_and(|accepted| {
-        let mut kinds = accepted.split(',').map(|kind| kind.split(';').next().unwrap_or(kind));
-        kinds.any(|kind| kind.trim().eq_ignore_ascii_case("text/event-stream"))
-    })
-}
-
-impl Transport {
-    /// Returns the position at which a client begins that reports `place`.
-    ///
-    /// A client whose position cannot be read gets everything that is kept, and a gap if its
-    /// transport can carry one. A poll cannot, so it is refused.
-    fn start(self, place: Place) -> Result<Option<Position>, NegotiationError> {
-        match (place, self) {
-            (Place::Unsaid, _) => Ok(None),
-            (Place::At(position), _) => Ok(Some(position)),
-            // The entity tag may be one of the application's own.
-            (_, Self::Close | Self::Undefined) => Ok(None),
-            (Place::Over, Self::Sse) => Err(NegotiationError::Over),
-            (_, polled) if polled.is_polled() => Err(NegotiationError::Position),
-            _ => Ok(Some(Position::new())),
-        }
-    }
+    let mut kinds = list(headers, header::ACCEPT).filter_map(|kind| kind.split(';').next());
+    kinds.any(|kind| kind.trim().eq_ignore_ascii_case("text/event-stream"))
 }
 
 /// The session that a client asks for.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Asked {
     /// A new session.
+    #[default]
     New,
     /// The session that the client had.
     Resume(SessionId),
@@ -270,9 +233,10 @@ impl Asked {
 }
 
 /// How often a client wants a heartbeat when there is nothing else to send.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum AskedHeartbeat {
     /// As often as the node is configured.
+    #[default]
     Default,
     /// Never, as far as a heartbeat is a message.
     Off,
@@ -398,20 +362,34 @@ impl Transport {
         matches!(self, Self::LongPolling | Self::Jsonp | Self::Polling)
     }
 
+    /// Returns the position at which a client begins that reports `place`.
+    ///
+    /// A client whose position cannot be read gets everything that is kept, and a gap if its
+    /// transport can carry one. A poll cannot, so it is refused.
+    fn start(self, place: Place) -> Result<Option<Position>, NegotiationError> {
+        match (place, self) {
+            (Place::Unsaid, _) => Ok(None),
+            (Place::At(position), _) => Ok(Some(position)),
+            // The entity tag may be one of the application's own.
+            (_, Self::Close | Self::Undefined) => Ok(None),
+            (Place::Over, Self::Sse) => Err(NegotiationError::Over),
+            (_, polled) if polled.is_polled() => Err(NegotiationError::Position),
+            _ => Ok(Some(Position::new())),
+        }
+    }
+
     /// Reads a transport's name, in upper or lower case, with `-` or `_`.
     pub(crate) fn read(name: &str) -> Self {
-        const NAMES: [(&str, Transport); 7] = [
-            ("websocket", Transport::WebSocket),
-            ("sse", Transport::Sse),
-            ("streaming", Transport::Streaming),
-            ("long-polling", Transport::LongPolling),
-            ("jsonp", Transport::Jsonp),
-            ("polling", Transport::Polling),
-            ("close", Transport::Close),
-        ];
-        let name = name.replace('_', "-");
-        let named = NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
-        named.map_or(Self::Undefined, |(_, transport)| *transport)
+        match &*name.to_ascii_lowercase() {
+            "websocket" => Self::WebSocket,
+            "sse" => Self::Sse,
+            "streaming" => Self::Streaming,
+            "long-polling" | "long_polling" => Self::LongPolling,
+            "jsonp" => Self::Jsonp,
+            "polling" => Self::Polling,
+            "close" => Self::Close,
+            _ => Self::Undefined,
+        }
     }
 }
 

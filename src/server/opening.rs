@@ -28,7 +28,7 @@ const NEWS_PATIENCE: Duration = Duration::from_millis(300);
 /// and what it sends waits for the handler.
 const READY_PATIENCE: Duration = Duration::from_secs(5);
 
-/// After how long a connection ends at the latest if its client's credential has an end.
+/// The longest life of a connection whose credential expires.
 const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
 
 #[cfg(feature = "socketio")]
@@ -120,11 +120,7 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     hear_of(hub, tasks, asked).await;
     // Nothing of a snapshot counts as applied until all of it is restored.
     let restored = hub.until(|core| !core.is_restoring());
-    tokio::select! {
-        biased;
-        () = tasks.cancelled() => {}
-        _ = tokio::time::timeout(CATCH_UP_PATIENCE, restored) => {}
-    }
+    wait(tasks, CATCH_UP_PATIENCE, restored).await;
 }
 
 /// Waits until this node has everything that the client has received from other nodes. Otherwise
@@ -134,11 +130,7 @@ pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position)
         let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
         coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
     };
-    tokio::select! {
-        biased;
-        () = tasks.cancelled() => {}
-        _ = tokio::time::timeout(CATCH_UP_PATIENCE, hub.until(is_here)) => {}
-    }
+    wait(tasks, CATCH_UP_PATIENCE, hub.until(is_here)).await;
 }
 
 async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
@@ -148,16 +140,12 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     if hub.with(|core, _| core.is_alone() || is_here(core)) {
         return;
     }
-    if hub.with(|core, _| is_known(core)) {
+    if hub.look(is_known) {
         // The session may have been on another node since. The node that claims it here should know
         // that first.
         let heard_of = hub.with(|core, _| core.heard_of());
         let news = hub.until(|core| core.replica().applied().includes(&heard_of));
-        tokio::select! {
-            biased;
-            () = tasks.cancelled() => {}
-            _ = tokio::time::timeout(NEWS_PATIENCE, news) => {}
-        }
+        wait(tasks, NEWS_PATIENCE, news).await;
         return;
     }
     let unheard_of = async {
@@ -166,9 +154,17 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     };
     tokio::select! {
         biased;
-        () = tasks.cancelled() => {}
-        _ = tokio::time::timeout(CATCH_UP_PATIENCE, hub.until(is_known)) => {}
+        () = wait(tasks, CATCH_UP_PATIENCE, hub.until(is_known)) => {}
         () = unheard_of => {}
+    }
+}
+
+/// Waits for `news`, until `patience` is over or the node shuts down.
+async fn wait(tasks: &Tasks, patience: Duration, news: impl Future<Output = ()>) {
+    tokio::select! {
+        biased;
+        () = tasks.cancelled() => {}
+        _ = tokio::time::timeout(patience, news) => {}
     }
 }
 

@@ -44,9 +44,7 @@ impl Origin {
             false => Self::Foreign,
         }
     }
-}
 
-impl Origin {
     /// Returns true if the page that made a request was loaded over TLS. The request then came over
     /// TLS too, because browsers allow no other.
     pub(crate) fn is_secure(headers: &HeaderMap) -> bool {

@@ -45,14 +45,16 @@ impl<'a> Parameters<'a> {
         if let Some(value) = self.headers.get(name) {
             return Some(String::from_utf8_lossy(value.as_bytes()));
         }
-        let mut pairs = pairs(self.query);
+        let mut pairs = self.query.split('&').map(|it| it.split_once('=').unwrap_or((it, "")));
         let (_, value) = pairs.find(|(found, _)| decode(found).eq_ignore_ascii_case(name))?;
         Some(decode(value))
     }
 }
 
-fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').map(|piece| piece.split_once('=').unwrap_or((piece, "")))
+/// Returns the items of a header that is a comma-separated list, without values that are not ASCII.
+pub(super) fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim).filter(|item| !item.is_empty())
 }
 
 fn decode(text: &str) -> Cow<'_, str> {

@@ -23,7 +23,6 @@
 use std::{
     collections::HashMap,
     mem,
-    str::FromStr,
     sync::{Arc, Weak},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
@@ -47,6 +46,7 @@ const AWAY_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Poller {
     feed: Feed,
     path: TopicName,
+    /// True if a closed connection means a lost answer. False for a client that closes every connection.
     watches: bool,
     state: Mutex<State>,
 }
@@ -72,8 +72,8 @@ struct State {
 struct Given {
     /// The mark after the messages in the answer, if it had any.
     mark: Option<Mark>,
-    /// True if the client did not fetch the whole answer.
-    is_torn: bool,
+    /// True until the client has fetched the whole answer.
+    is_incomplete: bool,
     /// The connection that carried the answer, if the client would use it again.
     connection: Option<Connection>,
 }
@@ -216,7 +216,7 @@ impl Poller {
             let is_dropped = given.connection.is_some_and(|it| it.strong_count() == 0);
             let has_arrived = match at {
                 Some(at) => self.feed.has_reached_mark(&self.path, at),
-                None => !given.is_torn && !is_dropped,
+                None => !given.is_incomplete && !is_dropped,
             };
             if !has_arrived {
                 return Err(Lost::Attachment { watches: self.watches && !is_dropped });
@@ -265,7 +265,7 @@ impl Poller {
         } else {
             let connection = connection.filter(|_| self.watches).cloned();
             let mark = self.feed.mark(None).map(|(mark, _)| mark);
-            state.given = Given { mark, is_torn: true, connection };
+            state.given = Given { mark, is_incomplete: true, connection };
         }
         Poll::Ready(Polled::Some(batch, question))
     }
@@ -285,7 +285,7 @@ impl Poller {
         if state.newest == ticket.0 {
             state.parked = None;
             state.away_since = Some(clock::now());
-            state.given.is_torn &= !is_whole;
+            state.given.is_incomplete &= !is_whole;
             if !is_whole {
                 state.is_dropped = true;
                 self.feed.detach(Detachment::Lost);
@@ -333,32 +333,21 @@ impl Polls {
     pub(super) async fn sweep(&self, tasks: &Tasks) {
         while !tasks.is_cancelled() {
             let is_idle = self.by_session.lock().is_empty();
-            let due = async {
-                match is_idle {
-                    true => self.begun.notified().await,
-                    false => tokio::time::sleep(SWEEP_EVERY).await,
-                }
-            };
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => {}
-                () = due => self.let_go(),
+                () = self.begun.notified(), if is_idle => {}
+                () = tokio::time::sleep(SWEEP_EVERY), if !is_idle => self.remove_gone(),
             }
         }
         let left = std::mem::take(&mut *self.by_session.lock());
         drop(left);
     }
 
-    fn let_go(&self) {
+    fn remove_gone(&self) {
         let now = clock::now();
-        let mut gone = Vec::new();
-        self.by_session.lock().retain(|_, poller| {
-            let stays = !poller.is_gone(now);
-            if !stays {
-                gone.push(Arc::clone(poller));
-            }
-            stays
-        });
+        let gone: Vec<_> = self.by_session.lock().extract_if(|_, it| it.is_gone(now)).collect();
+        drop(gone); // Detaches the sessions after the lock was released.
     }
 }
 
@@ -377,19 +366,14 @@ pub(crate) struct Series {
     pub(crate) had: u64,
 }
 
-/// The text names no series.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct InvalidSeries;
-
-impl FromStr for Series {
-    type Err = InvalidSeries;
-
-    fn from_str(text: &str) -> Result<Self, InvalidSeries> {
-        let (name, had) = text.split_once('.').ok_or(InvalidSeries)?;
+impl Series {
+    /// Reads `<name>.<had>`.
+    pub(super) fn read(text: &str) -> Option<Self> {
+        let (name, had) = text.split_once('.')?;
         let is_name = name.len() == 16 && name.bytes().all(|it| it.is_ascii_hexdigit());
         let name = u64::from_str_radix(name, 16).ok().filter(|_| is_name);
         let had = had.parse().ok().filter(|_| had.bytes().all(|it| it.is_ascii_digit()));
-        Ok(Self { name: name.ok_or(InvalidSeries)?, had: had.ok_or(InvalidSeries)? })
+        Some(Self { name: name?, had: had? })
     }
 }
 
@@ -493,11 +477,11 @@ mod tests {
 
     #[test]
     fn a_series_is_read_as_a_name_and_a_count() {
-        let read = |text: &str| text.parse::<Series>();
-        assert_eq!(read("00000000000000aB.7"), Ok(Series { name: 0xab, had: 7 }));
+        let read = Series::read;
+        assert_eq!(read("00000000000000aB.7"), Some(Series { name: 0xab, had: 7 }));
         for text in ["", "ab.7", "00000000000000ab", "00000000000000ab.", "+0000000000000ab.7"] {
-            assert_eq!(read(text), Err(InvalidSeries), "{text}");
+            assert_eq!(read(text), None, "{text}");
         }
-        assert_eq!(read("00000000000000ab.+7"), Err(InvalidSeries));
+        assert_eq!(read("00000000000000ab.+7"), None);
     }
 }

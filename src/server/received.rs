@@ -3,15 +3,15 @@
 
 use std::{error::Error as StdError, pin::pin, time::Duration};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use http::{Response, StatusCode};
 use http_body_util::BodyExt;
 use thiserror::Error;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Body, Negotiation, Room, Transport, opening, poller::Series, responses};
+use super::{Body, Negotiation, Room, Transport, poller::Series, responses};
 use crate::{
-    hub::{Call, Front, Hub, Tasks},
+    hub::{Call, Front, Hub},
     id::{SessionId, TopicName},
     message::Message,
     postman::{FromClient, FromNode, InvalidFrame},
@@ -21,25 +21,7 @@ use crate::{
 
 /// The memory limit for all request bodies that a node holds. Cheap to clone: clones share the same
 /// limit.
-#[derive(Clone, Debug)]
-pub(crate) struct Bodies(Room);
-
-impl Bodies {
-    /// Creates a limit of this many bytes.
-    pub(crate) fn new(bytes: usize) -> Self {
-        Self(Room::new(bytes))
-    }
-
-    /// Changes the limit.
-    pub(crate) fn resize(&self, bytes: usize) {
-        self.0.resize(bytes);
-    }
-
-    /// Begins a body, which takes memory as it arrives.
-    fn begin(&self) -> Held {
-        Held { taken: None, room: self.0.clone() }
-    }
-}
+pub(crate) type Bodies = Room;
 
 /// The memory that a body has taken, until this is dropped.
 #[derive(Debug)]
@@ -87,50 +69,28 @@ pub(crate) async fn receive<B>(
 where
     B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
 {
-    let receiving = receive_slowly(body, limit_bytes, bodies.begin());
-    tokio::time::timeout(patience, receiving).await.unwrap_or(Err(ReceiveError::TooSlow(patience)))
-}
-
-async fn receive_slowly<B>(
-    body: B,
-    limit_bytes: usize,
-    mut held: Held,
-) -> Result<Posted, ReceiveError>
-where
-    B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
-{
     let mut body = pin!(body);
     // A body that is announced to be too long is refused before any of it arrives.
     if body.size_hint().lower() > limit_bytes as u64 {
         return Err(ReceiveError::TooBig(limit_bytes));
     }
-    let (mut first, mut rest) = (Bytes::new(), Vec::new());
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ReceiveError::Broken(error.into()))?;
-        let Ok(mut data) = frame.into_data() else { continue };
-        if first.len() + rest.len() + data.remaining() > limit_bytes {
-            return Err(ReceiveError::TooBig(limit_bytes));
+    let mut held = Held { taken: None, room: bodies.clone() };
+    let receiving = async {
+        // Even a single piece is copied, because it may be a small part of a large buffer.
+        let mut whole = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| ReceiveError::Broken(error.into()))?;
+            let Ok(data) = frame.into_data() else { continue };
+            if whole.len() + data.remaining() > limit_bytes {
+                return Err(ReceiveError::TooBig(limit_bytes));
+            }
+            held.add(data.remaining())?;
+            whole.put(data);
         }
-        held.add(data.remaining())?;
-        if first.is_empty() && rest.is_empty() {
-            first = data.copy_to_bytes(data.remaining());
-            continue;
-        }
-        if rest.is_empty() {
-            rest.extend_from_slice(&std::mem::take(&mut first));
-        }
-        while data.has_remaining() {
-            let chunk = data.chunk();
-            rest.extend_from_slice(chunk);
-            data.advance(chunk.len());
-        }
-    }
-    if rest.is_empty() {
-        // A copy, because the piece may be a small part of a large buffer that it would keep alive.
-        return Ok(Posted { body: Bytes::copy_from_slice(&first), held });
-    }
-    rest.shrink_to_fit();
-    Ok(Posted { body: Bytes::from(rest), held })
+        whole.shrink_to_fit();
+        Ok(Posted { body: Bytes::from(whole), held })
+    };
+    tokio::time::timeout(patience, receiving).await.unwrap_or(Err(ReceiveError::TooSlow(patience)))
 }
 
 /// The body of a request did not arrive completely. Nothing was done with it.
@@ -176,31 +136,24 @@ const STORED_PATIENCE: Duration = Duration::from_secs(10);
 /// The response that names the mistake, or that asks the client to post again.
 pub(super) async fn answer_posts(
     hub: &Hub,
-    (front, tasks): (&dyn Front, &Tasks),
+    front: &dyn Front,
+    session: Option<SessionId>,
     negotiation: &Negotiation,
     path: &TopicName,
     body: &Bytes,
 ) -> Result<Response<Body>, Response<Body>> {
-    let session = negotiation.asked.session().ok_or_else(responses::no_session)?;
-    let (path, holder) = (path.as_str(), &negotiation.holder);
-    let is_known =
-        || hub.with(|core, _| core.replica().session_of(session, path, holder).is_some());
-    if !is_known() {
-        opening::catch_up(hub, tasks, session).await;
-        if !is_known() {
-            return Err(responses::no_session());
-        }
-    }
+    let session = session.ok_or_else(responses::no_session)?;
     // The body is read only now, so that a post without a valid session costs little.
     let post = match negotiation.transport {
         Transport::Close => Ok((Post::done(session), Vec::new())),
         _ => read(session, negotiation.series, body),
     };
-    let (post, fleeting) = post.map_err(|error| responses::not_postman(&error.to_string()))?;
+    let (post, fleeting) =
+        post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
     if !fleeting.is_empty() {
-        let mailbox = front.mailbox(session, path, holder.principal.as_ref());
+        let mailbox = front.mailbox(session, path.as_str(), negotiation.holder.principal.as_ref());
         for message in fleeting {
-            // A handler that is busy does without it.
+            // A fleeting message is dropped if the handler is busy.
             let _ = mailbox.as_ref().map(|mailbox| mailbox.try_post(Call::Message(message)));
         }
         if post.pushes.is_empty() && post.confirmed.is_none() {

@@ -18,8 +18,10 @@ use http_body::Body as _;
 use tracing::debug;
 
 use super::{
-    Body, Negotiation, NegotiationError, Origin, ReceiveError, Transport, http::GoesOn,
-    parameters::AmbiguousHead, websocket::UpgradeError,
+    Body, Negotiation, NegotiationError, Origin, ReceiveError, Transport,
+    http::GoesOn,
+    parameters::{AmbiguousHead, list},
+    websocket::UpgradeError,
 };
 use crate::{
     id::SessionId,
@@ -123,17 +125,13 @@ pub(crate) fn unknown_host(host: &str) -> Response<Body> {
 /// Returns the error that sends a client to another node, because this one accepts no clients any
 /// more.
 pub(crate) fn elsewhere(why: &str) -> Response<Body> {
-    let mut response = error(StatusCode::SERVICE_UNAVAILABLE, why);
-    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    response
+    unavailable(why, HeaderValue::from_static("1"))
 }
 
 /// Returns the error for a new session when the limit of sessions is reached.
 pub(crate) fn no_room() -> Response<Body> {
     let sentence = "the limit of sessions is reached; try again later";
-    let mut response = error(StatusCode::SERVICE_UNAVAILABLE, sentence);
-    response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
-    response
+    unavailable(sentence, RETRY_AFTER_SECONDS)
 }
 
 /// Returns an event stream that ends at once, in place of a temporary error. An `EventSource` gives
@@ -150,8 +148,7 @@ pub(crate) fn events_later<B>(refused: &Response<B>) -> Response<Body> {
 /// Returns the error for a connection beyond the limit. It is the last response on that connection.
 pub(crate) fn no_place<B>(request: &Request<B>) -> Response<Body> {
     let sentence = "this node has its limit of connections; another, or waiting, helps";
-    let mut response = error(StatusCode::SERVICE_UNAVAILABLE, sentence);
-    response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+    let mut response = unavailable(sentence, RETRY_AFTER_SECONDS);
     if is_event_source(request) {
         response = events_later(&response);
         // Without these headers, a browser gives up the stream of another origin for good. They
@@ -159,9 +156,7 @@ pub(crate) fn no_place<B>(request: &Request<B>) -> Response<Body> {
         if let Some(origin) = request.headers().get(header::ORIGIN) {
             let headers = response.headers_mut();
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            let allowed = HeaderValue::from_static("true");
-            headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allowed);
+            grant_access(headers, origin);
         }
     }
     if request.version() < Version::HTTP_2 {
@@ -175,17 +170,10 @@ pub(crate) fn no_session() -> Response<Body> {
     error(StatusCode::GONE, "unknown session; connect again to begin a new one")
 }
 
-/// Returns the error for a post that is no valid postman frame.
-pub(crate) fn not_postman(why: &str) -> Response<Body> {
-    error(StatusCode::BAD_REQUEST, why)
-}
-
 /// Returns the error for a post that cannot be accepted now, or whose result is unknown.
 pub(crate) fn post_again() -> Response<Body> {
     let sentence = "not everything is known to be stored; it is safe to post it again";
-    let mut response = error(StatusCode::SERVICE_UNAVAILABLE, sentence);
-    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    response
+    unavailable(sentence, HeaderValue::from_static("1"))
 }
 
 /// Returns the error for a poll whose client has not received the last answer of its series.
@@ -229,10 +217,8 @@ pub(crate) fn allow_origin<B, T>(
     if Origin::read(request.uri(), request.headers()) == Origin::Same
         || is_listed(request.headers(), listed)
     {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        grant_access(headers, origin);
         headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
-        let allowed = HeaderValue::from_static("true");
-        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allowed);
     }
 }
 
@@ -286,12 +272,7 @@ pub(crate) fn is_known(headers: &HeaderMap, tag: &HeaderValue) -> bool {
         let appended = known.strip_prefix("W/").unwrap_or(known).strip_prefix(tag);
         appended.is_some_and(|it| !it.starts_with(|first: char| first.is_ascii_alphanumeric()))
     };
-    let known =
-        headers.get_all(header::IF_NONE_MATCH).into_iter().filter_map(|it| it.to_str().ok());
-    known
-        .flat_map(|tags| tags.split(','))
-        .map(str::trim)
-        .any(|known| known == "*" || is_this(known))
+    list(headers, header::IF_NONE_MATCH).any(|known| known == "*" || is_this(known))
 }
 
 /// Returns the response to `HEAD`, given the response to `GET`.
@@ -354,7 +335,7 @@ impl From<AmbiguousHead> for Response<Body> {
     fn from(refused: AmbiguousHead) -> Self {
         let mut response = error(refused.status(), &refused.to_string());
         // Nobody can tell where the next request on this connection begins.
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        end_connection(&mut response);
         response
     }
 }
@@ -380,6 +361,17 @@ impl From<UpgradeError> for Response<Body> {
         }
         response
     }
+}
+
+fn grant_access(headers: &mut HeaderMap, origin: &HeaderValue) {
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+}
+
+fn unavailable(sentence: &str, retry_after: HeaderValue) -> Response<Body> {
+    let mut response = error(StatusCode::SERVICE_UNAVAILABLE, sentence);
+    response.headers_mut().insert(header::RETRY_AFTER, retry_after);
+    response
 }
 
 fn answer(status: StatusCode, body: Body) -> Response<Body> {

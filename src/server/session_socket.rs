@@ -315,7 +315,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             // A handler that does not keep up may miss a heartbeat.
             let _ = self.feed.mailbox().try_post(Call::Heartbeat);
         }
-        if self.dialect.confirms_by_pong()
+        if !self.dialect.is_postman()
             && let Some((mark, ping)) = self.marked
             && ping <= number
         {
@@ -391,7 +391,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
 
     /// Returns true if there is room for an answer to the next message, or none is needed.
     fn may_read(&mut self) -> bool {
-        self.is_held = self.dialect.answers() && !self.socket.has_room();
+        self.is_held = self.dialect.is_postman() && !self.socket.has_room();
         !self.is_held
     }
 
@@ -423,7 +423,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     fn mark(&mut self, mark: Option<(Mark, Option<Position>)>) {
         self.marking.handle_mark();
         let Some((mark, position)) = mark else { return };
-        if self.dialect.confirms_by_pong() {
+        if !self.dialect.is_postman() {
             self.ping();
         } else {
             self.socket.push(self.dialect.mark(mark, position.as_ref()));

@@ -107,7 +107,8 @@ impl Stream {
     /// Returns the next piece, or `None` at the end. Must be called only after the last piece was
     /// written.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.next.is_empty() && std::mem::take(&mut self.is_given) && !self.dialect.answers() {
+        if self.next.is_empty() && std::mem::take(&mut self.is_given) && !self.dialect.is_postman()
+        {
             self.mark.start(&self.feed);
         }
         loop {
@@ -141,7 +142,7 @@ impl Stream {
         let mut told = BytesMut::new();
         self.dialect.write(batch, |bytes| told.extend_from_slice(bytes));
         if self.is_events
-            && !self.dialect.answers()
+            && !self.dialect.is_postman()
             && let Some(token) = self.feed.token(&self.path)
         {
             told.extend_from_slice(format!("id:{token}\r\n").as_bytes());

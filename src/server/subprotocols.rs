@@ -7,6 +7,7 @@
 
 use http::{HeaderMap, HeaderValue, Response, header};
 
+use super::parameters::list;
 use crate::hub::Subprotocol;
 
 /// The subprotocols that the application supports. If there are none, it accepts what the client
@@ -37,11 +38,7 @@ impl Subprotocols {
     /// If the application names none, this is the first offered one that is short enough for a
     /// name, or otherwise the first.
     fn select(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        let offered = || {
-            let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
-            let values = values.filter_map(|value| value.to_str().ok());
-            values.flat_map(|value| value.split(',')).map(str::trim).filter(|it| !it.is_empty())
-        };
+        let offered = || list(headers, header::SEC_WEBSOCKET_PROTOCOL);
         let selected = match self.0.is_empty() {
             true => {
                 offered().find(|name| name.len() <= MAX_NAME_BYTES).or_else(|| offered().next())

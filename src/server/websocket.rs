@@ -6,16 +6,16 @@ mod socket;
 pub(crate) use reader::{Reader, Violation};
 pub(crate) use socket::{Incoming, Socket, SocketError};
 
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderMap, Method, Response, StatusCode, Version, header, request::Parts};
 use thiserror::Error;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use crate::server::{Body, responses};
+use crate::server::{Body, parameters::list, responses};
 
 /// Returns true if a request asks for a WebSocket, even if it is invalid.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    has_token(headers, header::CONNECTION, "upgrade")
-        && has_token(headers, header::UPGRADE, "websocket")
+    list(headers, header::CONNECTION).any(|it| it.eq_ignore_ascii_case("upgrade"))
+        && list(headers, header::UPGRADE).any(|it| it.eq_ignore_ascii_case("websocket"))
 }
 
 /// Returns the response that makes a request's connection a WebSocket.
@@ -51,11 +51,6 @@ pub(crate) fn accept(request: &Parts) -> Result<Response<Body>, UpgradeError> {
 fn is_key(key: &[u8]) -> bool {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     matches!(key, [digits @ .., b'=', b'='] if digits.len() == 22 && digits.iter().all(is_digit))
-}
-
-fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
-    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(token))
 }
 
 /// A request for a WebSocket is invalid. It had no effect, and the same request will fail again.

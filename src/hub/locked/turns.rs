@@ -44,37 +44,25 @@ impl Hub {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<Turn> {
-        let turn = self.poll_let_pass(key, budget, mark, batch, cx);
-        #[cfg(feature = "otel")]
-        self.trace(key, batch);
-        turn
-    }
-
-    /// Does the same as [`poll_turn`](Self::poll_turn), without recording spans.
-    fn poll_let_pass(
-        &self,
-        key: AttachmentKey,
-        budget: Budget,
-        mark: Option<WantedMark<'_>>,
-        batch: &mut Batch,
-        cx: &Context<'_>,
-    ) -> Poll<Turn> {
-        loop {
+        let turn = loop {
             let all_pass = self.filters.let_all_pass();
             let turn = self.poll_unfiltered(key, budget, mark.filter(|_| all_pass), batch, cx);
             let is_nothing = batch.entries.is_empty() && batch.fleeting.is_empty();
             if all_pass || is_nothing {
-                return turn;
+                break turn;
             }
             self.filter(key, batch);
             if !batch.is_empty() {
-                return turn;
+                break turn;
             }
             self.with(|core, _| core.forgo(key));
             if !batch.more {
-                return Poll::Pending;
+                break Poll::Pending;
             }
-        }
+        };
+        #[cfg(feature = "otel")]
+        self.trace(key, batch);
+        turn
     }
 
     /// Does the same as [`poll_turn`](Self::poll_turn), but includes messages that filters will withhold.

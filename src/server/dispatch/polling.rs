@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use http::{Response, Version, request::Parts};
+use http::{Version, request::Parts};
 
-use super::Server;
+use super::{Answer, Server};
 use crate::{
     id::TopicName,
     proto::Parting,
@@ -23,7 +23,7 @@ impl Server {
         negotiation: &Negotiation,
         path: &TopicName,
         parts: &Parts,
-    ) -> Result<Response<Body>, Response<Body>> {
+    ) -> Answer {
         let asked = self.session_of(negotiation, path);
         let found = asked.and_then(|session| self.polls.find(session, path));
         let begun = found
@@ -73,7 +73,7 @@ impl Server {
     }
 
     /// Answers a plain poll, and adds the position that its client has reached with the answer.
-    async fn answer_whole(&self, mut poll: LongPoll) -> Result<Response<Body>, Response<Body>> {
+    async fn answer_whole(&self, mut poll: LongPoll) -> Answer {
         let place = self.admission.parking.take(1);
         if place.is_none() {
             poll.hurry();
@@ -92,7 +92,7 @@ impl Server {
 }
 
 /// Answers a poll of a client that speaks postman with a piece of an event stream.
-async fn answer_series(mut poll: LongPoll) -> Result<Response<Body>, Response<Body>> {
+async fn answer_series(mut poll: LongPoll) -> Answer {
     let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
     Ok(match answer.is_empty() {
         true => responses::nothing_new(),

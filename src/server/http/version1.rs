@@ -191,7 +191,12 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
     let mut conversation = Conversation { connection, desk, rest: None };
-    let pause = drive(Pin::new(&mut conversation), Conversation::end, context).await?;
+    let pause = drive(
+        Pin::new(&mut conversation),
+        |it| Pin::new(&mut it.get_mut().connection).graceful_shutdown(),
+        context,
+    )
+    .await?;
     Some((pause, conversation.connection.into_parts()))
 }
 
@@ -202,18 +207,6 @@ struct Conversation<'a, C, B> {
     /// When to check again whether the connection is idle, and how many requests were answered when
     /// the wait began.
     rest: Option<(Alarm, usize)>,
-}
-
-impl<IO, S, B> Conversation<'_, UpgradeableConnection<TokioIo<Watched<IO>>, S>, B>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: HttpService<Incoming, ResBody = Lending<B>, Error = Infallible>,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
-    /// Accepts no further request.
-    fn end(self: Pin<&mut Self>) {
-        Pin::new(&mut self.get_mut().connection).graceful_shutdown();
-    }
 }
 
 impl<C, B> Conversation<'_, C, B> {
