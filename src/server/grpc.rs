@@ -32,6 +32,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, heade
 use prost::Message as _;
 use tonic::{
     Status, Streaming,
+    body::Body as GrpcBody,
     server::{ServerStreamingService, StreamingService, UnaryService},
 };
 use tonic_health::{
@@ -66,9 +67,9 @@ pub(crate) struct Grpc {
 }
 
 /// A service of any type.
-type Route = Box<dyn Fn(Request<tonic::body::Body>) -> Answering + Send + Sync>;
+type Route = Box<dyn Fn(Request<GrpcBody>) -> Answering + Send + Sync>;
 
-type Answering = Pin<Box<dyn Future<Output = Response<tonic::body::Body>> + Send>>;
+type Answering = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 impl Grpc {
     pub(crate) fn new(
@@ -87,7 +88,7 @@ impl Grpc {
             (REFLECTION, route(descriptors().build_v1().expect(described))),
             (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(described))),
         ];
-        Self { desk: Arc::new(Desk::new(hub, front, tasks)), reception, health, others }
+        Self { desk: Arc::new(Desk { hub, front, tasks }), reception, health, others }
     }
 
     /// Reports from now on that the node is not serving, also to clients that watch its health.
@@ -111,14 +112,14 @@ impl Grpc {
         if let Err((status, sentence)) = check(&request) {
             return responses::error(status, sentence);
         }
-        let answer = match self.desk.tasks().is_cancelled() {
+        let answer = match self.desk.tasks.is_cancelled() {
             true => desk::shutting_down().into_http(),
-            false => match self.route(request.map(tonic::body::Body::new)).await {
+            false => match self.route(request.map(GrpcBody::new)).await {
                 Ok(answer) => answer,
                 Err(refused) => return refused.map(Body::from),
             },
         };
-        answer.map(|body| Body::from(Answer::new(body, self.desk.tasks().clone())))
+        answer.map(|body| Body::from(Answer::new(body, self.desk.tasks.clone())))
     }
 
     /// Routes a request to its service and method.
@@ -128,8 +129,8 @@ impl Grpc {
     /// The application's response, if its authentication refuses the client.
     async fn route(
         &self,
-        request: Request<tonic::body::Body>,
-    ) -> Result<Response<tonic::body::Body>, Response<Bytes>> {
+        request: Request<GrpcBody>,
+    ) -> Result<Response<GrpcBody>, Response<Bytes>> {
         let path = request.uri().path().to_owned();
         let called = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         let (service, method) = called.unwrap_or_default();
@@ -146,7 +147,7 @@ impl Grpc {
         let caller = Caller { holder, request: request_of(&parts) };
         let request = Request::from_parts(parts, body);
         let calls = Calls { desk: Arc::clone(&self.desk), caller };
-        let mut grpc = tonic::server::Grpc::new(Codec).max_decoding_message_size(MAX_SAID_BYTES);
+        let mut grpc = tonic::server::Grpc::new(Codec).max_decoding_message_size(MAX_REQUEST_BYTES);
         let mut response = match method {
             "Stream" => grpc.streaming(calls, request).await,
             "Subscribe" => grpc.server_streaming(calls, request).await,
@@ -177,7 +178,7 @@ fn check<B>(request: &Request<B>) -> Result<(), (StatusCode, &'static str)> {
     }
 }
 
-fn unknown() -> Response<tonic::body::Body> {
+fn unknown() -> Response<GrpcBody> {
     Status::unimplemented("unknown service or method").into_http()
 }
 
@@ -189,23 +190,11 @@ fn descriptors() -> tonic_reflection::server::Builder<'static> {
 
 fn route<S>(service: S) -> Route
 where
-    S: Service<
-            Request<tonic::body::Body>,
-            Response = Response<tonic::body::Body>,
-            Error = Infallible,
-        >,
+    S: Service<Request<GrpcBody>, Response = Response<GrpcBody>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
 {
-    Box::new(move |request| {
-        let answering = service.clone().call(request);
-        Box::pin(async move {
-            match answering.await {
-                Ok(answer) => answer,
-                Err(never) => match never {},
-            }
-        })
-    })
+    Box::new(move |request| Box::pin(service.clone().call(request).map(|Ok(answer)| answer)))
 }
 
 /// The names of the services.
@@ -217,7 +206,7 @@ const REFLECTION: &str = "grpc.reflection.v1.ServerReflection";
 const OLD_REFLECTION: &str = "grpc.reflection.v1alpha.ServerReflection";
 
 /// The longest message that a client may send, with what wraps it. A longer one ends its call.
-const MAX_SAID_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
+const MAX_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
 
 /// The methods of the service, called by `caller`.
 struct Calls {

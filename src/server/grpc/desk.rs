@@ -16,29 +16,21 @@ use crate::{
     server::{Feed, Negotiation, Transport, opening},
 };
 
-/// The place that carries out the requests of all gRPC calls.
+/// Carries out the requests of all gRPC calls.
 pub(super) struct Desk {
-    hub: Arc<Hub>,
-    front: Arc<dyn Front>,
-    tasks: Tasks,
+    pub(super) hub: Arc<Hub>,
+    pub(super) front: Arc<dyn Front>,
+    pub(super) tasks: Tasks,
 }
 
 impl Desk {
-    pub(super) fn new(hub: Arc<Hub>, front: Arc<dyn Front>, tasks: Tasks) -> Self {
-        Self { hub, front, tasks }
-    }
-
-    pub(super) fn tasks(&self) -> &Tasks {
-        &self.tasks
-    }
-
     /// Returns true if the client of one of these subscriptions must not be read from yet. Messages
     /// that it sent to its last node may still be on their way.
     pub(super) fn is_taking_over<'a>(
         &self,
         mut subscriptions: impl Iterator<Item = &'a Subscription>,
     ) -> bool {
-        self.hub.with(|core, _| subscriptions.any(|it| core.is_taking_over(it.session())))
+        self.hub.with(|core, _| subscriptions.any(|it| core.is_taking_over(it.feed.session())))
     }
 
     /// Attaches the session that a SUBSCRIBE message names, or a new one. Each topic has a session

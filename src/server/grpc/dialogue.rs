@@ -12,7 +12,7 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
@@ -51,7 +51,7 @@ type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
 /// The result of a request that took time.
 enum Done {
     Subscribed(Box<Subscription>, AskedHistory),
-    Told,
+    Delivered,
     Refused(String, Status),
 }
 
@@ -83,18 +83,16 @@ impl Dialogue {
     fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         loop {
             if let Some(work) = &mut self.work {
-                let Poll::Ready(done) = work.as_mut().poll(cx) else { return Poll::Pending };
+                let done = ready!(work.as_mut().poll(cx));
                 self.work = None;
                 self.finish(done);
             } else if self.desk.is_taking_over(self.subscriptions.values()) {
                 // The hub wakes this task, because each subscription was polled before.
                 return Poll::Pending;
             } else {
-                match Pin::new(&mut self.incoming).poll_next(cx) {
-                    Poll::Ready(Some(Ok(message))) => self.handle(message),
-                    Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(status)),
-                    Poll::Ready(None) => return Poll::Ready(Ok(())),
-                    Poll::Pending => return Poll::Pending,
+                match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
+                    Some(message) => self.handle(message?),
+                    None => return Poll::Ready(Ok(())),
                 }
             }
             if !self.out.is_empty() {
@@ -144,8 +142,8 @@ impl Dialogue {
 
     fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
         let subscription = self.subscriptions.remove(topic).ok_or_else(desk::not_subscribed)?;
-        self.say(&AtmosphereMessage::ack(topic, subscription.session()));
-        subscription.close();
+        self.say(&AtmosphereMessage::ack(topic, subscription.feed.session()));
+        subscription.feed.close();
         Ok(())
     }
 
@@ -159,18 +157,18 @@ impl Dialogue {
             let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
             self.work = Some(Box::pin(async move {
                 match desk.tell(&topic, None, &caller.holder, call).await {
-                    Ok(()) => Done::Told,
+                    Ok(()) => Done::Delivered,
                     Err(status) => Done::Refused(topic, status),
                 }
             }));
             return Ok(());
         };
-        let mailbox = Arc::clone(subscription.mailbox());
+        let mailbox = Arc::clone(subscription.feed.mailbox());
         if let Err(Full(call)) = mailbox.try_post(call) {
             self.work = Some(Box::pin(async move {
                 poll_fn(|cx| mailbox.poll_room(cx)).await;
                 mailbox.post(call);
-                Done::Told
+                Done::Delivered
             }));
         }
         Ok(())
@@ -181,7 +179,7 @@ impl Dialogue {
         for (topic, subscription) in &self.subscriptions {
             if message.topic.is_empty() || message.topic == *topic {
                 // A handler that does not keep up may miss a heartbeat.
-                let _ = subscription.mailbox().try_post(Call::Heartbeat);
+                let _ = subscription.feed.mailbox().try_post(Call::Heartbeat);
             }
         }
         self.say(message);
@@ -203,9 +201,9 @@ impl Dialogue {
         match done {
             Done::Subscribed(subscription, history) => {
                 self.out.extend(subscription.ack(history));
-                self.subscriptions.insert(subscription.topic().to_owned(), *subscription);
+                self.subscriptions.insert(subscription.topic.as_str().to_owned(), *subscription);
             }
-            Done::Told => {}
+            Done::Delivered => {}
             Done::Refused(topic, status) => self.refuse(&topic, &status),
         }
     }
@@ -221,7 +219,7 @@ impl Dialogue {
 
     /// Closes all sessions of the stream, because the client ended it.
     fn close(&mut self) {
-        std::mem::take(&mut self.subscriptions).into_values().for_each(Subscription::close);
+        std::mem::take(&mut self.subscriptions).into_values().for_each(|it| it.feed.close());
     }
 }
 

@@ -43,43 +43,43 @@ pub(super) enum MessageType {
 }
 
 impl AtmosphereMessage {
+    fn new(kind: MessageType, topic: &str, payload: &str) -> Self {
+        Self {
+            r#type: kind.into(),
+            topic: topic.into(),
+            payload: payload.into(),
+            ..Self::default()
+        }
+    }
+
+    fn with_header(mut self, name: &str, value: impl Into<String>) -> Self {
+        self.headers.insert(name.to_owned(), value.into());
+        self
+    }
+
     /// Returns the confirmation that a request was carried out.
     pub(super) fn ack(topic: &str, session: SessionId) -> Self {
-        let (topic, tracking_id) = (topic.to_owned(), session.to_string());
-        Self { r#type: MessageType::Ack.into(), topic, tracking_id, ..Self::default() }
+        Self { tracking_id: session.to_string(), ..Self::new(MessageType::Ack, topic, "") }
     }
 
     /// Returns a delivery that shows who is in a topic, as JSON.
     pub(super) fn presence(topic: &str, text: &str) -> Self {
-        Self {
-            r#type: MessageType::Message.into(),
-            topic: topic.to_owned(),
-            payload: text.to_owned(),
-            headers: [(PRESENCE.to_owned(), "1".to_owned())].into(),
-            ..Self::default()
-        }
+        Self::new(MessageType::Message, topic, text).with_header(PRESENCE, "1")
     }
 
     /// Returns the report that a request failed or that a session ended. The rest of the stream
     /// continues.
     pub(super) fn error(topic: &str, status: &Status) -> Self {
         let code = (status.code() as i32).to_string();
-        Self {
-            r#type: MessageType::Error.into(),
-            topic: topic.to_owned(),
-            payload: status.message().to_owned(),
-            headers: [(STATUS.to_owned(), code)].into(),
-            ..Self::default()
-        }
+        Self::new(MessageType::Error, topic, status.message()).with_header(STATUS, code)
     }
 
     /// Returns the report that the client will not get some messages.
     pub(super) fn gap(gap: &Gap) -> Self {
         let status = Status::data_loss("messages were dropped, because a limit was reached");
-        let mut error = Self::error(gap.topic.as_str(), &status);
-        error.headers.insert(GAP_FROM.to_owned(), gap.from.token());
-        error.headers.insert(GAP_TO.to_owned(), gap.to.token());
-        error
+        Self::error(gap.topic.as_str(), &status)
+            .with_header(GAP_FROM, gap.from.token())
+            .with_header(GAP_TO, gap.to.token())
     }
 
     /// Encodes a delivery, which is the same for all clients. A message that is sent to one session
@@ -87,25 +87,18 @@ impl AtmosphereMessage {
     pub(super) fn delivery(entry: &Entry, subscribed: &str) -> Bytes {
         let is_private = entry.topic().private_session().is_some();
         let topic = if is_private { subscribed } else { entry.topic().as_str() };
-        let (text, bytes) = match entry.message().as_text() {
-            Some(text) => (text, &[][..]),
-            None => ("", &entry.message().as_bytes()[..]),
-        };
-        let delivery = Self {
-            r#type: MessageType::Message.into(),
-            topic: topic.to_owned(),
-            payload: text.to_owned(),
-            binary_payload: bytes.to_owned(),
-            ..Self::default()
-        };
+        let mut delivery = Self::new(MessageType::Message, topic, "");
+        match entry.message().as_text() {
+            Some(text) => delivery.payload = text.into(),
+            None => delivery.binary_payload = entry.message().as_bytes().to_vec(),
+        }
         delivery.encode_to_vec().into()
     }
 
     /// Returns bytes that add the client's position to the delivery that they are appended to.
     /// Protobuf reads two encoded messages in a row as one, with the fields of both.
     pub(super) fn position(token: String) -> Vec<u8> {
-        let headers = [(POSITION.to_owned(), token)].into();
-        Self { headers, ..Self::default() }.encode_to_vec()
+        Self::default().with_header(POSITION, token).encode_to_vec()
     }
 
     /// Reads the position that the client reports, if any.
@@ -136,14 +129,10 @@ impl AtmosphereMessage {
 
     /// Adds how many older messages follow, and what is older than these.
     #[must_use]
-    pub(super) fn with_history(mut self, page: &Page) -> Self {
-        let headers = [
-            (HISTORY, page.entries.len().to_string()),
-            (HISTORY_BEFORE, page.start.token()),
-            (HISTORY_OLDER, history::name_of(page.older).to_owned()),
-        ];
-        self.headers.extend(headers.map(|(name, value)| (name.to_owned(), value)));
-        self
+    pub(super) fn with_history(self, page: &Page) -> Self {
+        self.with_header(HISTORY, page.entries.len().to_string())
+            .with_header(HISTORY_BEFORE, page.start.token())
+            .with_header(HISTORY_OLDER, history::name_of(page.older))
     }
 
     fn header(&self, name: &str) -> Option<&str> {

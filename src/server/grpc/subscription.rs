@@ -7,7 +7,6 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -19,8 +18,8 @@ use tracing::debug;
 
 use super::{desk, message::AtmosphereMessage};
 use crate::{
-    hub::{Mailbox, clock},
-    id::{SessionId, TopicName},
+    hub::clock,
+    id::TopicName,
     proto::{Batch, Close, Core, Entry, Position},
     server::{
         Feed,
@@ -34,8 +33,8 @@ use crate::{
 /// A topic that a client reads. Its session is detached when this is dropped.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    feed: Feed,
-    topic: TopicName,
+    pub(super) feed: Feed,
+    pub(super) topic: TopicName,
     mark: TimedMark,
     /// True if the client acknowledges by position.
     acknowledges: bool,
@@ -71,32 +70,15 @@ impl Subscription {
         }
     }
 
-    /// Closes the session for good, because the client unsubscribed.
-    pub(super) fn close(self) {
-        self.feed.close();
-    }
-
-    pub(super) fn session(&self) -> SessionId {
-        self.feed.session()
-    }
-
-    pub(super) fn topic(&self) -> &str {
-        self.topic.as_str()
-    }
-
-    pub(super) fn mailbox(&self) -> &Arc<Mailbox> {
-        self.feed.mailbox()
-    }
-
     /// Returns the confirmation that the client has subscribed, and the older messages that it has asked for. Without a
     /// position, these end where the client has everything, so that it gets each message once. A session that is not in
     /// the topic gets only the confirmation.
     pub(super) fn ack(&self, asked: AskedHistory) -> Vec<Bytes> {
-        let ack = AtmosphereMessage::ack(self.topic.as_str(), self.session());
+        let ack = AtmosphereMessage::ack(self.topic.as_str(), self.feed.session());
         let page = asked.and_then(|(at_most, before)| {
             let given = |core: &Core| core.given(self.feed.key(), &self.topic).cloned();
             let before = |core: &Core| before.or_else(|| given(core));
-            history::page_for(self.feed.hub(), self.session(), &self.topic, before, at_most)
+            history::page_for(self.feed.hub(), self.feed.session(), &self.topic, before, at_most)
         });
         let Some(page) = page else { return vec![ack.encode_to_vec().into()] };
         let messages = page.entries.iter().map(|entry| delivery(entry, self.topic.as_str()));
