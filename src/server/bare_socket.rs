@@ -43,7 +43,7 @@ use crate::{
 const HEARTBEAT_PING: &[u8] = b"exosphere";
 
 /// A bare WebSocket.
-pub(super) struct Conversation<IO> {
+pub(super) struct BareSocket<IO> {
     socket: Socket<IO>,
     line: Arc<Line>,
     mailbox: Arc<Mailbox<Happening>>,
@@ -76,7 +76,7 @@ struct Heartbeat {
     written_bytes: u64,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Conversation<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
     pub(super) fn new(
         socket: Socket<IO>,
         line: Arc<Line>,
@@ -285,7 +285,7 @@ mod tests {
         let (tasks, line) = (Tasks::default(), Arc::new(Line::new()));
         let mailbox = Arc::new(Mailbox::new(notes.clone(), tasks.clone()));
         let socket = Socket::new(server, Bytes::new(), Reader::in_pieces(1024));
-        let mut conversation = Conversation::new(socket, Arc::clone(&line), mailbox, HEARTBEAT);
+        let mut conversation = BareSocket::new(socket, Arc::clone(&line), mailbox, HEARTBEAT);
         let lived = async move {
             let begin = clock::now();
             conversation.run(&tasks).await;

@@ -21,11 +21,11 @@ use super::{long_poll::LongPoll, stream::Stream};
 ///
 /// If the body is dropped before its end, the client's connection counts as lost.
 #[derive(Debug, Default)]
-pub struct Body(Rest);
+pub struct Body(Content);
 
 /// The part that is still to be sent.
 #[derive(Debug, Default)]
-enum Rest {
+enum Content {
     #[default]
     Empty,
     Whole(Bytes),
@@ -41,34 +41,34 @@ enum Rest {
 #[cfg(feature = "control")]
 impl Body {
     pub(crate) fn control(body: axum::body::Body) -> Self {
-        Self(Rest::Control(Box::new(parking_lot::Mutex::new(body))))
+        Self(Content::Control(Box::new(parking_lot::Mutex::new(body))))
     }
 }
 
 #[cfg(feature = "grpc")]
 impl From<Answer> for Body {
     fn from(answer: Answer) -> Self {
-        Self(Rest::Grpc(Box::new(answer)))
+        Self(Content::Grpc(Box::new(answer)))
     }
 }
 
 impl From<LongPoll> for Body {
     fn from(poll: LongPoll) -> Self {
-        Self(Rest::Poll(Box::new(poll)))
+        Self(Content::Poll(Box::new(poll)))
     }
 }
 
 impl From<Stream> for Body {
     fn from(stream: Stream) -> Self {
-        Self(Rest::Stream(Box::new(stream)))
+        Self(Content::Stream(Box::new(stream)))
     }
 }
 
 impl From<Bytes> for Body {
     fn from(bytes: Bytes) -> Self {
         match bytes.is_empty() {
-            true => Self(Rest::Empty),
-            false => Self(Rest::Whole(bytes)),
+            true => Self(Content::Empty),
+            false => Self(Content::Whole(bytes)),
         }
     }
 }
@@ -82,20 +82,20 @@ impl http_body::Body for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let piece = match &mut self.0 {
-            Rest::Empty => None,
-            Rest::Whole(bytes) => {
+            Content::Empty => None,
+            Content::Whole(bytes) => {
                 let bytes = mem::take(bytes);
-                self.0 = Rest::Empty;
+                self.0 = Content::Empty;
                 Some(bytes)
             }
-            Rest::Poll(poll) => ready!(poll.poll_piece(cx)),
-            Rest::Stream(stream) => ready!(stream.poll_piece(cx)),
+            Content::Poll(poll) => ready!(poll.poll_piece(cx)),
+            Content::Stream(stream) => ready!(stream.poll_piece(cx)),
             #[cfg(feature = "grpc")]
-            Rest::Grpc(answer) => return answer.poll_frame(cx).map(|frame| frame.map(Ok)),
+            Content::Grpc(answer) => return answer.poll_frame(cx).map(|frame| frame.map(Ok)),
             #[cfg(feature = "control")]
-            Rest::Control(body) => {
+            Content::Control(body) => {
                 let frame = ready!(Pin::new(body.get_mut()).poll_frame(cx)).transpose();
-                let frame = frame.inspect_err(|error| debug!(%error, "an answer has ended early"));
+                let frame = frame.inspect_err(|error| debug!(%error, "response body failed"));
                 return Poll::Ready(frame.ok().flatten().map(Ok));
             }
         };
@@ -104,25 +104,25 @@ impl http_body::Body for Body {
 
     fn is_end_stream(&self) -> bool {
         match &self.0 {
-            Rest::Empty => true,
-            Rest::Whole(_) | Rest::Poll(_) | Rest::Stream(_) => false,
+            Content::Empty => true,
+            Content::Whole(_) | Content::Poll(_) | Content::Stream(_) => false,
             #[cfg(feature = "grpc")]
-            Rest::Grpc(answer) => answer.is_end_stream(),
+            Content::Grpc(answer) => answer.is_end_stream(),
             #[cfg(feature = "control")]
-            Rest::Control(body) => body.lock().is_end_stream(),
+            Content::Control(body) => body.lock().is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Rest::Empty => SizeHint::with_exact(0),
-            Rest::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Rest::Poll(poll) if poll.is_answered() => SizeHint::with_exact(0),
-            Rest::Poll(_) | Rest::Stream(_) => SizeHint::default(),
+            Content::Empty => SizeHint::with_exact(0),
+            Content::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Poll(poll) if poll.is_answered() => SizeHint::with_exact(0),
+            Content::Poll(_) | Content::Stream(_) => SizeHint::default(),
             #[cfg(feature = "grpc")]
-            Rest::Grpc(_) => SizeHint::default(),
+            Content::Grpc(_) => SizeHint::default(),
             #[cfg(feature = "control")]
-            Rest::Control(body) => body.lock().size_hint(),
+            Content::Control(body) => body.lock().size_hint(),
         }
     }
 }

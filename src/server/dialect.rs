@@ -48,7 +48,7 @@ pub(super) struct Dialect {
 
 /// A decoded message from a client.
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum Decoded {
     /// A message for the handler.
     Message(Message),
     /// A message for the handler, with the client's key for it.
@@ -88,7 +88,7 @@ impl Dialect {
     }
 
     /// Returns the topic whose position is sent with each mark.
-    pub(super) fn told_position(&self) -> Option<&TopicName> {
+    pub(super) fn mark_topic(&self) -> Option<&TopicName> {
         self.postman.as_ref()
     }
 
@@ -204,20 +204,20 @@ impl Dialect {
     /// # Errors
     ///
     /// The message is invalid in this client's protocol. It had no effect.
-    pub(super) fn read(&self, message: Message) -> Result<Said, Close> {
+    pub(super) fn read(&self, message: Message) -> Result<Decoded, Close> {
         match message.as_text() {
-            Some(Framing::PADDING | LEGACY_ACK) if self.protocol => Ok(Said::Heartbeat),
+            Some(Framing::PADDING | LEGACY_ACK) if self.protocol => Ok(Decoded::Heartbeat),
             Some(text) if self.postman.is_some() => match FromClient::decode(text) {
-                Ok(FromClient::Push { key, message }) => Ok(Said::Push(key, message)),
-                Ok(FromClient::Fleeting { message, .. }) => Ok(Said::Fleeting(message)),
-                Ok(FromClient::Confirm(number)) => Ok(Said::Confirmed(Mark::new(number))),
+                Ok(FromClient::Push { key, message }) => Ok(Decoded::Push(key, message)),
+                Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
+                Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
                 Err(error) => Err(Close::new(CloseCode::Protocol, error.to_string())),
             },
             None if self.postman.is_some() => Err(Close::new(
                 CloseCode::Protocol,
                 "invalid postman frame: send bytes as base64, in `binary` of a text message",
             )),
-            _ => Ok(Said::Message(message)),
+            _ => Ok(Decoded::Message(message)),
         }
     }
 
@@ -228,7 +228,7 @@ impl Dialect {
             return self.frame(&FromNode::Fleeting { topic, message });
         }
         if self.postman.is_some() {
-            return self.frame(&said_of(entry));
+            return self.frame(&postman_frame(entry));
         }
         match message.as_text() {
             Some(text) => self.envelope.wrap(self.framing, text),
@@ -244,7 +244,7 @@ impl Dialect {
 }
 
 /// Returns the frame of a message, for a client that speaks postman.
-pub(super) fn said_of(entry: &Entry) -> FromNode {
+pub(super) fn postman_frame(entry: &Entry) -> FromNode {
     let (cause, message) = (entry.cause(), entry.message().clone());
     if let Some(cause) = cause
         && let Some(answer) = cause.as_answer()

@@ -346,15 +346,8 @@ impl Server {
     async fn close(&self, negotiation: &Negotiation, path: &TopicName) -> Answer {
         let session = self.find_session(negotiation, path).await;
         if negotiation.postman {
-            return answer_posts(
-                &self.hub,
-                &*self.front,
-                session,
-                negotiation,
-                path,
-                &Bytes::new(),
-            )
-            .await;
+            let body = Bytes::new();
+            return answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await;
         }
         if let Some(session) = session {
             self.hub.with(|core, now| core.close(session, CloseReason::Client, now));

@@ -186,12 +186,12 @@ pub(super) struct TimedMark(Option<(Mark, Instant)>);
 
 impl TimedMark {
     /// A bit longer than the operating system waits for a sign of life from the client.
-    pub(super) const DELAY: Duration = Duration::from_secs(32);
+    pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
 
     /// Sets a mark behind everything that was taken, unless one is open.
     pub(super) fn start(&mut self, feed: &Feed) {
         if self.0.is_none() {
-            self.0 = feed.mark(None).map(|(mark, _)| (mark, clock::now() + Self::DELAY));
+            self.0 = feed.mark(None).map(|(mark, _)| (mark, clock::now() + Self::SOUND_FOR));
         }
     }
 

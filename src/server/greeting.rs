@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use super::{Asked, Framing, Negotiation, Transport};
+use super::{Framing, Negotiation, TrackingId, Transport};
 use crate::id::SessionId;
 
 /// The first thing that a client is sent.
@@ -40,7 +40,7 @@ impl Greeting {
         match (negotiation.asked, negotiation.transport) {
             _ if !negotiation.protocol => Self::Nothing,
             (_, Transport::Close) => Self::Nothing,
-            (Asked::New, _) => Self::Handshake,
+            (TrackingId::New, _) => Self::Handshake,
             (_, Transport::WebSocket) if !modern => Self::Whitespace,
             (_, Transport::WebSocket | Transport::Sse | Transport::Streaming) if modern => {
                 Self::Handshake

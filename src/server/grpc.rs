@@ -9,7 +9,7 @@
 //!   Stream     Dialogue -------- Subscription --- Feed, as in every transport
 //!                         \----- Subscription --- Feed
 //!   Subscribe  SubscribeCall --- Subscription --- Feed
-//!   Send       Desk
+//!   Send       Dispatcher
 //! ```
 //!
 //! Origins and hosts need no check here. A request must use HTTP/2 and the content type of gRPC,
@@ -17,8 +17,8 @@
 
 mod codec;
 mod descriptor;
-mod desk;
 mod dialogue;
+mod dispatcher;
 mod message;
 mod subscription;
 
@@ -46,8 +46,8 @@ pub(super) use codec::Answer;
 
 use self::{
     codec::Codec,
-    desk::{Caller, Desk},
     dialogue::Dialogue,
+    dispatcher::{Caller, Dispatcher},
     message::{AtmosphereMessage, MessageType},
     subscription::SubscribeCall,
 };
@@ -59,7 +59,7 @@ use crate::{
 
 /// The gRPC service of a node.
 pub(crate) struct Grpc {
-    desk: Arc<Desk>,
+    dispatcher: Arc<Dispatcher>,
     reception: Arc<Reception>,
     health: HealthReporter,
     /// The services next to our own, by name.
@@ -88,7 +88,7 @@ impl Grpc {
             (REFLECTION, route(descriptors().build_v1().expect(described))),
             (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(described))),
         ];
-        Self { desk: Arc::new(Desk { hub, front, tasks }), reception, health, others }
+        Self { dispatcher: Arc::new(Dispatcher { hub, front, tasks }), reception, health, others }
     }
 
     /// Reports from now on that the node is not serving, also to clients that watch its health.
@@ -112,14 +112,14 @@ impl Grpc {
         if let Err((status, sentence)) = check(&request) {
             return responses::error(status, sentence);
         }
-        let answer = match self.desk.tasks.is_cancelled() {
-            true => desk::shutting_down().into_http(),
+        let answer = match self.dispatcher.tasks.is_cancelled() {
+            true => dispatcher::shutting_down().into_http(),
             false => match self.route(request.map(GrpcBody::new)).await {
                 Ok(answer) => answer,
                 Err(refused) => return refused.map(Body::from),
             },
         };
-        answer.map(|body| Body::from(Answer::new(body, self.desk.tasks.clone())))
+        answer.map(|body| Body::from(Answer::new(body, self.dispatcher.tasks.clone())))
     }
 
     /// Routes a request to its service and method.
@@ -146,7 +146,7 @@ impl Grpc {
         let holder = Holder::new(self.reception.principal(&parts, &mut added).await?, None);
         let caller = Caller { holder, request: request_of(&parts) };
         let request = Request::from_parts(parts, body);
-        let calls = Calls { desk: Arc::clone(&self.desk), caller };
+        let calls = Calls { dispatcher: Arc::clone(&self.dispatcher), caller };
         let mut grpc = tonic::server::Grpc::new(Codec).max_decoding_message_size(MAX_REQUEST_BYTES);
         let mut response = match method {
             "Stream" => grpc.streaming(calls, request).await,
@@ -210,7 +210,7 @@ const MAX_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
 
 /// The methods of the service, called by `caller`.
 struct Calls {
-    desk: Arc<Desk>,
+    dispatcher: Arc<Dispatcher>,
     caller: Caller,
 }
 
@@ -222,9 +222,9 @@ impl UnaryService<AtmosphereMessage> for Calls {
 
     /// Answers a call of `Send`.
     fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<Bytes> {
-        let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
+        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
         Box::pin(async move {
-            let answer = desk.send(request.into_inner(), &caller.holder).await?;
+            let answer = dispatcher.send(request.into_inner(), &caller.holder).await?;
             Ok(tonic::Response::new(answer.encode_to_vec().into()))
         })
     }
@@ -237,14 +237,14 @@ impl ServerStreamingService<AtmosphereMessage> for Calls {
 
     /// Answers a call of `Subscribe`.
     fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<SubscribeCall> {
-        let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
+        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
         Box::pin(async move {
             let message = request.into_inner();
             if message.kind()? != MessageType::Subscribe {
                 return Err(Status::invalid_argument("the message is not of type SUBSCRIBE"));
             }
             let history = message.read_history()?;
-            let subscription = desk.subscribe(&message, caller).await?;
+            let subscription = dispatcher.subscribe(&message, caller).await?;
             Ok(tonic::Response::new(SubscribeCall::new(subscription, history)))
         })
     }
@@ -261,7 +261,7 @@ impl StreamingService<AtmosphereMessage> for Calls {
         request: tonic::Request<Streaming<AtmosphereMessage>>,
     ) -> Answered<Dialogue> {
         let dialogue =
-            Dialogue::new(Arc::clone(&self.desk), self.caller.clone(), request.into_inner());
+            Dialogue::new(Arc::clone(&self.dispatcher), self.caller.clone(), request.into_inner());
         Box::pin(async move { Ok(tonic::Response::new(dialogue)) })
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 
-use super::{Body, Parameters, dialect::said_of, negotiation::name, opening, responses};
+use super::{Body, Parameters, dialect::postman_frame, negotiation::name, opening, responses};
 use crate::{
     hub::{Hub, Tasks},
     id::{SessionId, TopicName},
@@ -36,7 +36,7 @@ pub(super) fn at_most(text: &str) -> Result<usize, &'static str> {
     number.ok_or("X-Exosphere-History must be a number of messages, from 1 to 1000")
 }
 
-/// Returns the name of what is older than a page.
+/// Returns the word that tells a client whether messages before a page exist.
 pub(super) fn name_of(older: Older) -> &'static str {
     match older {
         Older::Kept => "kept",
@@ -57,7 +57,7 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     let page = async {
         let session = session?;
-        let has = hub.with(|core, _| has_of(core, session, topic).cloned())?;
+        let has = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
         // Otherwise messages could be missing between the page and what the client has.
         opening::catch_up_with(hub, tasks, &has).await;
         page_for(hub, session, topic, |_| before.cloned(), at_most)
@@ -82,7 +82,7 @@ pub(super) fn page_for(
     at_most: usize,
 ) -> Option<Page> {
     let mut page = hub.with(|core, _| {
-        has_of(core, session, topic)?;
+        acknowledged_by(core, session, topic)?;
         let (reader, before) = (HistoryReader::Session(session), before(core));
         Some(core.history(topic, reader, before.as_ref(), at_most))
     })?;
@@ -93,15 +93,19 @@ pub(super) fn page_for(
     Some(page)
 }
 
-/// Returns what a session has of a topic, if it is in the topic.
-fn has_of<'a>(core: &'a Core, session: SessionId, topic: &TopicName) -> Option<&'a Position> {
+/// Returns a session's acknowledged position in a topic, if it is a member.
+fn acknowledged_by<'a>(
+    core: &'a Core,
+    session: SessionId,
+    topic: &TopicName,
+) -> Option<&'a Position> {
     let topics = core.replica().topics();
     let member = topics.get(topics.find(topic)?).members.get(&session)?;
     member.until.is_none().then_some(&member.acknowledged)
 }
 
 fn encode(page: &Page) -> String {
-    let messages: Vec<_> = page.entries.iter().map(|entry| said_of(entry).encode()).collect();
+    let messages: Vec<_> = page.entries.iter().map(|entry| postman_frame(entry).encode()).collect();
     let (messages, older) = (messages.join(","), name_of(page.older));
     let (start, end) = (&page.start, &page.end);
     format!(r#"{{"messages":[{messages}],"start":"{start}","end":"{end}","older":"{older}"}}"#)

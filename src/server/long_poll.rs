@@ -46,7 +46,7 @@ pub(super) struct LongPoll {
     /// The answer if there is nothing to send until the timeout.
     idle: Bytes,
     /// The answer, which is held until the state of the connection was checked.
-    held: Option<(Bytes, Look)>,
+    held: Option<(Bytes, RuntimeRound)>,
     callback: Option<Callback>,
     /// True if the next poll acknowledges this answer: the client polls again only after it has the
     /// answer, and reports no position.
@@ -66,13 +66,13 @@ pub(super) struct LongPoll {
 ///
 /// This is a task of its own. The long poll may be polled twice within one round, and must not take
 /// that for the end of the round.
-type Look = JoinHandle<()>;
+type RuntimeRound = JoinHandle<()>;
 
 #[expect(
     clippy::disallowed_methods,
     reason = "it ends with the round, and no shutdown has to wait for it"
 )]
-fn look() -> Look {
+fn round() -> RuntimeRound {
     tokio::spawn(yield_now())
 }
 
@@ -211,19 +211,19 @@ impl LongPoll {
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held.is_none() {
             // An error is an answer too. Otherwise a JSONP answer would be repeated for ever.
-            let answer =
-                ready!(self.poll_said(cx)).inspect_err(|_| self.progress = Progress::Answered)?;
-            self.held = Some((answer, look()));
+            let answer = ready!(self.poll_content(cx))
+                .inspect_err(|_| self.progress = Progress::Answered)?;
+            self.held = Some((answer, round()));
         }
-        let (_, look) = self.held.as_mut().expect("an answer is held");
-        let _over = ready!(Pin::new(look).poll(cx));
+        let (_, round) = self.held.as_mut().expect("an answer is held");
+        let _over = ready!(Pin::new(round).poll(cx));
         self.progress = Progress::Answered;
         let (answer, _) = self.held.take().expect("an answer is held");
         Poll::Ready(Ok(answer))
     }
 
     /// Waits for something to send.
-    fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
+    fn poll_content(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if let Some(greeting) = self.greeting.take() {
             return Poll::Ready(Ok(greeting));
         }
@@ -273,15 +273,15 @@ impl LongPoll {
         batch: Option<PooledBatch>,
         question: Option<(Mark, Option<Position>)>,
     ) -> Bytes {
-        let mut told = BytesMut::new();
-        told.extend_from_slice(&self.hello.take().unwrap_or_default());
+        let mut answer = BytesMut::new();
+        answer.extend_from_slice(&self.hello.take().unwrap_or_default());
         if let Some(batch) = batch {
-            self.dialect.write(&batch, |bytes| told.extend_from_slice(bytes));
+            self.dialect.write(&batch, |bytes| answer.extend_from_slice(bytes));
         }
         if let Some((mark, position)) = question {
-            told.extend_from_slice(&self.dialect.mark(mark, position.as_ref()));
+            answer.extend_from_slice(&self.dialect.mark(mark, position.as_ref()));
         }
-        told.freeze()
+        answer.freeze()
     }
 }
 

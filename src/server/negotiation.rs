@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::{
     ClientVersion, Framing, Parameters, envelope::Callback, parameters::list, poller::Series,
-    presence::Viewed, resume_point::Place, websocket,
+    presence::Viewed, resume_point::ResumePoint, websocket,
 };
 use crate::{
     connection::{self, Connection},
@@ -21,7 +21,7 @@ use crate::{
 /// An invalid value counts as missing if that is harmless. Otherwise it is an error.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Negotiation {
-    pub(crate) asked: Asked,
+    pub(crate) asked: TrackingId,
     pub(crate) client: ClientVersion,
     pub(crate) transport: Transport,
     pub(crate) framing: Framing,
@@ -55,7 +55,7 @@ impl Negotiation {
         let parameters = Parameters::new(uri, headers);
         let value = |name| parameters.get(name, Self::MAX_VALUE_BYTES);
         let mut negotiation = Self {
-            asked: Asked::read(&parameters),
+            asked: TrackingId::read(&parameters),
             client: value(name::FRAMEWORK)
                 .map_or(ClientVersion::Unknown, |text| ClientVersion::read(&text)),
             transport: match websocket::is_upgrade(headers) {
@@ -100,7 +100,7 @@ impl Negotiation {
         };
         if negotiation.position.is_none() {
             let is_event_source = negotiation.transport == Transport::Sse && !negotiation.postman;
-            let place = Place::read(&parameters, headers, is_event_source);
+            let place = ResumePoint::read(&parameters, headers, is_event_source);
             negotiation.position = negotiation.transport.start(place)?;
         }
         negotiation.series = negotiation.series.filter(|_| negotiation.postman);
@@ -118,12 +118,18 @@ impl Negotiation {
         position: Option<Position>,
         holder: Holder,
     ) -> Self {
-        Self { asked: Asked::parse(tracking_id), transport, position, holder, ..Self::default() }
+        Self {
+            asked: TrackingId::parse(tracking_id),
+            transport,
+            position,
+            holder,
+            ..Self::default()
+        }
     }
 
     /// Returns true if the client waits for its first handshake, which carries its id.
     pub(crate) fn wants_first_handshake(&self) -> bool {
-        self.protocol && self.asked == Asked::New && self.transport != Transport::Close
+        self.protocol && self.asked == TrackingId::New && self.transport != Transport::Close
     }
 
     /// Returns true if this is one of Atmosphere's own clients, with all its habits.
@@ -132,7 +138,7 @@ impl Negotiation {
     }
 
     /// Returns true if this client speaks postman, and its connection is a series of requests.
-    pub(crate) fn is_told_by_requests(&self) -> bool {
+    pub(crate) fn has_series(&self) -> bool {
         self.postman && matches!(self.transport, Transport::Sse | Transport::LongPolling)
     }
 
@@ -196,7 +202,7 @@ fn accepts_events(headers: &HeaderMap) -> bool {
 
 /// The session that a client asks for.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Asked {
+pub(crate) enum TrackingId {
     /// A new session.
     #[default]
     New,
@@ -207,7 +213,7 @@ pub(crate) enum Asked {
     Foreign,
 }
 
-impl Asked {
+impl TrackingId {
     fn read(parameters: &Parameters<'_>) -> Self {
         match parameters.get(name::TRACKING_ID, Negotiation::MAX_VALUE_BYTES).as_deref() {
             None if parameters.has(name::TRACKING_ID) => Self::Foreign,
@@ -366,13 +372,13 @@ impl Transport {
     ///
     /// A client whose position cannot be read gets everything that is kept, and a gap if its
     /// transport can carry one. A poll cannot, so it is refused.
-    fn start(self, place: Place) -> Result<Option<Position>, NegotiationError> {
+    fn start(self, place: ResumePoint) -> Result<Option<Position>, NegotiationError> {
         match (place, self) {
-            (Place::Unsaid, _) => Ok(None),
-            (Place::At(position), _) => Ok(Some(position)),
+            (ResumePoint::Missing, _) => Ok(None),
+            (ResumePoint::At(position), _) => Ok(Some(position)),
             // The entity tag may be one of the application's own.
             (_, Self::Close | Self::Undefined) => Ok(None),
-            (Place::Over, Self::Sse) => Err(NegotiationError::Over),
+            (ResumePoint::Over, Self::Sse) => Err(NegotiationError::Over),
             (_, polled) if polled.is_polled() => Err(NegotiationError::Position),
             _ => Ok(Some(Position::new())),
         }
@@ -413,7 +419,7 @@ mod tests {
              &Content-Type=application%2Fjson&X-atmo-protocol=true&_=1724300000000",
         );
         let expected = Negotiation {
-            asked: Asked::New,
+            asked: TrackingId::New,
             client: ClientVersion::Legacy,
             transport: Transport::LongPolling,
             framing: Framing::Length,
@@ -432,7 +438,7 @@ mod tests {
     #[test]
     fn a_request_without_parameters_gets_the_defaults() {
         let plain = read("/chat").unwrap();
-        assert_eq!((plain.asked, plain.transport), (Asked::New, Transport::Undefined));
+        assert_eq!((plain.asked, plain.transport), (TrackingId::New, Transport::Undefined));
         assert_eq!((plain.framing, plain.protocol), (Framing::Bare, false));
     }
 
@@ -448,11 +454,11 @@ mod tests {
     #[test]
     fn only_a_uuid_names_a_session() {
         let asked = |id: &str| read(&format!("/?X-Atmosphere-tracking-id={id}")).unwrap().asked;
-        assert_eq!(asked(ID), Asked::Resume(ID.parse().unwrap()));
-        assert_eq!(asked("0"), Asked::New);
-        assert_eq!(asked(""), Asked::New);
+        assert_eq!(asked(ID), TrackingId::Resume(ID.parse().unwrap()));
+        assert_eq!(asked("0"), TrackingId::New);
+        assert_eq!(asked(""), TrackingId::New);
         for foreign in ["1", "1724300000000", "%00", "a", &"x".repeat(300), &ID[1..]] {
-            assert_eq!(asked(foreign), Asked::Foreign, "{foreign:?}");
+            assert_eq!(asked(foreign), TrackingId::Foreign, "{foreign:?}");
         }
     }
 

@@ -62,14 +62,14 @@ struct State {
     /// Since when the client has had no poll here.
     away_since: Option<Instant>,
     /// The answer to the last poll.
-    given: Given,
+    given: LastAnswer,
     /// True if the client has dropped a poll, so that the session is detached.
     is_dropped: bool,
 }
 
 /// The last answer, and whether it may have arrived.
 #[derive(Debug, Default)]
-struct Given {
+struct LastAnswer {
     /// The mark after the messages in the answer, if it had any.
     mark: Option<Mark>,
     /// True until the client has fetched the whole answer.
@@ -91,7 +91,7 @@ pub(super) enum Lost {
         watches: bool,
     },
     /// The client must begin a new series.
-    Turn,
+    Series,
 }
 
 /// The result of waiting for something to send.
@@ -133,7 +133,7 @@ impl Poller {
             answers: 0,
             parked: None,
             away_since: Some(clock::now()),
-            given: Given::default(),
+            given: LastAnswer::default(),
             is_dropped: false,
         };
         Self { feed, path, watches, state: Mutex::new(state) }
@@ -175,7 +175,7 @@ impl Poller {
             return Err(Lost::Attachment { watches: self.watches });
         }
         match series {
-            Some(series) if series.had != state.answers => return Err(Lost::Turn),
+            Some(series) if series.had != state.answers => return Err(Lost::Series),
             Some(_) => {}
             None => {
                 self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
@@ -211,7 +211,7 @@ impl Poller {
     }
 
     /// Acknowledges the last answer, unless the client may not have received it.
-    fn settle(&self, given: Given, at: Option<&Position>) -> Result<(), Lost> {
+    fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), Lost> {
         if let Some(mark) = given.mark {
             let is_dropped = given.connection.is_some_and(|it| it.strong_count() == 0);
             let has_arrived = match at {
@@ -265,7 +265,7 @@ impl Poller {
         } else {
             let connection = connection.filter(|_| self.watches).cloned();
             let mark = self.feed.mark(None).map(|(mark, _)| mark);
-            state.given = Given { mark, is_incomplete: true, connection };
+            state.given = LastAnswer { mark, is_incomplete: true, connection };
         }
         Poll::Ready(Polled::Some(batch, question))
     }

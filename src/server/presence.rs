@@ -29,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// The answer to a client that may not see who is present.
 const NOT_SHARED: &str = "this route does not share presence: see `Builder::share_presence`";
 
-/// The answer to a client that asks in a way that no node understands.
+/// The answer to a client whose parameter is invalid.
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
 
@@ -40,7 +40,7 @@ pub(crate) enum Viewed {
     Nobody,
     Everybody,
     Some(BTreeSet<Principal>),
-    /// The client asks in a way that no node understands.
+    /// The value of the parameter is invalid.
     Invalid,
 }
 
@@ -89,14 +89,14 @@ pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &
         Viewed::Nobody => {}
         Viewed::Everybody => {
             if hub.show_presence(key, topic) {
-                let telling = tell(Arc::clone(hub), topic.clone(), attributes);
-                hub.tasks().spawn(Span::current(), telling);
+                let task = show_to_all(Arc::clone(hub), topic.clone(), attributes);
+                hub.tasks().spawn(Span::current(), task);
             }
         }
         Viewed::Some(people) => {
             let watching = hub.watch_people(Some(topic), people.clone());
-            let telling = tell_one(Arc::clone(hub), key, topic.clone(), attributes, watching);
-            hub.tasks().spawn(Span::current(), telling);
+            let task = show_to_one(Arc::clone(hub), key, topic.clone(), attributes, watching);
+            hub.tasks().spawn(Span::current(), task);
         }
         Viewed::Invalid => hub.show_alone(key, encode(topic, Err(INVALID.to_owned()))),
     }
@@ -107,7 +107,7 @@ fn encode(topic: &TopicName, present: Result<Present, String>) -> Arc<str> {
 }
 
 /// Tells one client which of the people that it watches are present, until the client is gone.
-async fn tell_one(
+async fn show_to_one(
     hub: Arc<Hub>,
     key: AttachmentKey,
     topic: TopicName,
@@ -134,7 +134,7 @@ async fn tell_one(
 }
 
 /// Tells the clients of a topic who is present, until none of them is connected to this node.
-async fn tell(hub: Arc<Hub>, topic: TopicName, attributes: Arc<[String]>) {
+async fn show_to_all(hub: Arc<Hub>, topic: TopicName, attributes: Arc<[String]>) {
     let mut following = Following::new(Arc::new(hub.presence(Some(&topic))), LISTED);
     loop {
         let text = match timeout(LOOK_EVERY, following.next()).await {

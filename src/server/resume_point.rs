@@ -17,9 +17,9 @@ pub(super) const FINAL_ID: &str = "closed";
 
 /// How far a client reports to have read.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Place {
+pub(super) enum ResumePoint {
     /// The client reported nothing.
-    Unsaid,
+    Missing,
     /// The client has everything before this position.
     At(Position),
     /// The client's session was closed for good.
@@ -28,7 +28,7 @@ pub(super) enum Place {
     Unreadable,
 }
 
-impl Place {
+impl ResumePoint {
     /// Reads the headers `If-None-Match` and `Last-Event-ID`. A page cannot set the headers of an
     /// `EventSource`, so there a parameter of the URL may replace `Last-Event-ID`. In the URL of
     /// any other client, such a parameter is the application's own.
@@ -46,9 +46,9 @@ impl Place {
             true => parameters.has(name),
             false => headers.contains_key(*name),
         });
-        let Some(name) = name else { return Self::Unsaid };
+        let Some(name) = name else { return Self::Missing };
         match parameters.get(name, MAX_ID_BYTES).as_deref().map(str::trim) {
-            Some("") => Self::Unsaid,
+            Some("") => Self::Missing,
             Some(FINAL_ID) => Self::Over,
             Some(id) => read_tag(id).map_or(Self::Unreadable, Self::At),
             None => Self::Unreadable,
@@ -102,12 +102,12 @@ mod tests {
         entries.iter().map(|&(node, next)| (NodeId::from_bits(node), Seq::new(next))).collect()
     }
 
-    fn read(target: &str, pairs: &[(&'static str, &str)]) -> Place {
+    fn read(target: &str, pairs: &[(&'static str, &str)]) -> ResumePoint {
         let pair = |(name, value): &(&'static str, &str)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
         };
         let (uri, headers) = (target.parse().unwrap(), pairs.iter().map(pair).collect());
-        Place::read(&Parameters::new(&uri, &headers), &headers, true)
+        ResumePoint::read(&Parameters::new(&uri, &headers), &headers, true)
     }
 
     /// Goal: a tag is read whatever a proxy appended to it, and whatever its token ends in.
@@ -128,7 +128,7 @@ mod tests {
                     format!("\"abc\", W/\"{tag}\" , \"17\""),
                 ] {
                     let read = read("/", &[("if-none-match", &changed)]);
-                    assert_eq!(read, Place::At(position.clone()), "{changed}");
+                    assert_eq!(read, ResumePoint::At(position.clone()), "{changed}");
                 }
             }
         }
@@ -138,7 +138,7 @@ mod tests {
     fn several_tags_are_merged_into_one_position() {
         let (a, b) = (position(&[(1, 5)]), position(&[(1, 3), (2, 7)]));
         let tags = format!("\"{}\", \"{}\"", a.token(), b.token());
-        let both = Place::At(position(&[(1, 5), (2, 7)]));
+        let both = ResumePoint::At(position(&[(1, 5), (2, 7)]));
         assert_eq!(read("/", &[("if-none-match", &tags)]), both);
         let apart = [("if-none-match", &*a.token()), ("if-none-match", &b.token())];
         assert_eq!(read("/", &apart), both);
@@ -150,16 +150,16 @@ mod tests {
         let token = there.token();
         for name in ["lastEventId", "Last-Event-ID", "lastEventID", "evs_last_event_id"] {
             let target = format!("/chat?a=b&{name}={token}");
-            assert_eq!(read(&target, &[]), Place::At(there.clone()), "{name}");
+            assert_eq!(read(&target, &[]), ResumePoint::At(there.clone()), "{name}");
             let header = [("last-event-id", &*here.token())];
-            assert_eq!(read(&target, &header), Place::At(here.clone()), "{name}");
+            assert_eq!(read(&target, &header), ResumePoint::At(here.clone()), "{name}");
         }
         let uri = "/?lastEventId=42".parse().unwrap();
         let headers = HeaderMap::new();
-        let of_a_poll = Place::read(&Parameters::new(&uri, &headers), &headers, false);
-        assert_eq!(of_a_poll, Place::Unsaid, "the parameter is the application's own");
-        assert_eq!(read("/?lastEventId=", &[]), Place::Unsaid);
-        assert_eq!(read("/?lastEventId=closed", &[]), Place::Over);
+        let of_a_poll = ResumePoint::read(&Parameters::new(&uri, &headers), &headers, false);
+        assert_eq!(of_a_poll, ResumePoint::Missing, "the parameter is the application's own");
+        assert_eq!(read("/?lastEventId=", &[]), ResumePoint::Missing);
+        assert_eq!(read("/?lastEventId=closed", &[]), ResumePoint::Over);
     }
 
     #[test]
@@ -167,9 +167,9 @@ mod tests {
         let long = "x".repeat(2000);
         for foreign in ["17", "*", "\"abc\"", "-gzip", "gzip", "\u{e9}", &long] {
             for name in ["last-event-id", "if-none-match"] {
-                assert_eq!(read("/", &[(name, foreign)]), Place::Unreadable, "{foreign}");
+                assert_eq!(read("/", &[(name, foreign)]), ResumePoint::Unreadable, "{foreign}");
             }
         }
-        assert_eq!(read("/", &[]), Place::Unsaid);
+        assert_eq!(read("/", &[]), ResumePoint::Missing);
     }
 }

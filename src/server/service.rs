@@ -33,20 +33,20 @@ impl<S> Served for AppService<S> {}
 impl Served for NodeService {
     fn whom(&self) -> &'static str {
         match &self.0 {
-            Spoken::Http(_) => "clients",
+            Protocol::Http(_) => "clients",
             #[cfg(feature = "grpc")]
-            Spoken::Grpc(_) => "gRPC clients",
+            Protocol::Grpc(_) => "gRPC clients",
         }
     }
 }
 
 /// A service with a node's routes, for `tower` and `hyper`. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct NodeService(Spoken);
+pub struct NodeService(Protocol);
 
 /// The protocol of a service.
 #[derive(Clone, Debug)]
-enum Spoken {
+enum Protocol {
     Http(Arc<Server>),
     #[cfg(feature = "grpc")]
     Grpc(Arc<Grpc>),
@@ -57,12 +57,12 @@ pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infa
 
 impl NodeService {
     pub(crate) fn http(server: Arc<Server>) -> Self {
-        Self(Spoken::Http(server))
+        Self(Protocol::Http(server))
     }
 
     #[cfg(feature = "grpc")]
     pub(crate) fn grpc(grpc: Arc<Grpc>) -> Self {
-        Self(Spoken::Grpc(grpc))
+        Self(Protocol::Grpc(grpc))
     }
 
     fn answer<B>(&self, request: Request<B>) -> Answer
@@ -71,9 +71,9 @@ impl NodeService {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         match self.0.clone() {
-            Spoken::Http(server) => Box::pin(async move { Ok(server.answer(request).await) }),
+            Protocol::Http(server) => Box::pin(async move { Ok(server.answer(request).await) }),
             #[cfg(feature = "grpc")]
-            Spoken::Grpc(grpc) => Box::pin(async move { Ok(grpc.answer(request).await) }),
+            Protocol::Grpc(grpc) => Box::pin(async move { Ok(grpc.answer(request).await) }),
         }
     }
 }

@@ -29,7 +29,7 @@ use tracing::{debug, trace};
 
 use super::{
     Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
-    dialect::{Dialect, Said},
+    dialect::{Decoded, Dialect},
     feed::BUDGET,
     frame,
     marking::Marking,
@@ -55,7 +55,7 @@ pub(super) const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 /// How serving a client ended.
 enum End {
     /// The node ended it, and sends the client a close frame. The client may come back.
-    Told(Close, Detachment),
+    Closed(Close, Detachment),
     /// The client left for good.
     Done,
     /// The client or the network ended it. The client may come back.
@@ -63,7 +63,7 @@ enum End {
 }
 
 /// A WebSocket that is attached to a session.
-pub(super) struct Attachment<IO> {
+pub(super) struct SessionSocket<IO> {
     socket: Socket<IO>,
     feed: Feed,
     dialect: Dialect,
@@ -112,7 +112,7 @@ struct Heartbeat {
     is_silent: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
     pub(super) fn new(
         mut socket: Socket<IO>,
         feed: Feed,
@@ -162,7 +162,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
         };
         let end = poll_fn(|cx| self.poll_serve(cx, &wakers)).await;
         let why = match end {
-            End::Told(close, why) => {
+            End::Closed(close, why) => {
                 debug!(code = close.code.get(), reason = %close.reason, "closing");
                 self.socket.start_close(close.code.get(), &close.reason);
                 why
@@ -195,18 +195,18 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             && (self.signals.is_reading() || !self.socket.has_room())
             && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
         {
-            return Poll::Ready(End::Told(close, Detachment::Other));
+            return Poll::Ready(End::Closed(close, Detachment::Other));
         }
         if let Poll::Ready(end) = self.poll_incoming(cx, &wakers.reading) {
             return Poll::Ready(end);
         }
         loop {
             let has_all = match self.poll_turns(&hub_waker) {
-                Poll::Ready(close) => return Poll::Ready(End::Told(close, Detachment::Other)),
+                Poll::Ready(close) => return Poll::Ready(End::Closed(close, Detachment::Other)),
                 Poll::Pending => self.socket.has_room(),
             };
             if let Poll::Ready(close) = self.poll_alarm(&mut Context::from_waker(&wakers.timing)) {
-                return Poll::Ready(End::Told(close, Detachment::Lost));
+                return Poll::Ready(End::Closed(close, Detachment::Lost));
             }
             match self.socket.poll_flush(cx) {
                 Poll::Ready(Ok(())) if has_all => {
@@ -234,7 +234,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
     /// has ended. If it is pending and there is still room, everything was taken.
     fn poll_turns(&mut self, cx: &Context<'_>) -> Poll<Close> {
         while self.socket.has_room() && self.signals.take_turn() {
-            let topic = self.dialect.told_position();
+            let topic = self.dialect.mark_topic();
             let from = self.marking.with_messages_from();
             let mark = self.marked.is_none().then_some(WantedMark { from, topic });
             let (mut batch, now) = match ready!(self.feed.poll(BUDGET, mark, cx)) {
@@ -269,7 +269,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             match incoming {
                 Incoming::Message(message) => {
                     if let Err(close) = self.handle_message(message) {
-                        return Poll::Ready(End::Told(close, Detachment::Violation));
+                        return Poll::Ready(End::Closed(close, Detachment::Violation));
                     }
                     if self.blocked.is_some() {
                         return self.poll_incoming(cx, reading);
@@ -332,13 +332,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
 
     fn handle_message(&mut self, message: Message) -> Result<(), Close> {
         match self.dialect.read(message)? {
-            Said::Message(message) => self.tell(Call::Message(message)),
-            Said::Fleeting(message) => {
+            Decoded::Message(message) => self.tell(Call::Message(message)),
+            Decoded::Fleeting(message) => {
                 let _ = self.feed.mailbox().try_call(Call::Message(message)); // Or it is dropped.
             }
-            Said::Heartbeat => self.tell(Call::Heartbeat),
-            Said::Confirmed(mark) => self.acknowledge(mark),
-            Said::Push(key, message) => self.push(key, message),
+            Decoded::Heartbeat => self.tell(Call::Heartbeat),
+            Decoded::Confirmed(mark) => self.acknowledge(mark),
+            Decoded::Push(key, message) => self.push(key, message),
         }
         Ok(())
     }
@@ -408,7 +408,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
             let is_due = self.marked.is_none() && now >= self.marking.with_messages_from();
             self.marking.handle_messages(now);
             if mark.is_none() && is_due {
-                mark = self.feed.mark(self.dialect.told_position());
+                mark = self.feed.mark(self.dialect.mark_topic());
             }
         }
         if mark.is_some() {
@@ -440,7 +440,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Attachment<IO> {
                 return Poll::Ready(close);
             }
             if self.mark_due().is_some_and(|due| due <= now) {
-                self.mark(self.feed.mark(self.dialect.told_position()));
+                self.mark(self.feed.mark(self.dialect.mark_topic()));
             }
             self.set_alarm();
         }

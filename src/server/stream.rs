@@ -139,38 +139,38 @@ impl Stream {
     /// Encodes a batch as one piece, with the client's position after it.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
         let last = batch.entries.pop();
-        let mut told = BytesMut::new();
-        self.dialect.write(batch, |bytes| told.extend_from_slice(bytes));
+        let mut piece = BytesMut::new();
+        self.dialect.write(batch, |bytes| piece.extend_from_slice(bytes));
         if self.is_events
             && !self.dialect.is_postman()
             && let Some(token) = self.feed.token(&self.path)
         {
-            told.extend_from_slice(format!("id:{token}\r\n").as_bytes());
+            piece.extend_from_slice(format!("id:{token}\r\n").as_bytes());
         }
         self.beat_at = now + self.every;
         self.is_given = true;
         let question = self.question();
         match last {
             Some(last)
-                if told.is_empty() && question.is_none()
+                if piece.is_empty() && question.is_none()
                     || last.message().len() > MAX_COPIED_BYTES =>
             {
                 self.next.push_back(self.dialect.message(&last).clone());
                 self.next.extend(question);
             }
             last => {
-                last.iter().for_each(|last| told.extend_from_slice(self.dialect.message(last)));
-                told.extend_from_slice(&question.unwrap_or_default());
+                last.iter().for_each(|last| piece.extend_from_slice(self.dialect.message(last)));
+                piece.extend_from_slice(&question.unwrap_or_default());
             }
         }
-        told.freeze()
+        piece.freeze()
     }
 
     /// Returns a request to confirm everything that was sent, for a client that speaks postman.
     /// Returns `None` while an earlier request is open. The client confirms by a post, which wakes
     /// this stream.
     fn question(&self) -> Option<Bytes> {
-        let topic = self.dialect.told_position()?;
+        let topic = self.dialect.mark_topic()?;
         let (mark, position) = self.feed.mark(Some(topic))?;
         Some(self.dialect.mark(mark, position.as_ref()))
     }

@@ -111,7 +111,7 @@ impl Tls {
                     () = ending.look_due() => {}
                 }
                 match watched.upgrade() {
-                    Some(tls) => tls.look(&mut stamps),
+                    Some(tls) => tls.reload(&mut stamps),
                     None => return,
                 }
             }
@@ -132,7 +132,7 @@ impl Tls {
     }
 
     /// Reloads the files if they have changed.
-    fn look(&self, stamps: &mut Stamps) {
+    fn reload(&self, stamps: &mut Stamps) {
         let now = self.files.stamps();
         if now == *stamps {
             return;

@@ -12,8 +12,8 @@ use tokio::{
 use tracing::{Span, debug};
 
 use super::{
-    Feed, Negotiation, Reader, Slot, Socket, bare_socket::Conversation, http::Watched,
-    session_socket::Attachment,
+    Feed, Negotiation, Reader, Slot, Socket, bare_socket::BareSocket, http::Watched,
+    session_socket::SessionSocket,
 };
 use crate::{
     hub::{Bare, Happening, Tasks},
@@ -69,7 +69,7 @@ impl Upgrade for Attach {
     ) -> impl Future<Output = ()> + Send + 'static {
         let Self { feed, negotiation, path, slot } = self;
         let socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
-        let mut attachment = Attachment::new(socket, feed, &negotiation, &path);
+        let mut attachment = SessionSocket::new(socket, feed, &negotiation, &path);
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
         async move {
             attachment.run().await;
@@ -101,7 +101,7 @@ impl Upgrade for Converse {
         let Bare { mailbox, line, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, Reader::in_pieces(whole_bytes));
         mailbox.post(Happening::Opened(request));
-        let mut conversation = Conversation::new(socket, line, mailbox, heartbeat);
+        let mut conversation = BareSocket::new(socket, line, mailbox, heartbeat);
         time_left.into_iter().for_each(|left| conversation.end_after(left));
         let permit = slot.map(|slot| slot.permit);
         async move {

@@ -35,7 +35,7 @@ impl Server {
             (Some(poller), Some(Ok(begun))) => (poller, begun),
             (_, lost) => {
                 let lost = lost.and_then(Result::err);
-                if matches!(lost, Some(Lost::Turn)) {
+                if matches!(lost, Some(Lost::Series)) {
                     return Err(responses::out_of_turn());
                 }
                 let feed = self.open(negotiation, path, parts).await?;

@@ -19,7 +19,7 @@ use tonic::{
     codec::{self, BufferSettings, DecodeBuf, EncodeBuf},
 };
 
-use super::{desk, message::AtmosphereMessage};
+use super::{dispatcher, message::AtmosphereMessage};
 use crate::hub::Tasks;
 
 /// A codec that decodes messages, and writes messages that are already encoded.
@@ -108,7 +108,7 @@ impl Answer {
                 Poll::Ready(None)
             }
             Poll::Pending => match self.ended.get_mut().as_mut().poll(cx) {
-                Poll::Ready(()) => self.end(&desk::shutting_down()),
+                Poll::Ready(()) => self.end(&dispatcher::shutting_down()),
                 Poll::Pending => Poll::Pending,
             },
         }

@@ -22,7 +22,7 @@ use tonic::{Status, Streaming};
 use tracing::debug;
 
 use super::{
-    desk::{self, Caller, Desk},
+    dispatcher::{self, Caller, Dispatcher},
     message::{AtmosphereMessage, MessageType},
     subscription::{AskedHistory, Subscription},
 };
@@ -34,7 +34,7 @@ const MAX_SUBSCRIPTIONS: usize = 64;
 
 /// The response stream of a `Stream` call, which also reads the client's messages.
 pub(super) struct Dialogue {
-    desk: Arc<Desk>,
+    dispatcher: Arc<Dispatcher>,
     caller: Caller,
     incoming: Streaming<AtmosphereMessage>,
     subscriptions: BTreeMap<String, Subscription>,
@@ -57,12 +57,12 @@ enum Done {
 
 impl Dialogue {
     pub(super) fn new(
-        desk: Arc<Desk>,
+        dispatcher: Arc<Dispatcher>,
         caller: Caller,
         incoming: Streaming<AtmosphereMessage>,
     ) -> Self {
         let (subscriptions, out) = (BTreeMap::new(), VecDeque::new());
-        Self { desk, caller, incoming, subscriptions, work: None, out, is_over: false }
+        Self { dispatcher, caller, incoming, subscriptions, work: None, out, is_over: false }
     }
 
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
@@ -74,7 +74,7 @@ impl Dialogue {
         }
         for (topic, close) in over {
             self.subscriptions.remove(&topic);
-            self.refuse(&topic, &desk::status_of(&close));
+            self.refuse(&topic, &dispatcher::status_of(&close));
         }
     }
 
@@ -86,7 +86,7 @@ impl Dialogue {
                 let done = ready!(work.as_mut().poll(cx));
                 self.work = None;
                 self.finish(done);
-            } else if self.desk.is_taking_over(self.subscriptions.values()) {
+            } else if self.dispatcher.is_taking_over(self.subscriptions.values()) {
                 // The hub wakes this task, because each subscription was polled before.
                 return Poll::Pending;
             } else {
@@ -130,9 +130,9 @@ impl Dialogue {
             return Err(Status::resource_exhausted(why));
         }
         let history = message.read_history()?;
-        let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
+        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
         self.work = Some(Box::pin(async move {
-            match desk.subscribe(&message, caller).await {
+            match dispatcher.subscribe(&message, caller).await {
                 Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
                 Err(status) => Done::Refused(message.topic, status),
             }
@@ -141,7 +141,8 @@ impl Dialogue {
     }
 
     fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
-        let subscription = self.subscriptions.remove(topic).ok_or_else(desk::not_subscribed)?;
+        let subscription =
+            self.subscriptions.remove(topic).ok_or_else(dispatcher::not_subscribed)?;
         self.say(&AtmosphereMessage::ack(topic, subscription.feed.session()));
         subscription.feed.close();
         Ok(())
@@ -154,9 +155,9 @@ impl Dialogue {
         let topic = message.topic.clone();
         let call = Call::Message(message.into_message()?);
         let Some(subscription) = self.subscriptions.get(&topic) else {
-            let (desk, caller) = (Arc::clone(&self.desk), self.caller.clone());
+            let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
             self.work = Some(Box::pin(async move {
-                match desk.tell(&topic, None, &caller.holder, call).await {
+                match dispatcher.tell(&topic, None, &caller.holder, call).await {
                     Ok(()) => Done::Delivered,
                     Err(status) => Done::Refused(topic, status),
                 }

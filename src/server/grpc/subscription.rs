@@ -16,7 +16,7 @@ use prost::Message as _;
 use tonic::Status;
 use tracing::debug;
 
-use super::{desk, message::AtmosphereMessage};
+use super::{dispatcher, message::AtmosphereMessage};
 use crate::{
     hub::clock,
     id::TopicName,
@@ -47,7 +47,7 @@ pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 impl Subscription {
     pub(super) fn new(feed: Feed, topic: TopicName) -> Self {
         debug!(resumed = feed.attached().resumed, "subscribed");
-        let alarm = Alarm::new(clock::now() + TimedMark::DELAY);
+        let alarm = Alarm::new(clock::now() + TimedMark::SOUND_FOR);
         Self { feed, topic, mark: TimedMark::default(), acknowledges: false, alarm }
     }
 
@@ -161,7 +161,7 @@ impl Stream for SubscribeCall {
             && let Poll::Ready(close) = open.poll(out, cx)
         {
             *subscription = None;
-            return Poll::Ready(Some(Err(desk::status_of(&close))));
+            return Poll::Ready(Some(Err(dispatcher::status_of(&close))));
         }
         match out.pop_front() {
             Some(message) => Poll::Ready(Some(Ok(message))),

@@ -60,7 +60,7 @@ where
     /// The connection failed, the client closed it, or the client sent too much ahead.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            self.look(cx)?;
+            self.read_ahead(cx)?;
             ready!(self.queue.poll_flush(cx, &mut self.io))?;
             if self.is_over {
                 return Poll::Ready(Ok(()));
@@ -112,7 +112,7 @@ where
     }
 
     /// Reads what the client sends, and fails if the client has closed the connection.
-    fn look(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut buffer = [0; 512];
         loop {
             let mut read = ReadBuf::new(&mut buffer);

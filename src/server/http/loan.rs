@@ -1,7 +1,7 @@
 //! Writes long-running responses without the buffers that hyper keeps for requests.
 //!
 //! hyper holds two buffers of 8 KiB for each connection, whatever it waits for. So hyper writes
-//! only the head of a response that [`GoesOn`]. The body is put on the connection's desk, and the
+//! only the head of a response that [`GoesOn`]. The body is put into the connection's [`Handover`], and the
 //! task that drives the connection takes both the body and the connection from hyper ([`Loan`]). If
 //! the client may send another request, hyper gets the connection back.
 
@@ -23,7 +23,7 @@ pub(crate) struct GoesOn;
 
 /// Where hyper's side leaves the body of a response to be taken over. Each connection has one.
 #[derive(Debug)]
-pub(super) struct Desk<B> {
+pub(super) struct Handover<B> {
     loan: Mutex<Option<Loan<B>>>,
     pub(super) activity: Arc<Activity>,
     context: super::Context,
@@ -37,7 +37,7 @@ pub(super) struct Loan<B> {
     pub(super) is_kept: bool,
 }
 
-impl<B> Desk<B> {
+impl<B> Handover<B> {
     pub(super) fn new(context: super::Context) -> Self {
         Self { loan: Mutex::new(None), activity: Arc::default(), context }
     }
@@ -47,7 +47,7 @@ impl<B> Desk<B> {
         self.context.leaving.is_cancelled() || self.context.tasks.is_cancelled()
     }
 
-    /// Takes the body that was put on the desk, once hyper has written everything before it.
+    /// Takes the body that was handed over, once hyper has written everything before it.
     pub(super) fn take(&self) -> Option<Loan<B>> {
         self.activity.is_flushed().then(|| self.loan.lock().take()).flatten()
     }
@@ -57,26 +57,26 @@ impl<B> Desk<B> {
 #[derive(Debug)]
 pub(super) struct Lending<B> {
     loan: Option<Loan<B>>,
-    desk: Arc<Desk<B>>,
+    handover: Arc<Handover<B>>,
     /// True if hyper writes the body itself.
     is_whole: bool,
 }
 
 impl<B> Lending<B> {
     /// Returns a body that hyper writes.
-    pub(super) fn whole(body: B, desk: Arc<Desk<B>>) -> Self {
-        Self { loan: Some(Loan { body, is_kept: true }), desk, is_whole: true }
+    pub(super) fn whole(body: B, handover: Arc<Handover<B>>) -> Self {
+        Self { loan: Some(Loan { body, is_kept: true }), handover, is_whole: true }
     }
 
     /// Returns a body that hyper hands over.
-    pub(super) fn lent(body: B, is_kept: bool, desk: Arc<Desk<B>>) -> Self {
-        Self { loan: Some(Loan { body, is_kept }), desk, is_whole: false }
+    pub(super) fn lent(body: B, is_kept: bool, handover: Arc<Handover<B>>) -> Self {
+        Self { loan: Some(Loan { body, is_kept }), handover, is_whole: false }
     }
 }
 
 impl<B> Drop for Lending<B> {
     fn drop(&mut self) {
-        self.desk.activity.end_answer();
+        self.handover.activity.end_answer();
     }
 }
 
@@ -91,10 +91,10 @@ impl<B: Body + Unpin> Body for Lending<B> {
         let this = &mut *self;
         match &mut this.loan {
             Some(loan) if this.is_whole => Pin::new(&mut loan.body).poll_frame(cx),
-            // The task that drives the connection looks at the desk after each poll, so no wakeup
+            // The task that drives the connection checks the handover after each poll, so no wakeup
             // is needed.
             loan @ Some(_) => {
-                *this.desk.loan.lock() = loan.take();
+                *this.handover.loan.lock() = loan.take();
                 Poll::Pending
             }
             None => Poll::Pending,

@@ -39,7 +39,7 @@ use super::{
     Context, Limits, Served,
     chunks::Chunks,
     drive,
-    loan::{Desk, Lending, Loan, can_lend, can_lend_to, is_kept},
+    loan::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
     watched::Watched,
 };
 use crate::{
@@ -65,8 +65,8 @@ where
     S::Future: Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let desk = Arc::new(Desk::new(context.clone()));
-    let mut service = lending(service, Arc::clone(&desk));
+    let handover = Arc::new(Handover::new(context.clone()));
+    let mut service = lending(service, Arc::clone(&handover));
     let (mut stream, mut unread) = (stream, Bytes::new());
     loop {
         if unread.is_empty() {
@@ -81,11 +81,11 @@ where
                 }
             };
         }
-        let io = TokioIo::new(Watched::new(stream, unread, Arc::clone(&desk.activity)));
+        let io = TokioIo::new(Watched::new(stream, unread, Arc::clone(&handover.activity)));
         let connection = builder(context.limits).serve_connection(io, service).with_upgrades();
         // This future is on the heap, because it is far larger than what follows, which may go on
         // for long.
-        let (pause, parts) = Box::pin(converse(connection, &desk, context)).await?;
+        let (pause, parts) = Box::pin(converse(connection, &handover, context)).await?;
         let Some(Parts { io, read_buf, service: served, .. }) = parts else {
             return Some(Ok(())); // The connection is a WebSocket now.
         };
@@ -135,10 +135,10 @@ async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
     let _ = tokio::time::timeout(FAREWELL_PATIENCE, ended).await;
 }
 
-/// Wraps a service so that long-running responses are put on the desk.
+/// Wraps a service so that long-running responses are handed over.
 fn lending<S, B>(
     service: S,
-    desk: Arc<Desk<B>>,
+    handover: Arc<Handover<B>>,
 ) -> impl HttpService<Incoming, ResBody = Lending<B>, Error = Infallible, Future: Send> + Send
 where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
@@ -147,18 +147,18 @@ where
 {
     service_fn(move |request: Request<Incoming>| {
         let (may_ask, is_kept_by_client) = (can_lend_to(&request), is_kept(request.headers()));
-        desk.activity.begin_answer();
-        let (answer, desk) = (service.call(request), Arc::clone(&desk));
+        handover.activity.begin_answer();
+        let (answer, handover) = (service.call(request), Arc::clone(&handover));
         async move {
             let mut response = answer.await?;
-            if desk.is_closing() {
+            if handover.is_closing() {
                 responses::end_connection(&mut response);
             }
             Ok::<_, Infallible>(if may_ask && can_lend(&response) {
                 let is_kept = is_kept_by_client && is_kept(response.headers());
-                response.map(|body| Lending::lent(body, is_kept, desk))
+                response.map(|body| Lending::lent(body, is_kept, handover))
             } else {
-                response.map(|body| Lending::whole(body, desk))
+                response.map(|body| Lending::whole(body, handover))
             })
         }
     })
@@ -182,7 +182,7 @@ type Paused<IO, S, B> =
 /// node shut down.
 async fn converse<IO, S, B>(
     connection: UpgradeableConnection<TokioIo<Watched<IO>>, S>,
-    desk: &Desk<B>,
+    handover: &Handover<B>,
     context: &Context,
 ) -> Option<Paused<IO, S, B>>
 where
@@ -190,7 +190,7 @@ where
     S: HttpService<Incoming, ResBody = Lending<B>, Error = Infallible>,
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let mut conversation = Conversation { connection, desk, rest: None };
+    let mut conversation = Conversation { connection, handover, rest: None };
     let pause = drive(
         Pin::new(&mut conversation),
         |it| Pin::new(&mut it.get_mut().connection).graceful_shutdown(),
@@ -203,7 +203,7 @@ where
 /// hyper's turn on a connection. This future ends with the connection, or at a pause.
 struct Conversation<'a, C, B> {
     connection: C,
-    desk: &'a Desk<B>,
+    handover: &'a Handover<B>,
     /// When to check again whether the connection is idle, and how many requests were answered when
     /// the wait began.
     rest: Option<(Alarm, usize)>,
@@ -212,7 +212,7 @@ struct Conversation<'a, C, B> {
 impl<C, B> Conversation<'_, C, B> {
     /// Waits until no request has come for a while. One alarm serves all requests of that time.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
-        let activity = &self.desk.activity;
+        let activity = &self.handover.activity;
         if !activity.is_idle() {
             return Poll::Pending;
         }
@@ -239,7 +239,7 @@ where
     fn poll(mut self: Pin<&mut Self>, cx: &mut Cx<'_>) -> Poll<Self::Output> {
         match Pin::new(&mut self.connection).poll(cx) {
             Poll::Ready(served) => Poll::Ready(served.map(|()| Pause::Over).map_err(Into::into)),
-            Poll::Pending => match self.desk.take() {
+            Poll::Pending => match self.handover.take() {
                 Some(loan) => Poll::Ready(Ok(Pause::Lent(loan))),
                 None => self.poll_idle(cx).map(|()| Ok(Pause::Idle)),
             },

@@ -14,12 +14,12 @@ use crate::{
 
 /// Attaches a client that connects with this query, and returns the client, the hub and the
 /// attachment.
-fn attach(query: &str) -> (DuplexStream, Arc<Hub>, Attachment<DuplexStream>) {
+fn attach(query: &str) -> (DuplexStream, Arc<Hub>, SessionSocket<DuplexStream>) {
     let (feed, negotiation) = connect(query);
     let hub = Arc::clone(feed.hub());
     let (client, server) = tokio::io::duplex(4096);
     let socket = Socket::new(server, Bytes::new(), crate::server::Reader::new(1024));
-    (client, hub, Attachment::new(socket, feed, &negotiation, &path()))
+    (client, hub, SessionSocket::new(socket, feed, &negotiation, &path()))
 }
 
 /// Returns the recorded reason why a client is gone, after it sent `bytes` and closed its side.

@@ -17,13 +17,13 @@ use crate::{
 };
 
 /// Carries out the requests of all gRPC calls.
-pub(super) struct Desk {
+pub(super) struct Dispatcher {
     pub(super) hub: Arc<Hub>,
     pub(super) front: Arc<dyn Front>,
     pub(super) tasks: Tasks,
 }
 
-impl Desk {
+impl Dispatcher {
     /// Returns true if the client of one of these subscriptions must not be read from yet. Messages
     /// that it sent to its last node may still be on their way.
     pub(super) fn is_taking_over<'a>(
