@@ -138,7 +138,7 @@ impl Settings {
             "pingTimeout": millis(self.ping_timeout),
             "maxPayload": MAX_PAYLOAD_BYTES,
         });
-        format!("{}{open}", packet::engine::OPEN)
+        format!("0{open}")
     }
 }
 
@@ -380,7 +380,7 @@ impl Endpoint {
             }
         }
         let left = std::mem::take(&mut *self.conns.lock());
-        left.into_values().for_each(|conn| conn.end(End::SentAway, Some(packet::engine::CLOSE)));
+        left.into_values().for_each(|conn| conn.end(End::SentAway, Some(packet::CLOSE)));
     }
 
     fn let_go(&self) {

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    packet::{Head, Kind, Sink},
+    packet::{self, Sink},
     retries::Retried,
 };
 use crate::{
@@ -41,7 +41,6 @@ const BUDGET: Budget = Budget { messages: 1_024, bytes: 256 << 10 };
 pub(super) struct Channel {
     pub(super) namespace: String,
     opened: Opened,
-    pub(super) head: Head,
     /// Whether the handler knows events. Otherwise a text is always a message, even if it looks like an
     /// event.
     pub(super) knows_events: bool,
@@ -57,11 +56,11 @@ pub(super) struct Channel {
     pub(super) retried: Retried,
 }
 
-/// A packet that no topic carries.
+/// A packet that no topic carries: an acknowledgement, or an event that asks for one.
 #[derive(Clone, Debug)]
 pub(super) struct Aside {
-    pub(super) kind: Kind,
-    pub(super) id: u64,
+    pub(super) is_event: bool,
+    pub(super) id: i64,
     pub(super) payload: Payload,
 }
 
@@ -86,7 +85,6 @@ impl Channel {
         greeting: Option<String>,
     ) -> Self {
         Self {
-            head: Head::new(&namespace),
             namespace,
             opened,
             knows_events,
@@ -142,7 +140,7 @@ impl Channel {
             return Err(Close::new(CloseCode::SlowConsumer, "too many acknowledgements wait"));
         }
         if let Some(greeting) = self.greeting.take() {
-            self.head.write("0", &greeting, sink);
+            sink.packet(packet::connect(&self.namespace, greeting));
         }
         let handled = self.handled();
         let mut batch = BATCH.take();
@@ -201,25 +199,17 @@ impl Channel {
     }
 
     fn write_entry(&self, entry: &Entry, offset: Option<&str>, sink: &mut dyn Sink) {
-        let is_event = self.knows_events;
-        let is_plain = entry.message().as_text().is_some_and(|text| !text.contains('\n'));
-        let end = match offset {
-            Some(offset) => [",\"", offset, "\"]"],
-            None => ["]", "", ""],
+        let encode = |entry: &Entry| {
+            packet::encode_shared(&Outline::read(entry.message(), self.knows_events))
         };
-        let [a, b, c] = end;
-        // Other messages have attachments, or a reader of their own.
-        if is_plain && entry.topic().private_session().is_none() {
-            let form = if is_event { form::SOCKET_IO_EVENT } else { form::SOCKET_IO_MESSAGE };
-            let json = entry.form(form, |entry| {
-                Bytes::from(Outline::read(entry.message(), is_event).json.into_owned())
-            });
-            let json = std::str::from_utf8(json).expect("JSON is a text");
-            self.head.write_with(Kind::Event, None, [json, a, b, c], &[], sink);
+        let shared = if entry.topic().private_session().is_some() {
+            &encode(entry) // There is no other reader to keep it for.
+        } else if self.knows_events {
+            entry.form(form::SOCKET_IO_EVENT, encode)
         } else {
-            let Outline { json, attachments } = Outline::read(entry.message(), is_event);
-            self.head.write_with(Kind::Event, None, [&json, a, b, c], &attachments, sink);
-        }
+            entry.form(form::SOCKET_IO_MESSAGE, encode)
+        };
+        packet::write_shared(&self.namespace, shared, offset, sink);
     }
 
     /// Writes the queued packets that come before this message, or all of them.
@@ -228,14 +218,12 @@ impl Channel {
         let is_due = |next: Seq| before.is_none_or(|id| id.origin == own && id.seq >= next);
         while let Some((_, aside)) = self.asides.pop_front_if(|(next, _)| is_due(*next)) {
             self.aside_bytes -= aside.cost();
-            let Aside { kind, id, payload: Payload { json, attachments } } = aside;
-            self.head.write_with(kind, Some(id), [&json, "", "", ""], &attachments, sink);
+            sink.packet(if aside.is_event {
+                packet::event(&self.namespace, aside.payload, Some(aside.id))
+            } else {
+                packet::acknowledgement(&self.namespace, aside.payload, aside.id)
+            });
         }
-    }
-
-    /// Writes that the node has disconnected the client from the namespace.
-    pub(super) fn write_end(&self, sink: &mut dyn Sink) {
-        self.head.write("1", "", sink);
     }
 
     /// Returns a mark after everything that was written, unless one is under way or nothing is new.

@@ -22,8 +22,11 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
+use socketioxide_core::{
+    packet::{Packet, PacketData},
+    parser::ParserState,
+};
 use tokio::sync::oneshot;
 use tracing::debug;
 
@@ -31,14 +34,14 @@ use super::{
     Endpoint, Settings,
     channel::{Aside, Channel},
     connect::path_of,
-    packet::{Incoming, Kind, Malformed, Packet, Sink, engine},
+    packet::{self, EnginePacket, Malformed, Sink},
     polling::Answered,
 };
 use crate::{
     connection::ClientRequest,
-    hub::{Acknowledge, Call, Full, Payload, clock},
+    hub::{Acknowledge, Call, Emitted, Full, Payload, clock},
     id::{NodeId, SessionId},
-    proto::{AttachmentKey, Close, CloseCode, Detachment, Holder, Mark, wire::MAX_MESSAGE_BYTES},
+    proto::{AttachmentKey, Close, CloseCode, Detachment, Holder, Mark},
 };
 
 /// A connection of Engine.IO.
@@ -48,13 +51,10 @@ pub(super) struct Conn {
     pub(super) holder: Holder,
     pub(super) request: ClientRequest,
     pub(super) endpoint: Arc<Endpoint>,
-    /// What the client is sending. Posts that come at the same time wait here for each other.
-    pub(super) inbox: tokio::sync::Mutex<Inbox>,
+    /// The parser of posts. Posts that come at the same time wait here for each other.
+    pub(super) parser: tokio::sync::Mutex<ParserState>,
     pub(super) state: Mutex<State>,
 }
-
-/// The packet whose attachments are still to come.
-pub(super) type Inbox = Option<Packet>;
 
 /// What must be done before the client's next packet is handled.
 pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -64,7 +64,7 @@ pub(super) struct State {
     pub(super) carrier: Carrier,
     pub(super) channels: Vec<Channel>,
     /// Packets of Engine.IO that are to be written.
-    pub(super) out: VecDeque<Out>,
+    pub(super) out: VecDeque<EnginePacket>,
     pub(super) heart: Heart,
     /// When the connection ends unless the client has connected to a namespace.
     connect_by: Option<Instant>,
@@ -73,8 +73,8 @@ pub(super) struct State {
     /// The task that writes to the client.
     pub(super) writer: Option<Waker>,
     /// The events that the client is to acknowledge, by their numbers.
-    asked: BTreeMap<u64, oneshot::Sender<Payload>>,
-    last_asked: u64,
+    asked: BTreeMap<i64, oneshot::Sender<Payload>>,
+    last_asked: i64,
     /// What the last poll's answer contained.
     pub(super) marks: Vec<(AttachmentKey, Mark)>,
     /// That answer, until there is another poll.
@@ -94,13 +94,6 @@ pub(super) enum Carrier {
     Moved { to: NodeId, since: Instant },
     /// Not at all. `last` still answers one poll.
     Ended { last: Option<&'static str>, since: Instant },
-}
-
-/// A packet of Engine.IO that is to be written.
-#[derive(Debug)]
-pub(super) enum Out {
-    Text(String),
-    Bytes(Bytes),
 }
 
 /// The heartbeat of a connection: the node sends a ping, and the client answers.
@@ -169,8 +162,8 @@ impl Conn {
             marks: Vec::new(),
             answered: None,
         };
-        let (inbox, state) = (tokio::sync::Mutex::default(), Mutex::new(state));
-        Arc::new(Self { sid, holder, request, endpoint, inbox, state })
+        let parser = tokio::sync::Mutex::default();
+        Arc::new(Self { sid, holder, request, endpoint, parser, state: Mutex::new(state) })
     }
 
     /// Handles a packet of the client. What this returns must be awaited before the next packet.
@@ -180,104 +173,95 @@ impl Conn {
     /// [`End`]: the connection must end.
     pub(super) fn receive(
         self: &Arc<Self>,
-        inbox: &mut Inbox,
-        incoming: Incoming,
+        parser: &ParserState,
+        incoming: EnginePacket,
     ) -> Result<Option<Work>, End> {
-        let is_echo = self.endpoint.settings.is_echo;
+        let settings = &self.endpoint.settings;
         match incoming {
-            Incoming::Close => return Err(End::Left),
-            Incoming::Pong => {
-                self.state.lock().heart.answer(clock::now() + self.endpoint.settings.ping_interval);
+            EnginePacket::Close => return Err(End::Left),
+            EnginePacket::Pong => {
+                self.state.lock().heart.answer(clock::now() + settings.ping_interval)
             }
-            Incoming::Nothing => {}
-            Incoming::Text(text) if is_echo => {
-                self.send(Out::Text(format!("{}{text}", engine::MESSAGE)));
+            EnginePacket::Message(_) | EnginePacket::Binary(_) if settings.is_echo => {
+                self.send(incoming)
             }
-            Incoming::Bytes(bytes) if is_echo => self.send(Out::Bytes(bytes)),
-            Incoming::Text(_) if inbox.is_some() => return Err(End::Malformed),
-            Incoming::Text(text) => return self.complete(inbox, text.parse()?),
-            Incoming::Bytes(bytes) => {
-                let mut packet = inbox.take().ok_or(End::Malformed)?;
-                packet.missing -= 1;
-                packet.attachments.push(bytes);
-                if packet.attachments.iter().map(Bytes::len).sum::<usize>() > MAX_MESSAGE_BYTES {
-                    return Err(End::Malformed);
+            _ => {
+                if let Some(packet) = packet::decode(&packet::LIMITS, parser, incoming)? {
+                    return self.handle(packet);
                 }
-                return self.complete(inbox, packet);
             }
         }
         Ok(None)
     }
 
-    /// Handles a packet of Socket.IO once all of its attachments are there.
-    fn complete(self: &Arc<Self>, inbox: &mut Inbox, packet: Packet) -> Result<Option<Work>, End> {
-        if packet.missing > 0 {
-            *inbox = Some(packet);
-            return Ok(None);
-        }
-        match packet.kind {
-            Kind::Connect => {
-                let conn = Arc::clone(self);
-                let connect = async move { conn.connect(packet.namespace, packet.json).await };
-                return Ok(Some(Box::pin(connect)));
+    /// Handles a packet of Socket.IO.
+    fn handle(self: &Arc<Self>, packet: Packet) -> Result<Option<Work>, End> {
+        let namespace = packet.ns.to_string();
+        match packet.inner {
+            PacketData::Connect(auth) => {
+                let auth = packet::read_object(auth)?;
+                return Ok(Some(Box::pin(Arc::clone(self).connect(namespace, auth))));
             }
-            Kind::Disconnect => {
-                if let Some(channel) = self.state.lock().remove(&packet.namespace) {
+            PacketData::Disconnect => {
+                if let Some(channel) = self.state.lock().remove(&namespace) {
                     channel.close();
                 }
             }
-            Kind::Event => return self.emit(packet),
-            Kind::Acknowledgement => {
-                let Packet { id, json, attachments, .. } = packet;
-                let asked = id.and_then(|id| self.state.lock().asked.remove(&id));
-                // The caller may have stopped waiting.
-                let _ = asked.map(|asked| asked.send(Payload { json, attachments }));
+            PacketData::Event(value, id) | PacketData::BinaryEvent(value, id) => {
+                return Ok(self.emit(namespace, packet::read_event(value)?, id));
             }
+            PacketData::EventAck(value, id) | PacketData::BinaryAck(value, id) => {
+                let payload = packet::read_array(value)?;
+                if let Some(asked) = self.state.lock().asked.remove(&id) {
+                    let _ = asked.send(payload); // The caller may have stopped waiting.
+                }
+            }
+            PacketData::ConnectError(_) => return Err(End::Malformed),
         }
         Ok(None)
     }
 
     /// Passes an event to the namespace's handler. An event for a namespace that the client is not
     /// connected to has no effect, as it may have crossed a disconnect.
-    fn emit(self: &Arc<Self>, packet: Packet) -> Result<Option<Work>, End> {
-        let found = {
-            let state = self.state.lock();
-            let channel = state.channels.iter().find(|it| it.namespace == packet.namespace);
-            channel.map(|channel| (Arc::clone(channel.mailbox()), channel.session()))
-        };
-        let (id, namespace) = (packet.id, packet.namespace.clone());
-        let mut event = packet.into_event()?;
-        let Some((mailbox, session)) = found else { return Ok(None) };
-        let path = path_of(&namespace).ok();
-        let front = &self.endpoint.front;
-        if let Some(push) = path.and_then(|path| front.to_push(path.as_str(), &event)) {
+    fn emit(
+        self: &Arc<Self>,
+        namespace: String,
+        mut event: Emitted,
+        id: Option<i64>,
+    ) -> Option<Work> {
+        let mut state = self.state.lock();
+        let channel = state.channel_in(&namespace)?;
+        let mailbox = Arc::clone(channel.mailbox());
+        let session = channel.session();
+        drop(state);
+        if let Some(push) = self.endpoint.front.to_push(path_of(&namespace).ok()?.as_str(), &event)
+        {
             let conn = Arc::clone(self);
-            return Ok(Some(Box::pin(async move { conn.push_event(session, push, id).await })));
+            return Some(Box::pin(async move { conn.push_event(session, push, id).await }));
         }
         event.acknowledge = id.map(|id| self.acknowledge(namespace, id));
-        let call = Call::Event(event);
-        // What the client sent to its last node may still be on its way.
-        if self.endpoint.hub.look(|core| core.is_taking_over(session)) {
-            let endpoint = Arc::clone(&self.endpoint);
-            return Ok(Some(Box::pin(async move {
-                endpoint.wait_until(|core| !core.is_taking_over(session)).await;
-                poll_fn(|cx| mailbox.poll_room(cx)).await;
-                mailbox.post(call);
-            })));
+        let mut call = Call::Event(event);
+        // During a takeover, what the client sent to its last node may still be on its way.
+        if !self.endpoint.hub.look(|core| core.is_taking_over(session)) {
+            match mailbox.try_post(call) {
+                Ok(()) => return None,
+                Err(Full(refused)) => call = refused,
+            }
         }
-        let Err(Full(call)) = mailbox.try_post(call) else { return Ok(None) };
-        Ok(Some(Box::pin(async move {
+        let endpoint = Arc::clone(&self.endpoint);
+        Some(Box::pin(async move {
+            endpoint.wait_until(|core| !core.is_taking_over(session)).await;
             poll_fn(|cx| mailbox.poll_room(cx)).await;
             mailbox.post(call);
-        })))
+        }))
     }
 
     /// Returns the function by which a handler acknowledges an event.
-    fn acknowledge(self: &Arc<Self>, namespace: String, id: u64) -> Acknowledge {
+    fn acknowledge(self: &Arc<Self>, namespace: String, id: i64) -> Acknowledge {
         let conn = Arc::downgrade(self);
         Box::new(move |payload| {
             if let Some(conn) = conn.upgrade() {
-                conn.push(&namespace, Aside { kind: Kind::Acknowledgement, id, payload });
+                conn.push(&namespace, Aside { is_event: false, id, payload });
             }
         })
     }
@@ -311,7 +295,7 @@ impl Conn {
         }
         let id = state.last_asked;
         let channel = state.channels.iter_mut().find(|it| it.session() == session)?;
-        channel.push(Aside { kind: Kind::Event, id, payload });
+        channel.push(Aside { is_event: true, id, payload });
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
         state.last_asked += 1;
@@ -320,7 +304,7 @@ impl Conn {
     }
 
     /// Queues a packet of Engine.IO, unless the client fetches none of them.
-    pub(super) fn send(&self, out: Out) {
+    pub(super) fn send(&self, out: EnginePacket) {
         let mut state = self.state.lock();
         if state.out.len() < Self::MAX_OUT {
             state.out.push_back(out);
@@ -344,11 +328,9 @@ impl Conn {
         while sink.has_room()
             && let Some(packet) = out.pop_front()
         {
-            match packet {
-                Out::Text(text) => sink.text(&[&text]),
-                Out::Bytes(bytes) => sink.bytes(&bytes),
-            }
+            sink.engine_packet(packet);
         }
+        out.shrink_to_fit(); // An idle client needs no memory between two pings.
         let mut has_more = !out.is_empty();
         let mut at = 0;
         while at < channels.len() {
@@ -363,8 +345,7 @@ impl Conn {
                     if is_for_all(&close) {
                         return Err(End::SentAway);
                     }
-                    let channel = channels.remove(at);
-                    channel.write_end(sink);
+                    sink.packet(Packet::disconnect(channels.remove(at).namespace));
                     continue;
                 }
             }
@@ -404,6 +385,10 @@ impl State {
         self.wake();
     }
 
+    pub(super) fn channel_in(&mut self, namespace: &str) -> Option<&mut Channel> {
+        self.channels.iter_mut().find(|channel| channel.namespace == namespace)
+    }
+
     fn remove(&mut self, namespace: &str) -> Option<Channel> {
         let at = self.channels.iter().position(|it| it.namespace == namespace)?;
         Some(self.channels.remove(at))
@@ -432,7 +417,7 @@ impl State {
                 self.heart.due = now + settings.ping_timeout;
                 break;
             }
-            self.out.push_back(Out::Text(engine::PING.to_owned()));
+            self.out.push_back(EnginePacket::Ping);
             self.heart.is_waiting = true;
             self.heart.due += settings.ping_timeout;
         }

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::{
     channel::Channel,
-    conn::{Carrier, Conn, End, Out},
-    packet::Head,
+    conn::{Carrier, Conn, End},
+    packet,
 };
 use crate::{
     hub::{Call, Handshake, Rejection},
@@ -115,14 +115,8 @@ impl Conn {
         }
         match self.try_connect(&namespace, auth).await {
             Ok(()) => {}
-            Err(Denied::Elsewhere) => self.end(End::SentAway, Some("1")),
-            Err(Denied::Rejected(Rejection { message, data })) => {
-                let mut answer = json!({ "message": message });
-                if let Some(data) = data {
-                    answer["data"] = data;
-                }
-                self.send(Out::Text(Head::new(&namespace).packet("4", &answer.to_string())));
-            }
+            Err(Denied::Elsewhere) => self.end(End::SentAway, Some(packet::CLOSE)),
+            Err(Denied::Rejected(rejection)) => self.send(packet::refusal(&namespace, rejection)),
         }
     }
 
@@ -134,7 +128,6 @@ impl Conn {
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
             return Err(Rejection::new("too many namespaces on one connection").into());
         }
-        let auth = if auth.is_empty() { "{}".to_owned() } else { auth };
         let had: Had = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
         let (principal, request) = (self.holder.principal.clone(), self.request.clone());

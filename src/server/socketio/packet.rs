@@ -1,257 +1,247 @@
-//! The packets of Engine.IO 4 and Socket.IO 5.
+//! The packets of Engine.IO 4 and Socket.IO 5, read and written with the codecs of socketioxide.
 //!
-//! A packet of Engine.IO is a digit and a payload, or bytes. A packet of Socket.IO is the payload of a
-//! message: a digit, the number of attachments, the namespace, the id of an acknowledgement, and JSON. Its
-//! attachments follow as packets of bytes.
+//! A packet of Socket.IO is the text of an Engine.IO message. Its attachments follow as binary packets.
+//!
+//! The codecs do not look at a packet's JSON, so this module checks it. They cannot write three kinds of packets:
+//!
+//! - The event of a topic is encoded once for all readers, and each reader adds its own namespace and offset.
+//! - A refusal may have `data` next to its message.
+//! - The `sid` in the first packet names a node, and is longer than the 16 characters that the codec allows.
 
-use std::str::FromStr;
+use std::time::Duration;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::Bytes;
-use thiserror::Error;
+use bytes::{Buf, BufMut, Bytes};
+use engineioxide_core::{ProtocolVersion, Str};
+use serde_json::json;
+use socketioxide_core::{
+    Value,
+    packet::Packet,
+    parser::{Parse, ParseConfig, ParseError, ParserState},
+};
+use socketioxide_parser_common::CommonParser;
 
-use crate::hub::{Emitted, Payload, is_reserved, split};
+use crate::{
+    hub::{Emitted, Outline, Payload, Rejection, is_reserved, split},
+    proto::wire::MAX_MESSAGE_BYTES,
+};
 
-/// The first characters of packets of Engine.IO.
-pub(super) mod engine {
-    pub(in crate::server) const OPEN: &str = "0";
-    pub(in crate::server) const CLOSE: &str = "1";
-    pub(in crate::server) const PING: &str = "2";
-    pub(in crate::server) const PONG: &str = "3";
-    pub(in crate::server) const MESSAGE: &str = "4";
-    pub(in crate::server) const UPGRADE: &str = "5";
-    pub(in crate::server) const NOOP: &str = "6";
+pub(crate) use engineioxide_core::Packet as EnginePacket;
+
+/// The answer to a poll that closes the connection.
+pub(super) const CLOSE: &str = "1";
+
+/// The answer to a poll that only ends the poll.
+pub(super) const NOOP: &str = "6";
+
+/// The character between two packets of a poll or a post.
+pub(super) const SEPARATOR: char = '\x1e';
+
+/// The limits for the attachments of a client's packet. Beyond them, the connection ends.
+pub(super) const LIMITS: ParseConfig = ParseConfig {
+    max_incoming_binaries: 64,
+    max_incoming_binary_buf_size: MAX_MESSAGE_BYTES,
+    packet_completion_timeout: Duration::MAX, // The heartbeat ends a silent connection.
+};
+
+/// The client has sent an invalid packet. Its connection ends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Malformed;
+
+/// Reads a packet of Engine.IO from its text.
+pub(crate) fn parse(text: &str) -> Result<EnginePacket, Malformed> {
+    EnginePacket::parse(ProtocolVersion::V4, Str::copy_from_slice(text)).map_err(|_| Malformed)
 }
 
-/// The byte between two packets of a poll.
-const SEPARATOR: u8 = 0x1e;
-
-/// The most attachments of one packet.
-const MAX_ATTACHMENTS: usize = 64;
-
-/// What a client may send in a packet of Engine.IO.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Incoming {
-    Close,
-    Pong,
-    Text(String),
-    Bytes(Bytes),
-    /// A packet that asks for nothing once the client is connected.
-    Nothing,
-}
-
-impl Incoming {
-    /// Reads a packet that is text.
-    pub(super) fn read(text: &str) -> Result<Self, Malformed> {
-        let kind = text.get(..1).ok_or(Malformed)?;
-        Ok(match kind {
-            engine::CLOSE => Self::Close,
-            engine::PONG => Self::Pong,
-            engine::MESSAGE => Self::Text(text[1..].to_owned()),
-            engine::PING | engine::UPGRADE | engine::NOOP => Self::Nothing,
-            _ => return Err(Malformed),
-        })
+/// Returns the packet of Socket.IO that `incoming` completes, if any. `parser` keeps an incomplete one.
+pub(crate) fn decode(
+    limits: &ParseConfig,
+    parser: &ParserState,
+    incoming: EnginePacket,
+) -> Result<Option<Packet>, Malformed> {
+    let decoded = match incoming {
+        EnginePacket::Message(text) => CommonParser.decode_str(limits, parser, text),
+        EnginePacket::Binary(bytes) => CommonParser.decode_bin(limits, parser, bytes),
+        _ => return Ok(None),
+    };
+    match decoded {
+        Ok(packet) => Ok(Some(packet)),
+        Err(ParseError::NeedsMoreBinaryData) => Ok(None),
+        Err(_) => Err(Malformed),
     }
+}
 
-    /// Reads the packets of a post.
-    pub(super) fn read_all(body: &str) -> Result<Vec<Self>, Malformed> {
-        let packets = body.split(char::from(SEPARATOR)).map(|text| match text.strip_prefix('b') {
-            Some(encoded) => {
-                STANDARD.decode(encoded).map(|it| Self::Bytes(it.into())).map_err(|_| Malformed)
-            }
-            None => Self::read(text),
-        });
-        packets.collect()
+/// Reads the JSON object of a connect packet, which may be left out.
+pub(crate) fn read_object(value: Option<Value>) -> Result<String, Malformed> {
+    match value {
+        None => Ok("{}".to_owned()),
+        Some(Value::Str(json, _)) if json.starts_with('{') => Ok(json.into()),
+        Some(_) => Err(Malformed),
     }
 }
 
-/// A place to write packets to.
-pub(super) trait Sink {
-    /// Writes a packet that is text, from its parts.
+/// Reads the JSON array of a packet, with its attachments.
+pub(crate) fn read_array(value: Value) -> Result<Payload, Malformed> {
+    match value {
+        Value::Str(json, attachments) if json.starts_with('[') => {
+            Ok(Payload { json: json.into(), attachments: attachments.unwrap_or_default().into() })
+        }
+        _ => Err(Malformed),
+    }
+}
+
+/// Reads the name and the arguments of an event.
+pub(crate) fn read_event(value: Value) -> Result<Emitted, Malformed> {
+    let Payload { json, attachments } = read_array(value)?;
+    let (name, json) = split(&json).filter(|(name, _)| !is_reserved(name)).ok_or(Malformed)?;
+    Ok(Emitted { name, payload: Payload { json, attachments }, acknowledge: None })
+}
+
+/// Returns the request to connect to a namespace, or its answer.
+pub(crate) fn connect(namespace: &str, json: String) -> Packet {
+    Packet::connect(namespace.to_owned(), Some(Value::Str(json.into(), None)))
+}
+
+/// Returns an event, whose name is the first element of `payload`. With an `id`, it asks for an acknowledgement.
+pub(crate) fn event(namespace: &str, payload: Payload, id: Option<i64>) -> Packet {
+    let mut packet = Packet::event(namespace.to_owned(), to_value(payload));
+    if let Some(id) = id {
+        packet.inner.set_ack_id(id);
+    }
+    packet
+}
+
+/// Returns the acknowledgement of the event `id`.
+pub(crate) fn acknowledgement(namespace: &str, payload: Payload, id: i64) -> Packet {
+    Packet::ack(namespace.to_owned(), to_value(payload), id)
+}
+
+fn to_value(payload: Payload) -> Value {
+    Value::Str(payload.json.into(), Some(payload.attachments.into()))
+}
+
+/// Returns the packet that refuses a client's request to connect.
+pub(super) fn refusal(namespace: &str, Rejection { message, data }: Rejection) -> EnginePacket {
+    let mut error = json!({ "message": message });
+    if let Some(data) = data {
+        error["data"] = data;
+    }
+    let [namespace, comma] = prefix(namespace);
+    EnginePacket::Message(format!("4{namespace}{comma}{error}").into())
+}
+
+/// Returns the texts by which a packet names its namespace.
+fn prefix(namespace: &str) -> [&str; 2] {
+    if namespace == "/" { ["", ""] } else { [namespace, ","] }
+}
+
+/// Encodes the part of an event that all readers share: its JSON and then its attachments, each behind its length.
+pub(super) fn encode_shared(Outline { json, attachments }: &Outline<'_>) -> Bytes {
+    let parts = [json.as_bytes()].into_iter().chain(attachments.iter().map(|it| &it[..]));
+    let mut shared = Vec::with_capacity(parts.clone().map(|it| size_of::<u64>() + it.len()).sum());
+    for part in parts {
+        shared.put_u64(part.len() as u64);
+        shared.put_slice(part);
+    }
+    shared.into()
+}
+
+/// Writes an event from [`encode_shared`] for one reader, with the reader's offset as its last argument.
+pub(super) fn write_shared(
+    namespace: &str,
+    mut shared: &[u8],
+    offset: Option<&str>,
+    sink: &mut dyn Sink,
+) {
+    let mut parts = std::iter::from_fn(move || {
+        let len = shared.try_get_u64().ok()? as usize;
+        shared.split_off(..len)
+    });
+    let json = parts.next().and_then(|json| str::from_utf8(json).ok());
+    let json = json.expect("a shared event begins with its JSON");
+    let kind = match parts.clone().count() {
+        0 => "42",
+        attachments => &format!("45{attachments}-"),
+    };
+    let [namespace, comma] = prefix(namespace);
+    match offset {
+        Some(offset) => sink.text(&[kind, namespace, comma, json, ",\"", offset, "\"]"]),
+        None => sink.text(&[kind, namespace, comma, json, "]"]),
+    }
+    parts.for_each(|attachment| sink.bytes(attachment));
+}
+
+/// A WebSocket or the answer to a poll, to which packets are written.
+pub(crate) trait Sink {
+    /// Writes a text packet that consists of these parts.
     fn text(&mut self, parts: &[&str]);
 
-    /// Writes a packet of bytes.
-    fn bytes(&mut self, bytes: &Bytes);
+    /// Writes a binary packet.
+    fn bytes(&mut self, bytes: &[u8]);
 
     /// Returns whether another packet may be written.
     fn has_room(&self) -> bool;
-}
 
-/// The packets that answer a poll.
-#[derive(Debug, Default)]
-pub(super) struct PolledPackets(Vec<u8>);
-
-impl PolledPackets {
-    /// No further packet is written once the answer has this many bytes.
-    const ENOUGH_BYTES: usize = 256 << 10;
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn into_text(self) -> String {
-        String::from_utf8(self.0).expect("packets are texts")
-    }
-
-    fn begin(&mut self) {
-        if !self.0.is_empty() {
-            self.0.push(SEPARATOR);
+    /// Writes a packet of Engine.IO.
+    fn engine_packet(&mut self, packet: EnginePacket) {
+        match packet {
+            EnginePacket::Binary(bytes) => self.bytes(&bytes),
+            packet => self.text(&[&String::from(packet)]),
         }
     }
+
+    /// Writes a packet of Socket.IO, and its attachments.
+    fn packet(&mut self, packet: Packet) {
+        let Value::Str(text, attachments) = CommonParser.encode(packet) else {
+            unreachable!("the common parser writes text");
+        };
+        self.engine_packet(EnginePacket::Message(text));
+        attachments.iter().flatten().for_each(|attachment| self.bytes(attachment));
+    }
 }
 
-impl Sink for PolledPackets {
+/// No further packet is written once the answer to a poll has this many bytes.
+const POLL_BYTES: usize = 256 << 10;
+
+/// The answer to a poll.
+impl Sink for String {
     fn text(&mut self, parts: &[&str]) {
-        self.begin();
-        parts.iter().for_each(|part| self.0.extend_from_slice(part.as_bytes()));
+        if !self.is_empty() {
+            self.push(SEPARATOR);
+        }
+        self.extend(parts.iter().copied());
     }
 
-    fn bytes(&mut self, bytes: &Bytes) {
-        self.begin();
-        self.0.push(b'b');
-        self.0.extend_from_slice(STANDARD.encode(bytes).as_bytes());
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.text(&[&Self::from(EnginePacket::Binary(Bytes::copy_from_slice(bytes)))]);
     }
 
     fn has_room(&self) -> bool {
-        self.0.len() < Self::ENOUGH_BYTES
+        self.len() < POLL_BYTES
     }
 }
 
-/// The purpose of a packet of Socket.IO.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
-    Connect,
-    Disconnect,
-    Event,
-    Acknowledgement,
-}
-
-/// A packet of Socket.IO, perhaps without its attachments.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Packet {
-    pub(super) kind: Kind,
-    pub(super) namespace: String,
-    /// The number by which an event asks for an acknowledgement, or that is acknowledged.
-    pub(super) id: Option<u64>,
-    pub(super) json: String,
-    pub(super) attachments: Vec<Bytes>,
-    /// How many attachments are still to come.
-    pub(super) missing: usize,
-}
-
-impl FromStr for Packet {
-    type Err = Malformed;
-
-    fn from_str(text: &str) -> Result<Self, Malformed> {
-        let (kind, rest) = text.split_at_checked(1).ok_or(Malformed)?;
-        let (kind, is_binary) = match kind {
-            "0" => (Kind::Connect, false),
-            "1" => (Kind::Disconnect, false),
-            "2" => (Kind::Event, false),
-            "3" => (Kind::Acknowledgement, false),
-            "5" => (Kind::Event, true),
-            "6" => (Kind::Acknowledgement, true),
-            _ => return Err(Malformed),
-        };
-        let (missing, rest) = match is_binary {
-            true => {
-                let (missing, rest) = rest.split_once('-').ok_or(Malformed)?;
-                (missing.parse().map_err(|_| Malformed)?, rest)
-            }
-            false => (0, rest),
-        };
-        let (namespace, rest) = match rest.starts_with('/') {
-            true => rest.split_once(',').unwrap_or((rest, "")),
-            false => ("/", rest),
-        };
-        let digits = rest.find(|it: char| !it.is_ascii_digit()).unwrap_or(rest.len());
-        let (id, json) = rest.split_at(digits);
-        let id = (!id.is_empty()).then(|| id.parse()).transpose().map_err(|_| Malformed)?;
-        let (namespace, json) = (namespace.to_owned(), json.to_owned());
-        let packet = Self { kind, namespace, id, json, attachments: Vec::new(), missing };
-        packet.check()?;
-        Ok(packet)
+/// Returns the events in a post.
+#[cfg(any(test, fuzzing))]
+fn events_in(post: &str) -> Result<Vec<Emitted>, Malformed> {
+    use socketioxide_core::packet::PacketData::{BinaryEvent, Event};
+    let parser = ParserState::default();
+    let mut events = Vec::new();
+    for text in post.split(SEPARATOR) {
+        let packet = decode(&LIMITS, &parser, parse(text)?)?;
+        if let Some(Event(value, _) | BinaryEvent(value, _)) = packet.map(|it| it.inner) {
+            events.push(read_event(value)?);
+        }
     }
-}
-
-impl Packet {
-    fn check(&self) -> Result<(), Malformed> {
-        let is_valid = match self.kind {
-            Kind::Connect => self.json.is_empty() || self.json.starts_with('{'),
-            Kind::Disconnect => true,
-            Kind::Event => self.json.starts_with('['),
-            Kind::Acknowledgement => self.id.is_some() && self.json.starts_with('['),
-        };
-        (is_valid && self.missing <= MAX_ATTACHMENTS).then_some(()).ok_or(Malformed)
-    }
-
-    /// Returns the event without its acknowledgement.
-    pub(super) fn into_event(self) -> Result<Emitted, Malformed> {
-        let (name, json) = split(&self.json).ok_or(Malformed)?;
-        let payload = Payload { json, attachments: self.attachments };
-        let event = Emitted { name, payload, acknowledge: None };
-        (!is_reserved(&event.name)).then_some(event).ok_or(Malformed)
-    }
+    Ok(events)
 }
 
 /// Reads any text as a post. The arguments of each event that is accepted must be a list in JSON.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(post: &str) {
-    for incoming in Incoming::read_all(post).unwrap_or_default() {
-        if let Incoming::Text(text) = incoming
-            && let Ok(event) = text.parse().and_then(Packet::into_event)
-        {
-            serde_json::from_str::<Vec<serde::de::IgnoredAny>>(&event.payload.json)
-                .expect("it is a list");
-            drop((event.to_push(), event.into_message()));
-        }
-    }
-}
-
-/// The client has sent something that is no packet. Its connection ends.
-#[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
-#[error("invalid packet of Engine.IO or Socket.IO")]
-pub(super) struct Malformed;
-
-/// The beginning of the packets of a namespace, between the digit and the id of an acknowledgement.
-#[derive(Clone, Debug)]
-pub(super) struct Head(String);
-
-impl Head {
-    pub(super) fn new(namespace: &str) -> Self {
-        Self(if namespace == "/" { String::new() } else { format!("{namespace},") })
-    }
-
-    /// Returns a packet without attachments.
-    pub(super) fn packet(&self, kind: &str, json: &str) -> String {
-        [engine::MESSAGE, kind, &self.0, json].concat()
-    }
-
-    /// Writes a packet without attachments.
-    pub(super) fn write(&self, kind: &str, json: &str, sink: &mut dyn Sink) {
-        sink.text(&[engine::MESSAGE, kind, &self.0, json]);
-    }
-
-    /// Writes an event or an acknowledgement. The parts of `json` follow each other.
-    pub(super) fn write_with(
-        &self,
-        kind: Kind,
-        id: Option<u64>,
-        json: [&str; 4],
-        attachments: &[Bytes],
-        sink: &mut dyn Sink,
-    ) {
-        let id = id.map(|id| id.to_string()).unwrap_or_default();
-        let [a, b, c, d] = json;
-        if attachments.is_empty() {
-            let kind = if kind == Kind::Event { "2" } else { "3" };
-            sink.text(&[engine::MESSAGE, kind, &self.0, &id, a, b, c, d]);
-            return;
-        }
-        let kind = if kind == Kind::Event { '5' } else { '6' };
-        let kind = format!("{kind}{}-", attachments.len());
-        sink.text(&[engine::MESSAGE, &kind, &self.0, &id, a, b, c, d]);
-        attachments.iter().for_each(|attachment| sink.bytes(attachment));
+    for event in events_in(post).unwrap_or_default() {
+        serde_json::from_str::<Vec<serde::de::IgnoredAny>>(&event.payload.json)
+            .expect("it is a list");
+        drop((event.to_push(), event.into_message()));
     }
 }
 
@@ -259,59 +249,59 @@ impl Head {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<(Kind, String, Option<u64>, String, usize), Malformed> {
-        let packet: Packet = text.parse()?;
-        Ok((packet.kind, packet.namespace, packet.id, packet.json, packet.missing))
-    }
-
-    fn of(
-        kind: Kind,
-        namespace: &str,
-        id: Option<u64>,
-        json: &str,
-        missing: usize,
-    ) -> Result<(Kind, String, Option<u64>, String, usize), Malformed> {
-        Ok((kind, namespace.to_owned(), id, json.to_owned(), missing))
-    }
-
     #[test]
-    fn packets_of_socket_io_are_read() {
-        assert_eq!(read("0"), of(Kind::Connect, "/", None, "", 0));
-        assert_eq!(read("0/a"), of(Kind::Connect, "/a", None, "", 0));
-        assert_eq!(read("0/a,{\"b\":1}"), of(Kind::Connect, "/a", None, "{\"b\":1}", 0));
-        assert_eq!(read("1/a,"), of(Kind::Disconnect, "/a", None, "", 0));
-        assert_eq!(read("2/a,12[\"b\"]"), of(Kind::Event, "/a", Some(12), "[\"b\"]", 0));
-        assert_eq!(read("31[]"), of(Kind::Acknowledgement, "/", Some(1), "[]", 0));
-        assert_eq!(read("52-/a,[\"b\"]"), of(Kind::Event, "/a", None, "[\"b\"]", 2));
+    fn invalid_packets_are_refused() {
+        for wrong in ["", "abc", "6\u{1e}", "b~", "\u{e9}", "bAQ==", "451-[\"a\"]\u{1e}40"] {
+            assert!(events_in(wrong).is_err(), "{wrong}");
+        }
         for wrong in
             ["", "abc", "4", "9", "2{}", "2", "2abc[\"a\"]", "3[]", "5[\"a\"]", "565-[\"a\"]"]
         {
-            assert_eq!(read(wrong), Err(Malformed), "{wrong}");
+            assert!(events_in(&format!("4{wrong}")).is_err(), "{wrong}");
         }
-        assert_eq!(read(&format!("2{}[\"a\"]", u128::MAX)), Err(Malformed));
+        assert_eq!(read_object(Some(Value::Str("[]".into(), None))), Err(Malformed));
+        assert_eq!(read_array(Value::Str("{}".into(), None)), Err(Malformed));
+    }
+
+    #[test]
+    fn the_size_of_attachments_is_limited() {
+        for (len, is_valid) in [(MAX_MESSAGE_BYTES - 1, true), (MAX_MESSAGE_BYTES, false)] {
+            let mut post = "452-[\"a\"]\u{1e}bAQ==".to_owned();
+            Sink::bytes(&mut post, &vec![0; len]);
+            assert_eq!(events_in(&post).is_ok(), is_valid);
+        }
     }
 
     #[test]
     fn an_event_has_a_name_that_is_not_reserved() {
-        let event = |text: &str| text.parse::<Packet>().unwrap().into_event();
-        assert_eq!(event("2[\"a\",1]").unwrap().payload.json, "[1]");
-        for wrong in ["2[]", "2[{}]", "2[\"disconnect\"]", "2[\"a\""] {
-            assert!(event(wrong).is_err(), "{wrong}");
+        assert_eq!(events_in("42/a,12[\"a\",1]").unwrap()[0].payload.json, "[1]");
+        for wrong in ["42[]", "42[{}]", "42[\"disconnect\"]", "42[\"a\""] {
+            assert!(events_in(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_shared_event_is_written_as_the_codec_writes_it() {
+        for attachments in [vec![], vec![Bytes::new(), Bytes::from_static(&[1, 2])]] {
+            let outline = Outline { json: "[\"a\"".into(), attachments: attachments.clone() };
+            for (namespace, offset, json) in
+                [("/", None, "[\"a\"]"), ("/b", Some("c"), "[\"a\",\"c\"]")]
+            {
+                let mut ours = String::new();
+                write_shared(namespace, &encode_shared(&outline), offset, &mut ours);
+                let payload = Payload { json: json.to_owned(), attachments: attachments.clone() };
+                let mut expected = String::new();
+                expected.packet(event(namespace, payload, None));
+                assert_eq!(ours, expected);
+            }
         }
     }
 
     #[test]
     fn the_packets_of_a_poll_are_separated() {
-        let mut packets = PolledPackets::default();
-        packets.text(&["4", "hello"]);
-        packets.bytes(&Bytes::from_static(&[1, 2, 3, 4]));
-        let text = packets.into_text();
-        assert_eq!(text, "4hello\u{1e}bAQIDBA==");
-        let read = Incoming::read_all(&text).unwrap();
-        let bytes = Bytes::from_static(&[1, 2, 3, 4]);
-        assert_eq!(read, [Incoming::Text("hello".to_owned()), Incoming::Bytes(bytes)]);
-        for wrong in ["", "abc", "4a\u{1e}", "b~", "\u{e9}"] {
-            assert_eq!(Incoming::read_all(wrong), Err(Malformed), "{wrong}");
-        }
+        let mut answer = String::new();
+        answer.text(&["4", "hello"]);
+        Sink::bytes(&mut answer, &[1, 2, 3, 4]);
+        assert_eq!(answer, "4hello\u{1e}bAQIDBA==");
     }
 }

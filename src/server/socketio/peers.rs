@@ -16,8 +16,8 @@ use uuid::Uuid;
 use super::{
     Endpoint,
     channel::Aside,
-    conn::{Carrier, Conn, End, Out},
-    packet::{Kind, engine},
+    conn::{Carrier, Conn, End},
+    packet::EnginePacket,
     polling::{Refused, Turn},
 };
 use crate::{
@@ -106,7 +106,7 @@ pub(crate) struct MovedChannel {
     pub(super) asides: Vec<Carried>,
     /// The events that the client may send again, with the numbers of their acknowledgements.
     #[serde(default)]
-    pub(super) retried: Vec<(PushKey, u64)>,
+    pub(super) retried: Vec<(PushKey, i64)>,
 }
 
 /// A packet or an answer between nodes.
@@ -115,7 +115,7 @@ pub(crate) struct Carried {
     #[serde(default)]
     is_event: bool,
     #[serde(default)]
-    id: u64,
+    id: i64,
     json: String,
     /// The attachments as base64.
     #[serde(default)]
@@ -130,8 +130,8 @@ impl From<Payload> for Carried {
 }
 
 impl From<Aside> for Carried {
-    fn from(Aside { kind, id, payload }: Aside) -> Self {
-        Self { is_event: kind == Kind::Event, id, ..payload.into() }
+    fn from(Aside { is_event, id, payload }: Aside) -> Self {
+        Self { is_event, id, ..payload.into() }
     }
 }
 
@@ -144,8 +144,7 @@ impl From<Carried> for Payload {
 
 impl From<Carried> for Aside {
     fn from(carried: Carried) -> Self {
-        let kind = if carried.is_event { Kind::Event } else { Kind::Acknowledgement };
-        Self { kind, id: carried.id, payload: carried.into() }
+        Self { is_event: carried.is_event, id: carried.id, payload: carried.into() }
     }
 }
 
@@ -303,7 +302,7 @@ impl Endpoint {
     /// Handles a post that another node has received.
     async fn post_of_peer(self: &Arc<Self>, request: &ClientOf, body: String) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
-        if conn.inbox.try_lock().is_err() {
+        if conn.parser.try_lock().is_err() {
             return PeerAnswer::Busy;
         }
         let (sender, handled) = oneshot::channel();
@@ -332,11 +331,8 @@ impl Conn {
     /// Returns what another node needs to go on with this connection.
     fn hand_over(&self) -> Handover {
         let mut state = self.state.lock();
-        let out = std::mem::take(&mut state.out).into_iter().filter_map(|packet| match packet {
-            Out::Text(text) if text != engine::PING => Some(text),
-            _ => None,
-        });
-        let out = out.collect();
+        let out = state.out.drain(..).filter(|packet| matches!(packet, EnginePacket::Message(_)));
+        let out = out.map(String::from).collect();
         let channels = state.channels.iter_mut().map(|channel| MovedChannel {
             namespace: channel.namespace.clone(),
             session: channel.session(),

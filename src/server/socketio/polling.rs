@@ -7,9 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use socketioxide_core::parser::ParserState;
+
 use super::{
-    conn::{Carrier, Conn, End, Inbox, State},
-    packet::{Incoming, PolledPackets, Sink as _, engine},
+    conn::{Carrier, Conn, End, State},
+    packet::{self, Sink as _},
 };
 use crate::{
     hub::clock,
@@ -126,7 +128,7 @@ impl Conn {
         match &mut state.carrier {
             Carrier::Polled { is_parked: true } | Carrier::Probed { is_parked: true, .. } => {
                 drop(state);
-                self.end(End::Malformed, Some(engine::CLOSE));
+                self.end(End::Malformed, Some(packet::CLOSE));
                 return Err(Refused);
             }
             Carrier::Polled { is_parked } => *is_parked = true,
@@ -151,7 +153,7 @@ impl Conn {
         if !is_alive {
             self.end(End::Silent, None);
         }
-        let mut packets = PolledPackets::default();
+        let mut packets = String::new();
         let is_over = match self.state.lock().carrier {
             Carrier::Socket | Carrier::Moved { .. } => return Poll::Ready(Err(Refused)),
             Carrier::Ended { .. } => true,
@@ -163,7 +165,7 @@ impl Conn {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(end) => {
-                        self.end(end, Some(engine::CLOSE));
+                        self.end(end, Some(packet::CLOSE));
                         break;
                     }
                 }
@@ -178,7 +180,7 @@ impl Conn {
     ///
     /// [`Refused`]: the connection is over, does not poll, or ends because a packet is invalid.
     pub(super) async fn post(self: &Arc<Self>, body: &str) -> Result<(), Refused> {
-        let mut inbox = self.inbox.lock().await;
+        let parser = self.parser.lock().await;
         let is_alive = {
             let mut state = self.state.lock();
             if !matches!(state.carrier, Carrier::Polled { .. } | Carrier::Probed { .. }) {
@@ -191,25 +193,25 @@ impl Conn {
             self.end(End::Silent, None);
             return Err(Refused);
         }
-        let handled = self.receive_all(&mut inbox, body).await;
+        let handled = self.receive_all(&parser, body).await;
         self.state.lock().is_busy = false;
         match handled {
             Ok(()) => Ok(()),
             Err(End::Left) => {
-                self.end(End::Left, Some(engine::NOOP));
+                self.end(End::Left, Some(packet::NOOP));
                 Ok(())
             }
             Err(end) => {
                 let is_parked = self.state.lock().is_parked();
-                self.end(end, is_parked.then_some(engine::CLOSE));
+                self.end(end, is_parked.then_some(packet::CLOSE));
                 Err(Refused)
             }
         }
     }
 
-    async fn receive_all(self: &Arc<Self>, inbox: &mut Inbox, body: &str) -> Result<(), End> {
-        for packet in Incoming::read_all(body)? {
-            if let Some(work) = self.receive(inbox, packet)? {
+    async fn receive_all(self: &Arc<Self>, parser: &ParserState, body: &str) -> Result<(), End> {
+        for text in body.split(packet::SEPARATOR) {
+            if let Some(work) = self.receive(parser, packet::parse(text)?)? {
                 work.await;
             }
         }
@@ -249,7 +251,7 @@ impl Conn {
     ///
     /// [`Refused`]: the connection is not being upgraded.
     pub(super) async fn upgrade(&self, carrier: Carrier) -> Result<(), Refused> {
-        let _posted = self.inbox.lock().await; // What was posted comes before what the WebSocket carries.
+        let _posted = self.parser.lock().await; // What was posted comes before what the WebSocket carries.
         let mut state = self.state.lock();
         if !matches!(state.carrier, Carrier::Probed { .. }) {
             return Err(Refused);
@@ -288,19 +290,19 @@ impl State {
     }
 
     /// Returns the answer to a poll, once there is one.
-    fn answer(&mut self, packets: PolledPackets, now: Instant) -> Poll<Result<String, Refused>> {
+    fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
         let is_noop_due = match &mut self.carrier {
             Carrier::Ended { last, .. } => {
                 let last = last.take().map(str::to_owned);
-                let answer = if packets.is_empty() { last } else { Some(packets.into_text()) };
+                let answer = if packets.is_empty() { last } else { Some(packets) };
                 return Poll::Ready(answer.ok_or(Refused));
             }
             Carrier::Probed { noop_at, .. } => *noop_at <= now,
             _ => false,
         };
         let answer = match packets.is_empty() {
-            false => packets.into_text(),
-            true if is_noop_due => engine::NOOP.to_owned(),
+            false => packets,
+            true if is_noop_due => packet::NOOP.to_owned(),
             true => return Poll::Pending,
         };
         self.marks = self.mark(now);

@@ -15,7 +15,7 @@ use super::{
     LOOK_EVERY,
     channel::Channel,
     conn::Conn,
-    packet::{Kind, Sink},
+    packet::{self, Sink},
 };
 use crate::{
     hub::Payload,
@@ -32,7 +32,7 @@ pub(super) struct Retried(VecDeque<Sent>);
 struct Sent {
     key: PushKey,
     /// The number of the acknowledgement, until it is written.
-    id: Option<u64>,
+    id: Option<i64>,
     is_stored: bool,
     answer: Option<Payload>,
 }
@@ -42,13 +42,13 @@ impl Retried {
     const MAX: usize = 1_024;
 
     /// Records that the client waits for the acknowledgement of an event.
-    pub(super) fn expect(&mut self, key: &PushKey, id: u64, is_stored: bool) {
+    pub(super) fn expect(&mut self, key: &PushKey, id: i64, is_stored: bool) {
         let sent = self.of(key);
         (sent.id, sent.is_stored) = (Some(id), is_stored);
     }
 
     /// Returns the events that the client waits for, with the numbers of their acknowledgements.
-    pub(super) fn expected(&self) -> Vec<(PushKey, u64)> {
+    pub(super) fn expected(&self) -> Vec<(PushKey, i64)> {
         self.0.iter().filter_map(|sent| Some((sent.key.clone(), sent.id?))).collect()
     }
 
@@ -77,7 +77,7 @@ impl Retried {
     }
 
     /// Returns the next acknowledgement that can be written.
-    fn take_due(&mut self) -> Option<(u64, Payload)> {
+    fn take_due(&mut self) -> Option<(i64, Payload)> {
         let is_due = |it: &&mut Sent| it.id.is_some() && it.is_stored && it.answer.is_some();
         let sent = self.0.iter_mut().find(is_due)?;
         // The client may ask for it again.
@@ -110,7 +110,7 @@ fn is_open(core: &Core, session: SessionId, key: &PushKey) -> bool {
 
 impl Conn {
     /// Records that the client waits for the acknowledgements of events that another node has stored.
-    pub(super) fn expect(&self, session: SessionId, events: &[(PushKey, u64)]) {
+    pub(super) fn expect(&self, session: SessionId, events: &[(PushKey, i64)]) {
         let mut state = self.state.lock();
         let channel = state.channels.iter_mut().find(|channel| channel.session() == session);
         if let Some(channel) = channel {
@@ -123,7 +123,7 @@ impl Conn {
         &self,
         session: SessionId,
         (key, event): (String, Message),
-        id: Option<u64>,
+        id: Option<i64>,
     ) {
         loop {
             let pushed = {
@@ -143,7 +143,7 @@ impl Conn {
 }
 
 impl Channel {
-    fn push_event(&mut self, key: &str, event: &Message, id: Option<u64>) -> Push {
+    fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
         let (session, attachment) = (self.session(), self.key());
         let key = self.hub().with(|core, now| push_key(core, session, key, now));
         if let Some(id) = id {
@@ -205,9 +205,8 @@ impl Channel {
 
     /// Writes the acknowledgements of events that are stored and handled.
     pub(super) fn write_answers(&mut self, sink: &mut dyn Sink) {
-        while let Some((id, Payload { json, attachments })) = self.retried.take_due() {
-            let json = [&*json, "", "", ""];
-            self.head.write_with(Kind::Acknowledgement, Some(id), json, &attachments, sink);
+        while let Some((id, payload)) = self.retried.take_due() {
+            sink.packet(packet::acknowledgement(&self.namespace, payload, id));
         }
     }
 }
@@ -247,7 +246,7 @@ mod tests {
     fn few_events_are_remembered() {
         let mut retried = Retried::default();
         for id in 0..2_000 {
-            retried.expect(&PushKey::event(id, 1), id, false);
+            retried.expect(&PushKey::event(id, 1), id as i64, false);
         }
         assert_eq!(retried.0.len(), Retried::MAX);
         retried.0.iter_mut().for_each(|sent| sent.id = None);

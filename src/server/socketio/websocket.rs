@@ -11,13 +11,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use socketioxide_core::parser::ParserState;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{Span, debug};
 
 use super::{
     Endpoint,
-    conn::{Carrier, Conn, End, Inbox, Out, Work},
-    packet::{self, Sink, engine},
+    conn::{Carrier, Conn, End, Work},
+    packet::{self, EnginePacket, Sink},
     peers::{ClientOf, Handover, PeerAnswer, PeerQuestion},
     polling::Refused,
 };
@@ -101,7 +102,7 @@ impl Endpoint {
             return None; // Another WebSocket upgrades the connection, or has done so.
         }
         let probed = async {
-            expect(socket, "2probe").await?;
+            expect(socket, EnginePacket::PingUpgrade).await?;
             match owner {
                 None => self.find(request)?.probe()?,
                 Some(owner) => {
@@ -112,9 +113,9 @@ impl Endpoint {
             Ok::<_, Refused>(())
         };
         tokio::time::timeout(UPGRADE_PATIENCE, probed).await.ok()?.ok()?;
-        socket.text(&["3probe"]);
+        socket.engine_packet(EnginePacket::PongUpgrade);
         let upgraded = async {
-            expect(socket, engine::UPGRADE).await?;
+            expect(socket, EnginePacket::Upgrade).await?;
             match owner {
                 None => {
                     let conn = self.find(request)?;
@@ -153,7 +154,7 @@ impl Endpoint {
         self.wait_until(|core| core.replica().applied().get(owner) >= next).await;
         let conn = Conn::new(request.sid.clone(), Carrier::Socket, client, Arc::clone(self));
         self.insert(&conn);
-        out.into_iter().for_each(|text| conn.send(Out::Text(text)));
+        out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
         for channel in channels {
             let offset = channel.offset.as_deref().and_then(|it| Position::parse_token(it).ok());
             let path = super::path_of(&channel.namespace).map_err(|_| Refused)?;
@@ -180,18 +181,19 @@ impl Endpoint {
     }
 }
 
-/// Waits for the message `text`.
+/// Waits for a packet. Any other packet is an error.
 async fn expect<IO: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut Socket<IO>,
-    text: &str,
+    packet: EnginePacket,
 ) -> Result<(), Refused> {
+    let text = String::from(packet);
     loop {
         let incoming = poll_fn(|cx| match socket.poll_flush(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             _ => socket.poll_next(cx).map(Ok),
         });
         match incoming.await.map_err(|_| Refused)? {
-            Incoming::Message(message) if message.as_text() == Some(text) => return Ok(()),
+            Incoming::Message(message) if message.as_text() == Some(&text) => return Ok(()),
             Incoming::Ping(_) | Incoming::Pong(_) => {}
             _ => return Err(Refused),
         }
@@ -209,7 +211,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
         self.push(frame::text_of(parts));
     }
 
-    fn bytes(&mut self, bytes: &Bytes) {
+    fn bytes(&mut self, bytes: &[u8]) {
         self.push(frame::binary(bytes));
     }
 
@@ -222,7 +224,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
 struct Link<IO> {
     socket: Socket<IO>,
     conn: Arc<Conn>,
-    inbox: Inbox,
+    parser: ParserState,
     /// What must be done before the client is read from again.
     work: Option<Work>,
     signals: Arc<Signals>,
@@ -242,7 +244,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
         Self {
             socket,
             conn,
-            inbox: None,
+            parser: ParserState::default(),
             work: None,
             signals: Signals::new(),
             alarm: Alarm::new(now),
@@ -328,8 +330,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
             self.signals.set_reading(); // There may be more.
             let incoming = match incoming {
                 Incoming::Message(message) => match message.as_text() {
-                    Some(text) => packet::Incoming::read(text)?,
-                    None => packet::Incoming::Bytes(message.as_bytes().clone()),
+                    Some(text) => packet::parse(text)?,
+                    None => EnginePacket::Binary(message.as_bytes().clone()),
                 },
                 Incoming::Pong(payload) => {
                     if frame::pong_number(&payload) == Some(self.pings) {
@@ -345,7 +347,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
                     return Err(End::Silent);
                 }
             };
-            self.work = self.conn.receive(&mut self.inbox, incoming)?;
+            self.work = self.conn.receive(&self.parser, incoming)?;
         }
         cx.waker().wake_by_ref();
         Ok(())
