@@ -36,7 +36,7 @@ mod socket;
 
 use std::time::Duration;
 
-use crate::server::socketio::{Settings, Started};
+use crate::server::socketio::{ROOT, Settings, Started};
 
 pub use arguments::{Arguments, Binary, IntoArguments};
 pub use broadcast::Broadcast;
@@ -48,6 +48,7 @@ pub use socket::{AcknowledgeError, EmitError, RoomError, Socket};
 #[must_use = "pass it to `Builder::socket_io`"]
 pub struct SocketIo {
     pub(crate) settings: Settings,
+    /// The namespaces, each with the path of its route.
     pub(crate) namespaces: Vec<(String, Namespace)>,
 }
 
@@ -60,9 +61,10 @@ impl SocketIo {
     /// Adds a namespace, such as `/`, `/chat` or `/chat/{room}`. A segment `{name}` stands for any one segment.
     ///
     /// Clients of other transports can connect to the same path. The namespace `/` has the path `/socket.io`.
-    pub fn ns(mut self, name: &str, namespace: Namespace) -> Self {
-        let started = Started::clone(&self.settings.started);
-        self.namespaces.push((name.to_owned(), namespace.of(started)));
+    pub fn ns(mut self, name: &str, mut namespace: Namespace) -> Self {
+        namespace.started = Started::clone(&self.settings.started);
+        let path = if name == "/" { ROOT } else { name };
+        self.namespaces.push((path.to_owned(), namespace));
         self
     }
 

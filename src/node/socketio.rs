@@ -9,7 +9,7 @@ use super::{
 use crate::{
     app::{route::Route, topic::Topic},
     id::{InvalidTopicName, NodeId},
-    server::socketio::{Asking, Endpoint, PeerAnswer, PeerQuestion, Peers, ROOT, Started, path_of},
+    server::socketio::{Asking, Endpoint, PeerAnswer, PeerQuestion, Peers, Started, path_of},
     socketio::{Broadcast, SocketIo},
 };
 
@@ -20,9 +20,8 @@ impl Builder {
     /// `/chat/{room}` serves the namespace `/chat/lobby`. See [`socketio`](crate::socketio).
     pub fn socket_io(mut self, io: SocketIo) -> Self {
         let SocketIo { settings, namespaces } = io;
-        for (name, namespace) in namespaces {
-            let path = if name == "/" { ROOT } else { &name };
-            self.insert(path, Route::sessions(path, Arc::new(namespace)));
+        for (path, namespace) in namespaces {
+            self.insert(&path, Route::sessions(&path, Arc::new(namespace)));
         }
         self.admission.socket_io.settings = Some(settings);
         self

@@ -32,7 +32,6 @@ use tracing::Span;
 use uuid::Uuid;
 
 use self::{
-    channel::Channel,
     conn::{Carrier, Conn, End},
     peers::Carried,
     polling::Refused,
@@ -148,7 +147,7 @@ fn millis(duration: Duration) -> u64 {
 
 /// The Socket.IO server of a node.
 pub(crate) struct Endpoint {
-    settings: Arc<Settings>,
+    settings: Settings,
     hub: Arc<Hub>,
     front: Arc<dyn Front>,
     tasks: Tasks,
@@ -175,19 +174,14 @@ const ENDED_FOR: Duration = Duration::from_secs(5);
 /// How long a connection is known that has moved, so that late acknowledgements follow it.
 const MOVED_FOR: Duration = Duration::from_secs(60);
 
-/// How often to look again for what no news announces.
+/// How often to check a condition for which the hub wakes no task.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// How long to wait for anything that concerns a client's return.
+/// How long a returning client waits for each answer of its last node.
 const WAIT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a new client waits until its session is on other nodes.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(1);
-
-/// Returns the node that has a connection, as its secret says.
-fn owner(sid: &str) -> Option<NodeId> {
-    sid.get(..16)?.parse().ok()
-}
 
 impl Endpoint {
     fn start(
@@ -198,7 +192,7 @@ impl Endpoint {
         span: Span,
     ) -> Arc<Self> {
         let endpoint = Arc::new(Self {
-            settings: Arc::new(settings),
+            settings,
             hub,
             front,
             tasks,
@@ -236,14 +230,16 @@ impl Endpoint {
         }
         let sid = self.fresh_sid();
         let greeting = self.settings.greeting(&sid, true);
-        let carrier = Carrier::Polled { is_parked: false };
-        self.insert(&Conn::new(sid, carrier, client, Arc::clone(self)));
+        self.insert(&Conn::new(sid, Carrier::Polled, client, Arc::clone(self)));
         Some(greeting)
     }
 
     /// Answers a poll, on whichever node its connection is.
-    pub(in crate::server) async fn poll(&self, request: ClientOf) -> Result<String, Refused> {
-        match owner(&request.sid).filter(|owner| *owner != self.hub.id()) {
+    pub(in crate::server) async fn poll(
+        self: &Arc<Self>,
+        request: ClientOf,
+    ) -> Result<String, Refused> {
+        match self.remote_owner(&request) {
             None => self.find(&request)?.poll(request.turn_via(self.hub.id())).await,
             Some(owner) => self.poll_peer(owner, request).await,
         }
@@ -251,17 +247,19 @@ impl Endpoint {
 
     /// Handles a post, on whichever node its connection is.
     pub(in crate::server) async fn post(
-        self: &Arc<Self>,
+        &self,
         request: ClientOf,
         body: String,
     ) -> Result<(), Refused> {
-        if let Some(owner) = owner(&request.sid).filter(|owner| *owner != self.hub.id()) {
-            let post = || PeerQuestion::Post { request: request.clone(), body: body.clone() };
-            return self.ask_peer(owner, post).await.map(drop);
+        if let Some(owner) = self.remote_owner(&request) {
+            return self.ask_peer(owner, PeerQuestion::Post { request, body }).await.map(drop);
         }
-        let conn = self.find(&request)?;
+        self.spawn_post(self.find(&request)?, body).await
+    }
+
+    /// Handles a post in a task of its own, so that all packets are handled even if the caller stops waiting.
+    async fn spawn_post(&self, conn: Arc<Conn>, body: String) -> Result<(), Refused> {
         let (sender, handled) = oneshot::channel();
-        // The client may disconnect before all packets are handled.
         self.tasks.spawn(Span::current(), async move {
             let _ = sender.send(conn.post(&body).await);
         });
@@ -277,8 +275,7 @@ impl Endpoint {
         slot: Option<super::Slot>,
     ) -> Option<Opening> {
         let is_known = upgraded.as_ref().is_none_or(|request| {
-            owner(&request.sid).is_some_and(|owner| owner != self.hub.id())
-                || self.find(request).is_ok()
+            self.remote_owner(request).is_some() || self.find(request).is_ok()
         });
         is_known.then(|| Opening { endpoint: Arc::clone(self), upgraded, client, slot })
     }
@@ -297,7 +294,7 @@ impl Endpoint {
         let owner = |core: &Core| core.replica().session(session).map(|known| known.claim.node);
         let owner = self.hub.with(|core, _| owner(core)).filter(|owner| *owner != self.hub.id())?;
         let ask = |from, ticket| {
-            let payload = payload.clone().into();
+            let payload = payload.into();
             PeerQuestion::Ask { session, payload, from, ticket, patience: Some(patience) }
         };
         self.ask_for_answer(owner, ask).await.ok().map(Payload::from)
@@ -310,6 +307,11 @@ impl Endpoint {
     ) -> Result<oneshot::Receiver<Payload>, Refused> {
         let conn = self.by_session.lock().get(&session).and_then(Weak::upgrade);
         conn.and_then(|conn| conn.ask(session, payload)).ok_or(Refused)
+    }
+
+    /// Returns the node that has a connection, as its secret says, unless that is this node.
+    fn remote_owner(&self, request: &ClientOf) -> Option<NodeId> {
+        request.sid.get(..16)?.parse().ok().filter(|owner| *owner != self.hub.id())
     }
 
     /// Returns the connection that a request names, if it belongs to the client.
@@ -376,42 +378,25 @@ impl Endpoint {
             tokio::select! {
                 biased;
                 () = self.tasks.cancelled() => {}
-                () = due => self.let_go(),
+                () = due => self.expire(),
             }
         }
         let left = std::mem::take(&mut *self.conns.lock());
         left.into_values().for_each(|conn| conn.end(End::SentAway, Some(packet::CLOSE)));
     }
 
-    fn let_go(&self) {
+    /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.
+    fn expire(&self) {
         let now = clock::now();
         let conns: Vec<_> = self.conns.lock().values().cloned().collect();
         for conn in conns {
-            let mut state = conn.state.lock();
-            let mut left = Vec::new();
-            let stays = match state.carrier {
-                Carrier::Ended { since, .. } => now < since + ENDED_FOR,
-                Carrier::Moved { since, .. } => {
-                    let (over, rest): (Vec<_>, Vec<_>) =
-                        std::mem::take(&mut state.channels).into_iter().partition(Channel::is_over);
-                    state.channels = rest;
-                    left = over;
-                    now < since + MOVED_FOR
-                }
-                Carrier::Socket => true,
-                Carrier::Polled { .. } | Carrier::Probed { .. } => {
-                    let is_alive = state.beat(now, &self.settings);
-                    drop(state);
-                    if !is_alive {
-                        conn.end(End::Silent, None);
-                    }
-                    continue;
-                }
-            };
-            drop(state);
-            drop(left);
-            if !stays {
-                self.remove(&conn);
+            let carrier = conn.state.lock().carrier;
+            match carrier {
+                Carrier::Ended { since, .. } if now >= since + ENDED_FOR => self.remove(&conn),
+                Carrier::Moved { since, .. } if now >= since + MOVED_FOR => self.remove(&conn),
+                Carrier::Moved { .. } => conn.state.lock().channels.retain(|it| !it.is_over()),
+                Carrier::Polled | Carrier::Probed { .. } => _ = conn.check_alive(now),
+                Carrier::Ended { .. } | Carrier::Socket => {}
             }
         }
     }

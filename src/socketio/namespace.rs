@@ -47,7 +47,7 @@ pub struct Namespace {
     any: Option<Function<(Socket, Event), Handled>>,
     /// The events that end with a key.
     keyed: BTreeSet<String>,
-    started: Started,
+    pub(super) started: Started,
 }
 
 type Handled = Result<(), HandlerError>;
@@ -133,10 +133,6 @@ impl Namespace {
     {
         self.disconnected = Some(Box::new(move |(socket, reason)| Box::pin(part(socket, reason))));
         self
-    }
-
-    pub(super) fn of(self, started: Started) -> Self {
-        Self { started, ..self }
     }
 
     async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), Close> {

@@ -40,7 +40,7 @@ const BUDGET: Budget = Budget { messages: 1_024, bytes: 256 << 10 };
 #[derive(Debug)]
 pub(super) struct Channel {
     pub(super) namespace: String,
-    opened: Opened,
+    pub(super) opened: Opened,
     /// Whether the handler knows events. Otherwise a text is always a message, even if it looks like an
     /// event.
     pub(super) knows_events: bool,
@@ -258,11 +258,6 @@ impl Channel {
             hub.with(|core, now| core.close_from(attached.key, now));
         }
         hub.detach(attached.key, why);
-    }
-
-    /// Closes the session for good.
-    pub(super) fn close(self) {
-        self.hub().with(|core, now| core.close_from(self.key(), now));
     }
 
     pub(super) fn hub(&self) -> &Arc<Hub> {

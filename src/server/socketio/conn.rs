@@ -35,6 +35,7 @@ use super::{
     channel::{Aside, Channel},
     connect::path_of,
     packet::{self, EnginePacket, Malformed, Sink},
+    peers::PeerQuestion,
     polling::Answered,
 };
 use crate::{
@@ -70,6 +71,8 @@ pub(super) struct State {
     connect_by: Option<Instant>,
     /// True while a packet is handled. Meanwhile the client's pong cannot be read.
     pub(super) is_busy: bool,
+    /// True while a poll waits for its answer.
+    pub(super) is_parked: bool,
     /// The task that writes to the client.
     pub(super) writer: Option<Waker>,
     /// The events that the client is to acknowledge, by their numbers.
@@ -84,10 +87,10 @@ pub(super) struct State {
 /// How a connection reaches its client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Carrier {
-    /// By polls. `is_parked` is true while one waits.
-    Polled { is_parked: bool },
+    /// By polls.
+    Polled,
     /// By polls, while a WebSocket tries to take over. At `noop_at`, a waiting poll is answered.
-    Probed { is_parked: bool, noop_at: Instant, until: Instant },
+    Probed { noop_at: Instant, until: Instant },
     /// By a WebSocket.
     Socket,
     /// Not at all: another node has taken the connection over.
@@ -148,7 +151,7 @@ impl Conn {
         endpoint: Arc<Endpoint>,
     ) -> Arc<Self> {
         let now = clock::now();
-        let Settings { ping_interval, connect_timeout, .. } = *endpoint.settings;
+        let Settings { ping_interval, connect_timeout, .. } = endpoint.settings;
         let state = State {
             carrier,
             channels: Vec::new(),
@@ -156,6 +159,7 @@ impl Conn {
             heart: Heart { due: now + ping_interval, is_waiting: false },
             connect_by: (!endpoint.settings.is_echo).then(|| now + connect_timeout),
             is_busy: false,
+            is_parked: false,
             writer: None,
             asked: BTreeMap::new(),
             last_asked: 0,
@@ -204,7 +208,7 @@ impl Conn {
             }
             PacketData::Disconnect => {
                 if let Some(channel) = self.state.lock().remove(&namespace) {
-                    channel.close();
+                    channel.opened.close();
                 }
             }
             PacketData::Event(value, id) | PacketData::BinaryEvent(value, id) => {
@@ -272,16 +276,18 @@ impl Conn {
         let mut state = self.state.lock();
         if let Carrier::Moved { to, .. } = state.carrier {
             drop(state);
-            self.endpoint.push_to(to, &self.sid, namespace, aside);
+            let sid = self.sid.clone();
+            let namespace = namespace.to_owned();
+            self.endpoint
+                .tell_peer(to, PeerQuestion::Push { sid, namespace, packet: aside.into() });
             return true;
         }
-        let channel = state.channels.iter_mut().find(|it| it.namespace == namespace);
-        let is_there = channel.map(|channel| channel.push(aside)).is_some();
+        let is_there = state.channel_in(namespace).map(|channel| channel.push(aside)).is_some();
         state.wake();
         is_there
     }
 
-    /// Sends an event of which the client is to acknowledge the receipt. `None` if the client is not
+    /// Sends an event that the client must acknowledge. `None` if the client is not
     /// connected to the session's namespace, or has too many such events already.
     pub(super) fn ask(
         &self,
@@ -294,8 +300,7 @@ impl Conn {
             return None;
         }
         let id = state.last_asked;
-        let channel = state.channels.iter_mut().find(|it| it.session() == session)?;
-        channel.push(Aside { is_event: true, id, payload });
+        state.channel_of(session)?.push(Aside { is_event: true, id, payload });
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
         state.last_asked += 1;
@@ -363,6 +368,7 @@ impl Conn {
         debug!(?why, "connection of Socket.IO ended");
         state.carrier = Carrier::Ended { last, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
+        state.is_parked = false;
         state.asked.clear();
         state.wake();
         drop(state);
@@ -389,6 +395,10 @@ impl State {
         self.channels.iter_mut().find(|channel| channel.namespace == namespace)
     }
 
+    pub(super) fn channel_of(&mut self, session: SessionId) -> Option<&mut Channel> {
+        self.channels.iter_mut().find(|channel| channel.session() == session)
+    }
+
     fn remove(&mut self, namespace: &str) -> Option<Channel> {
         let at = self.channels.iter().position(|it| it.namespace == namespace)?;
         Some(self.channels.remove(at))
@@ -399,15 +409,15 @@ impl State {
         self.writer.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Does what is due at `now`. Returns false if the client counts as gone.
+    /// Queues a ping if one is due, and checks all timeouts. Returns false if the client counts as gone.
     pub(super) fn beat(&mut self, now: Instant, settings: &Settings) -> bool {
         if self.connect_by.is_some_and(|due| due <= now) {
             return false;
         }
-        if let Carrier::Probed { is_parked, until, .. } = self.carrier
+        if let Carrier::Probed { until, .. } = self.carrier
             && until <= now
         {
-            self.carrier = Carrier::Polled { is_parked };
+            self.carrier = Carrier::Polled;
         }
         while self.heart.due <= now {
             if self.heart.is_waiting {
@@ -428,7 +438,7 @@ impl State {
     pub(super) fn due(&self) -> Instant {
         let due = self.connect_by.map_or(self.heart.due, |due| due.min(self.heart.due));
         match self.carrier {
-            Carrier::Probed { is_parked: true, noop_at, .. } => due.min(noop_at),
+            Carrier::Probed { noop_at, .. } if self.is_parked => due.min(noop_at),
             _ => due,
         }
     }

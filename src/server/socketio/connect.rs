@@ -43,9 +43,7 @@ const SID_DIGEST_BYTES: usize = 12;
 /// The part of the client's `auth` by which it resumes a session.
 #[derive(Debug, Default, Deserialize)]
 struct Had {
-    #[serde(default)]
     pid: Option<Value>,
-    #[serde(default)]
     offset: Option<Value>,
 }
 
@@ -109,8 +107,7 @@ pub(crate) fn path_of(namespace: &str) -> Result<TopicName, InvalidTopicName> {
 impl Conn {
     /// Connects the client to a namespace, and answers it.
     pub(super) async fn connect(self: Arc<Self>, namespace: String, auth: String) {
-        let is_known = |it: &Channel| it.namespace == namespace;
-        if self.state.lock().channels.iter().any(is_known) {
+        if self.state.lock().channel_in(&namespace).is_some() {
             return;
         }
         match self.try_connect(&namespace, auth).await {
@@ -133,9 +130,8 @@ impl Conn {
         let (principal, request) = (self.holder.principal.clone(), self.request.clone());
         let handshake = Handshake { path: path.clone(), auth: auth.clone(), principal, request };
         endpoint.front.admit(handshake).await?;
-        let had = Some(had).filter(|_| endpoint.settings.recovery);
-        let resumed = match had.as_ref().and_then(Had::session) {
-            Some(session) => self.resume(session, had.as_ref().and_then(Had::offset), &path).await,
+        let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
+            Some(session) => self.resume(session, had.offset(), &path).await,
             None => None,
         };
         let recovered = resumed.is_some();
@@ -151,7 +147,7 @@ impl Conn {
             opened.close();
             return Err(Rejection::new(&close.reason).into());
         }
-        let offsets = had.map(|_| offsets);
+        let offsets = endpoint.settings.recovery.then_some(offsets);
         let mut greeting = json!({ "sid": public_id(session) });
         if offsets.is_some() {
             if !recovered {
@@ -160,21 +156,13 @@ impl Conn {
             greeting["pid"] = session.to_string().into();
         }
         let greeting = Some(greeting.to_string());
-        self.add(namespace.to_owned(), opened, &path, offsets, greeting);
+        let knows_events = endpoint.front.knows_events(path.as_str());
+        self.add(Channel::new(namespace.to_owned(), opened, knows_events, offsets, greeting));
         Ok(())
     }
 
     /// Adds the session of a namespace to this connection.
-    pub(super) fn add(
-        self: &Arc<Self>,
-        namespace: String,
-        opened: Opened,
-        path: &TopicName,
-        offsets: Option<Offsets>,
-        greeting: Option<String>,
-    ) {
-        let knows_events = self.endpoint.front.knows_events(path.as_str());
-        let channel = Channel::new(namespace, opened, knows_events, offsets, greeting);
+    pub(super) fn add(self: &Arc<Self>, channel: Channel) {
         self.endpoint.register(channel.session(), self);
         let mut state = self.state.lock();
         let is_over = matches!(state.carrier, Carrier::Ended { .. } | Carrier::Moved { .. });

@@ -56,7 +56,7 @@ pub(crate) enum PeerQuestion {
     Answered { ticket: u64, answer: Option<Carried> },
 }
 
-/// The client that makes a request.
+/// A request for an existing connection, and who makes it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct ClientOf {
     pub(in crate::server) sid: String,
@@ -67,7 +67,7 @@ pub(crate) struct ClientOf {
 }
 
 impl ClientOf {
-    /// Returns how a poll came that has reached the node `via`.
+    /// Returns the id of this poll, which has reached the node `via`.
     pub(super) fn turn_via(&self, via: NodeId) -> Option<Turn> {
         self.turn.clone().map(|name| Turn { name, via })
     }
@@ -88,7 +88,7 @@ pub(crate) enum PeerAnswer {
 /// A connection that moves to another node.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Handover {
-    /// The next operation of the node that had the connection. The sessions are as those before left them.
+    /// The next operation of the node that had the connection. The new node waits for all earlier ones.
     pub(super) next: Seq,
     pub(super) out: Vec<String>,
     pub(super) channels: Vec<MovedChannel>,
@@ -171,12 +171,12 @@ impl Endpoint {
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,
-        question: impl Fn() -> PeerQuestion,
+        question: PeerQuestion,
     ) -> Result<PeerAnswer, Refused> {
         let peers = self.peers.get().ok_or(Refused)?;
         let until = clock::now() + BUSY_PATIENCE;
         loop {
-            match peers.ask(node, question()).await {
+            match peers.ask(node, question.clone()).await {
                 Some(PeerAnswer::Busy) if clock::now() < until => {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
@@ -188,16 +188,13 @@ impl Endpoint {
 
     /// Answers a poll whose connection is on another node.
     pub(super) async fn poll_peer(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         request: ClientOf,
     ) -> Result<String, Refused> {
         let mut guard = DroppedPoll { endpoint: self, node, request: Some(request.clone()) };
-        let answer = self.ask_for_answer(node, |from, ticket| {
-            let request = request.clone();
-            PeerQuestion::Poll { request, from, ticket }
-        });
-        let answer = answer.await;
+        let poll = |from, ticket| PeerQuestion::Poll { request, from, ticket };
+        let answer = self.ask_for_answer(node, poll).await;
         guard.request = None;
         answer.map(|answer| answer.json)
     }
@@ -206,13 +203,13 @@ impl Endpoint {
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
-        question: impl Fn(NodeId, u64) -> PeerQuestion,
+        question: impl FnOnce(NodeId, u64) -> PeerQuestion,
     ) -> Result<Carried, Refused> {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
         self.tickets.lock().insert(ticket, sender);
         let _ticket = Ticket { endpoint: self, ticket };
-        self.ask_peer(node, || question(self.hub.id(), ticket)).await?;
+        self.ask_peer(node, question(self.hub.id(), ticket)).await?;
         tokio::select! {
             biased;
             answer = answer => answer.ok().flatten().ok_or(Refused),
@@ -220,29 +217,11 @@ impl Endpoint {
         }
     }
 
-    /// Sends a packet to a client that has moved to another node.
-    pub(super) fn push_to(
-        self: &Arc<Self>,
-        node: NodeId,
-        sid: &str,
-        namespace: &str,
-        aside: Aside,
-    ) {
-        let (sid, namespace, endpoint) = (sid.to_owned(), namespace.to_owned(), Arc::clone(self));
-        self.tasks.spawn(Span::current(), async move {
-            let push = || PeerQuestion::Push {
-                sid: sid.clone(),
-                namespace: namespace.clone(),
-                packet: aside.clone().into(),
-            };
-            drop(endpoint.ask_peer(node, push).await);
-        });
-    }
-
-    /// Asks a node for something of which the answer does not matter.
-    pub(super) fn tell_peer(&self, node: NodeId, question: PeerQuestion) {
-        let Some(peers) = self.peers.get().cloned() else { return };
-        self.tasks.spawn(Span::current(), async move { drop(peers.ask(node, question).await) });
+    /// Asks a node in the background, and ignores its answer.
+    pub(super) fn tell_peer(self: &Arc<Self>, node: NodeId, question: PeerQuestion) {
+        let endpoint = Arc::clone(self);
+        self.tasks
+            .spawn(Span::current(), async move { drop(endpoint.ask_peer(node, question).await) });
     }
 
     /// Answers a question of another node.
@@ -254,10 +233,7 @@ impl Endpoint {
                     let text = conn.poll(request.turn_via(from)).await.ok();
                     let answer = text.map(|json| Carried { json, ..Carried::default() });
                     let answered = PeerQuestion::Answered { ticket, answer };
-                    let Some(peers) = endpoint.peers.get() else { return };
-                    let is_there =
-                        matches!(peers.ask(from, answered).await, Some(PeerAnswer::Done));
-                    if !is_there {
+                    if endpoint.ask_peer(from, answered).await.is_err() {
                         conn.end(End::Silent, None); // The answer is lost.
                     }
                 });
@@ -300,17 +276,13 @@ impl Endpoint {
     }
 
     /// Handles a post that another node has received.
-    async fn post_of_peer(self: &Arc<Self>, request: &ClientOf, body: String) -> PeerAnswer {
+    async fn post_of_peer(&self, request: &ClientOf, body: String) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
         if conn.parser.try_lock().is_err() {
             return PeerAnswer::Busy;
         }
-        let (sender, handled) = oneshot::channel();
-        self.tasks.spawn(Span::current(), async move {
-            let _ = sender.send(conn.post(&body).await); // The other node may not wait as long.
-        });
-        match tokio::time::timeout(POST_PATIENCE, handled).await {
-            Ok(Ok(Err(Refused))) => PeerAnswer::Refused,
+        match tokio::time::timeout(POST_PATIENCE, self.spawn_post(conn, body)).await {
+            Ok(Err(Refused)) => PeerAnswer::Refused,
             _ => PeerAnswer::Done,
         }
     }
@@ -360,7 +332,7 @@ impl Drop for Ticket<'_> {
 
 /// A poll that waits for another node. If it is dropped before its end, that node learns of it.
 struct DroppedPoll<'a> {
-    endpoint: &'a Endpoint,
+    endpoint: &'a Arc<Endpoint>,
     node: NodeId,
     request: Option<ClientOf>,
 }

@@ -23,13 +23,13 @@ use crate::{
 const PROBED_PATIENCE: Duration = Duration::from_millis(100);
 
 /// How long a WebSocket may take until it has taken over.
-const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The connection does not take this request. The client must begin a new one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::server) struct Refused;
 
-/// How a poll came.
+/// Identifies a poll, to detect that a proxy has sent it again.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Turn {
     /// The client's name for it.
@@ -76,7 +76,7 @@ struct Parked<'a> {
 
 impl Drop for Parked<'_> {
     fn drop(&mut self) {
-        if !self.is_answered && self.conn.state.lock().is_parked() {
+        if !self.is_answered && self.conn.state.lock().is_parked {
             self.conn.end(End::Silent, None);
         }
     }
@@ -115,31 +115,26 @@ impl Conn {
 
     /// Begins a poll, which proves that the client has the last answer. Returns the answer if there is one already.
     fn begin_poll(&self, turn: Option<&Turn>) -> Result<Option<String>, Refused> {
-        let mut state = self.state.lock();
-        if let Some(answer) = Answered::repeat(&mut state.answered, turn) {
+        if let Some(answer) = Answered::repeat(&mut self.state.lock().answered, turn) {
             return Ok(Some(answer));
         }
         let now = clock::now();
-        if !state.beat(now, &self.endpoint.settings) {
+        self.check_alive(now)?;
+        let mut state = self.state.lock();
+        if state.is_parked {
             drop(state);
-            self.end(End::Silent, None);
+            self.end(End::Malformed, Some(packet::CLOSE));
             return Err(Refused);
         }
         match &mut state.carrier {
-            Carrier::Polled { is_parked: true } | Carrier::Probed { is_parked: true, .. } => {
-                drop(state);
-                self.end(End::Malformed, Some(packet::CLOSE));
-                return Err(Refused);
-            }
-            Carrier::Polled { is_parked } => *is_parked = true,
-            Carrier::Probed { is_parked, noop_at, .. } => {
-                (*is_parked, *noop_at) = (true, now + PROBED_PATIENCE);
-            }
+            Carrier::Polled => {}
+            Carrier::Probed { noop_at, .. } => *noop_at = now + PROBED_PATIENCE,
             Carrier::Ended { last, .. } => {
                 return last.take().map(|last| Some(last.to_owned())).ok_or(Refused);
             }
             Carrier::Socket | Carrier::Moved { .. } => return Err(Refused),
         }
+        state.is_parked = true;
         let marks = std::mem::take(&mut state.marks);
         state.channels.iter().for_each(|channel| channel.set_away(false));
         drop(state);
@@ -147,29 +142,24 @@ impl Conn {
         Ok(None)
     }
 
+    /// Runs the heartbeat, and ends the connection if the client has timed out.
+    pub(super) fn check_alive(&self, now: Instant) -> Result<(), Refused> {
+        if self.state.lock().beat(now, &self.endpoint.settings) {
+            return Ok(());
+        }
+        self.end(End::Silent, None);
+        Err(Refused)
+    }
+
     fn poll_packets(&self, cx: &Context<'_>) -> Poll<Result<String, Refused>> {
         let now = clock::now();
-        let is_alive = self.state.lock().beat(now, &self.endpoint.settings);
-        if !is_alive {
-            self.end(End::Silent, None);
-        }
         let mut packets = String::new();
-        let is_over = match self.state.lock().carrier {
-            Carrier::Socket | Carrier::Moved { .. } => return Poll::Ready(Err(Refused)),
-            Carrier::Ended { .. } => true,
-            Carrier::Polled { .. } | Carrier::Probed { .. } => false,
-        };
-        if !is_over {
-            while packets.has_room() {
-                match self.write(&mut packets, cx) {
-                    Ok(true) => {}
-                    Ok(false) => break,
-                    Err(end) => {
-                        self.end(end, Some(packet::CLOSE));
-                        break;
-                    }
-                }
-            }
+        let mut has_more = self.check_alive(now).is_ok() && self.is_polling();
+        while has_more && packets.has_room() {
+            has_more = self.write(&mut packets, cx).unwrap_or_else(|end| {
+                self.end(end, Some(packet::CLOSE));
+                false
+            });
         }
         self.state.lock().answer(packets, now)
     }
@@ -181,18 +171,11 @@ impl Conn {
     /// [`Refused`]: the connection is over, does not poll, or ends because a packet is invalid.
     pub(super) async fn post(self: &Arc<Self>, body: &str) -> Result<(), Refused> {
         let parser = self.parser.lock().await;
-        let is_alive = {
-            let mut state = self.state.lock();
-            if !matches!(state.carrier, Carrier::Polled { .. } | Carrier::Probed { .. }) {
-                return Err(Refused);
-            }
-            state.is_busy = state.beat(clock::now(), &self.endpoint.settings);
-            state.is_busy
-        };
-        if !is_alive {
-            self.end(End::Silent, None);
+        if !self.is_polling() {
             return Err(Refused);
         }
+        self.check_alive(clock::now())?;
+        self.state.lock().is_busy = true;
         let handled = self.receive_all(&parser, body).await;
         self.state.lock().is_busy = false;
         match handled {
@@ -202,7 +185,7 @@ impl Conn {
                 Ok(())
             }
             Err(end) => {
-                let is_parked = self.state.lock().is_parked();
+                let is_parked = self.state.lock().is_parked;
                 self.end(end, is_parked.then_some(packet::CLOSE));
                 Err(Refused)
             }
@@ -218,9 +201,8 @@ impl Conn {
         Ok(())
     }
 
-    /// Returns whether the client polls, and no WebSocket takes over.
-    pub(super) fn is_polled(&self) -> bool {
-        matches!(self.state.lock().carrier, Carrier::Polled { .. })
+    fn is_polling(&self) -> bool {
+        matches!(self.state.lock().carrier, Carrier::Polled | Carrier::Probed { .. })
     }
 
     /// Begins to upgrade: a WebSocket of the client has reached a node. Polls are answered soon from now on.
@@ -230,9 +212,9 @@ impl Conn {
     /// [`Refused`]: the connection is over, or another WebSocket upgrades it or has done so.
     pub(super) fn probe(&self) -> Result<(), Refused> {
         let mut state = self.state.lock();
-        let Carrier::Polled { is_parked } = state.carrier else { return Err(Refused) };
+        let Carrier::Polled = state.carrier else { return Err(Refused) };
         let now = clock::now();
-        state.carrier = Carrier::Probed { is_parked, noop_at: now, until: now + UPGRADE_PATIENCE };
+        state.carrier = Carrier::Probed { noop_at: now, until: now + UPGRADE_PATIENCE };
         state.wake();
         Ok(())
     }
@@ -240,8 +222,8 @@ impl Conn {
     /// Goes on with polls, because the WebSocket is gone.
     pub(super) fn forget_probe(&self) {
         let mut state = self.state.lock();
-        if let Carrier::Probed { is_parked, .. } = state.carrier {
-            state.carrier = Carrier::Polled { is_parked };
+        if let Carrier::Probed { .. } = state.carrier {
+            state.carrier = Carrier::Polled;
         }
     }
 
@@ -257,6 +239,7 @@ impl Conn {
             return Err(Refused);
         }
         state.carrier = carrier;
+        state.is_parked = false;
         state.answered = None;
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
@@ -282,13 +265,6 @@ impl Conn {
 }
 
 impl State {
-    fn is_parked(&self) -> bool {
-        matches!(
-            self.carrier,
-            Carrier::Polled { is_parked: true } | Carrier::Probed { is_parked: true, .. }
-        )
-    }
-
     /// Returns the answer to a poll, once there is one.
     fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
         let is_noop_due = match &mut self.carrier {
@@ -298,6 +274,9 @@ impl State {
                 return Poll::Ready(answer.ok_or(Refused));
             }
             Carrier::Probed { noop_at, .. } => *noop_at <= now,
+            Carrier::Socket | Carrier::Moved { .. } if packets.is_empty() => {
+                return Poll::Ready(Err(Refused));
+            }
             _ => false,
         };
         let answer = match packets.is_empty() {
@@ -307,10 +286,7 @@ impl State {
         };
         self.marks = self.mark(now);
         self.channels.iter().for_each(|channel| channel.set_away(true));
-        if let Carrier::Polled { is_parked } | Carrier::Probed { is_parked, .. } = &mut self.carrier
-        {
-            *is_parked = false;
-        }
+        self.is_parked = false;
         Poll::Ready(Ok(answer))
     }
 }

@@ -109,15 +109,6 @@ fn is_open(core: &Core, session: SessionId, key: &PushKey) -> bool {
 }
 
 impl Conn {
-    /// Records that the client waits for the acknowledgements of events that another node has stored.
-    pub(super) fn expect(&self, session: SessionId, events: &[(PushKey, i64)]) {
-        let mut state = self.state.lock();
-        let channel = state.channels.iter_mut().find(|channel| channel.session() == session);
-        if let Some(channel) = channel {
-            events.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
-        }
-    }
-
     /// Passes an event with a key to the core, once that accepts it. `id` is the number of the acknowledgement.
     pub(super) async fn push_event(
         &self,
@@ -126,12 +117,8 @@ impl Conn {
         id: Option<i64>,
     ) {
         loop {
-            let pushed = {
-                let mut state = self.state.lock();
-                let mut channels = state.channels.iter_mut();
-                let channel = channels.find(|channel| channel.session() == session);
-                channel.map(|channel| channel.push_event(&key, &event, id))
-            };
+            let push = |channel: &mut Channel| channel.push_event(&key, &event, id);
+            let pushed = self.state.lock().channel_of(session).map(push);
             match pushed {
                 Some(Push::Later) => {}
                 Some(Push::Refused(why)) => return debug!(%why, "event of Socket.IO refused"),

@@ -17,10 +17,11 @@ use tracing::{Span, debug};
 
 use super::{
     Endpoint,
+    channel::Channel,
     conn::{Carrier, Conn, End, Work},
     packet::{self, EnginePacket, Sink},
-    peers::{ClientOf, Handover, PeerAnswer, PeerQuestion},
-    polling::Refused,
+    peers::{ClientOf, Handover, MovedChannel, PeerAnswer, PeerQuestion},
+    polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
     connection::ClientRequest,
@@ -34,9 +35,6 @@ use crate::{
         upgraded::Upgrade,
     },
 };
-
-/// How long a client may take to upgrade.
-const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How often a client is asked to confirm what it has, while messages flow.
 const MARK_EVERY: Duration = Duration::from_millis(500);
@@ -97,8 +95,8 @@ impl Endpoint {
         request: &ClientOf,
         client: (Holder, ClientRequest),
     ) -> Option<Arc<Conn>> {
-        let owner = super::owner(&request.sid).filter(|owner| *owner != self.hub.id());
-        if owner.is_none() && !self.find(request).ok()?.is_polled() {
+        let owner = self.remote_owner(request);
+        if owner.is_none() && self.find(request).ok()?.state.lock().carrier != Carrier::Polled {
             return None; // Another WebSocket upgrades the connection, or has done so.
         }
         let probed = async {
@@ -106,7 +104,7 @@ impl Endpoint {
             match owner {
                 None => self.find(request)?.probe()?,
                 Some(owner) => {
-                    let probe = || PeerQuestion::Probe { request: request.clone() };
+                    let probe = PeerQuestion::Probe { request: request.clone() };
                     self.ask_peer(owner, probe).await?;
                 }
             }
@@ -146,7 +144,7 @@ impl Endpoint {
         client: (Holder, ClientRequest),
     ) -> Result<Arc<Conn>, Refused> {
         let to = self.hub.id();
-        let upgrade = || PeerQuestion::Upgrade { request: request.clone(), to };
+        let upgrade = PeerQuestion::Upgrade { request: request.clone(), to };
         let answer = self.ask_peer(owner, upgrade).await?;
         let PeerAnswer::Moved(Handover { next, out, channels }) = answer else {
             return Err(Refused);
@@ -155,26 +153,20 @@ impl Endpoint {
         let conn = Conn::new(request.sid.clone(), Carrier::Socket, client, Arc::clone(self));
         self.insert(&conn);
         out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
-        for channel in channels {
-            let offset = channel.offset.as_deref().and_then(|it| Position::parse_token(it).ok());
-            let path = super::path_of(&channel.namespace).map_err(|_| Refused)?;
-            let opened = conn.resume(channel.session, offset.clone(), &path).await;
-            let Some((opened, offsets)) = opened else {
+        for MovedChannel { namespace, session, offset, greeting, asides, retried } in channels {
+            let offset = offset.and_then(|it| Position::parse_token(&it).ok());
+            let path = super::path_of(&namespace).map_err(|_| Refused)?;
+            let Some((opened, offsets)) = conn.resume(session, offset.clone(), &path).await else {
                 conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
-            conn.add(
-                channel.namespace.clone(),
-                opened,
-                &path,
-                offset.map(|_| offsets),
-                channel.greeting,
-            );
-            // This node has stored them, as it has all operations of the other node.
-            conn.expect(channel.session, &channel.retried);
-            for aside in channel.asides {
-                conn.push(&channel.namespace, aside.into());
-            }
+            let knows_events = self.front.knows_events(path.as_str());
+            let offsets = offset.map(|_| offsets);
+            let mut channel = Channel::new(namespace, opened, knows_events, offsets, greeting);
+            // This node has stored these events, as it has all operations of the other node.
+            retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
+            asides.into_iter().for_each(|aside| channel.push(aside.into()));
+            conn.add(channel);
         }
         debug!(%owner, "connection of Socket.IO taken over");
         Ok(conn)
