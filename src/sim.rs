@@ -70,12 +70,12 @@
 //!   [`Members`](crate::Members).
 
 mod client;
+mod client_state;
 mod cluster;
 mod connection;
 mod machine;
 mod network;
 mod questions;
-mod seat;
 
 pub use client::Client;
 pub use cluster::{Builder, Cluster};

@@ -60,7 +60,7 @@ impl Node {
     /// Lets the Socket.IO server ask the other nodes.
     pub(super) fn reach_peers(&self) {
         if let Some(endpoint) = self.socket_io() {
-            endpoint.set_peers(Arc::new(Others(Arc::downgrade(&self.inner))));
+            endpoint.set_peers(Arc::new(NodePeers(Arc::downgrade(&self.inner))));
         }
     }
 
@@ -73,9 +73,9 @@ impl Node {
 }
 
 /// The other nodes, for as long as this one exists.
-struct Others(Weak<Inner>);
+struct NodePeers(Weak<Inner>);
 
-impl Peers for Others {
+impl Peers for NodePeers {
     fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_> {
         Box::pin(async move {
             let this = Node { inner: self.0.upgrade()? };

@@ -33,7 +33,7 @@ use uuid::Uuid;
 
 use self::{
     conn::{Carrier, Conn, End},
-    peers::Carried,
+    peers::PeerPacket,
     polling::Refused,
 };
 use crate::{
@@ -46,7 +46,7 @@ use crate::{
 pub(crate) use connect::{ROOT, path_of, public_id, sessions_like};
 #[cfg(fuzzing)]
 pub(crate) use packet::fuzz;
-pub(in crate::server) use peers::ClientOf;
+pub(in crate::server) use peers::ConnRequest;
 pub(crate) use peers::{Asking, PeerAnswer, PeerQuestion, Peers};
 pub(in crate::server) use websocket::Opening;
 
@@ -157,7 +157,7 @@ pub(crate) struct Endpoint {
     /// The connections by their sessions, also those of WebSockets.
     by_session: Mutex<HashMap<SessionId, Weak<Conn>>>,
     /// Requests that wait for the answer of another node.
-    tickets: Mutex<HashMap<u64, oneshot::Sender<Option<Carried>>>>,
+    tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     /// Notified when a connection begins, which may be the first.
     begun: Notify,
 }
@@ -237,10 +237,10 @@ impl Endpoint {
     /// Answers a poll, on whichever node its connection is.
     pub(in crate::server) async fn poll(
         self: &Arc<Self>,
-        request: ClientOf,
+        request: ConnRequest,
     ) -> Result<String, Refused> {
         match self.remote_owner(&request) {
-            None => self.find(&request)?.poll(request.turn_via(self.hub.id())).await,
+            None => self.find(&request)?.poll(request.poll_id(self.hub.id())).await,
             Some(owner) => self.poll_peer(owner, request).await,
         }
     }
@@ -248,7 +248,7 @@ impl Endpoint {
     /// Handles a post, on whichever node its connection is.
     pub(in crate::server) async fn post(
         &self,
-        request: ClientOf,
+        request: ConnRequest,
         body: String,
     ) -> Result<(), Refused> {
         if let Some(owner) = self.remote_owner(&request) {
@@ -270,7 +270,7 @@ impl Endpoint {
     /// should have that connection, but does not know it.
     pub(in crate::server) fn open(
         self: &Arc<Self>,
-        upgraded: Option<ClientOf>,
+        upgraded: Option<ConnRequest>,
         client: (Holder, ClientRequest),
         slot: Option<super::Slot>,
     ) -> Option<Opening> {
@@ -310,12 +310,12 @@ impl Endpoint {
     }
 
     /// Returns the node that has a connection, as its secret says, unless that is this node.
-    fn remote_owner(&self, request: &ClientOf) -> Option<NodeId> {
+    fn remote_owner(&self, request: &ConnRequest) -> Option<NodeId> {
         request.sid.get(..16)?.parse().ok().filter(|owner| *owner != self.hub.id())
     }
 
     /// Returns the connection that a request names, if it belongs to the client.
-    fn find(&self, request: &ClientOf) -> Result<Arc<Conn>, Refused> {
+    fn find(&self, request: &ConnRequest) -> Result<Arc<Conn>, Refused> {
         let conn = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
         (conn.holder.principal == request.principal).then_some(conn).ok_or(Refused)
     }

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{connection::Wish, seat::Seat};
+use super::{client_state::ClientState, connection::Intent};
 use crate::{
     id::SessionId,
     message::{AnswerError, Message},
@@ -17,45 +17,45 @@ use crate::{
 /// The client carries out these calls while the cluster [runs](super::Cluster::run_for).
 #[derive(Clone)]
 pub struct Client {
-    seat: Arc<Mutex<Seat>>,
-    wish: watch::Sender<Wish>,
+    state: Arc<Mutex<ClientState>>,
+    intent: watch::Sender<Intent>,
     nodes: usize,
 }
 
 impl Client {
     pub(super) fn new(epoch: u64, nodes: usize) -> Self {
-        let wish = watch::Sender::new(Wish::Away);
-        Self { seat: Arc::new(Mutex::new(Seat::new(epoch))), wish, nodes }
+        let intent = watch::Sender::new(Intent::Away);
+        Self { state: Arc::new(Mutex::new(ClientState::new(epoch))), intent, nodes }
     }
 
-    pub(super) fn seat(&self) -> &Mutex<Seat> {
-        &self.seat
+    pub(super) fn state(&self) -> &Mutex<ClientState> {
+        &self.state
     }
 
-    pub(super) fn wishes(&self) -> watch::Receiver<Wish> {
-        self.wish.subscribe()
+    pub(super) fn intents(&self) -> watch::Receiver<Intent> {
+        self.intent.subscribe()
     }
 
     /// Pushes a message, and repeats that until the message is acknowledged.
     pub fn push(&self, message: impl Into<Message>) {
-        self.send(|seat| seat.push(message.into()));
+        self.send(|state| state.push(message.into()));
     }
 
     /// Pushes a fleeting message. It is dropped if the client is not connected, or if the next one comes first.
     pub fn push_fleeting(&self, message: impl Into<Message>) {
-        self.send(|seat| seat.next_fleeting = Some(message.into()));
+        self.send(|state| state.next_fleeting = Some(message.into()));
     }
 
     /// Pushes a message to which the client expects an [answer](Self::answers). As with `exosphere::client`,
     /// questions keep their order among themselves, but not with other pushes.
     pub fn ask(&self, message: impl Into<Message>) {
-        self.send(|seat| seat.questions.ask(message.into()));
+        self.send(|state| state.questions.ask(message.into()));
     }
 
     /// Returns the results of the client's questions, in the order of their arrival. `None` means that the handler
     /// returned without an answer.
     pub fn answers(&self) -> Vec<Result<Option<Message>, AnswerError>> {
-        self.seat.lock().questions.answers.clone()
+        self.state.lock().questions.answers.clone()
     }
 
     /// Answers the questions of [`Session::ask`](crate::Session::ask) from now on. An error is a refusal, with
@@ -64,12 +64,12 @@ impl Client {
         &self,
         answer: impl FnMut(Message) -> Result<Message, String> + Send + 'static,
     ) {
-        self.seat.lock().questions.answering = Some(Box::new(answer));
+        self.state.lock().questions.answering = Some(Box::new(answer));
     }
 
-    fn send(&self, queue: impl FnOnce(&mut Seat)) {
-        queue(&mut self.seat.lock());
-        let pusher = self.seat.lock().pusher.take();
+    fn send(&self, queue: impl FnOnce(&mut ClientState)) {
+        queue(&mut self.state.lock());
+        let pusher = self.state.lock().pusher.take();
         if let Some(pusher) = pusher {
             pusher.wake();
         }
@@ -82,72 +82,72 @@ impl Client {
     /// If there is no such node.
     pub fn connect(&self, node: usize) {
         assert!(node < self.nodes, "there are {} nodes, counted from 0", self.nodes);
-        self.wish.send_replace(Wish::Connected(node));
+        self.intent.send_replace(Intent::Connected(node));
     }
 
     /// Drops the connection, until the client [connects](Self::connect) again.
     pub fn disconnect(&self) {
-        self.wish.send_replace(Wish::Away);
+        self.intent.send_replace(Intent::Away);
     }
 
     /// Ends the session.
     pub fn close(&self) {
-        self.wish.send_replace(Wish::Over);
+        self.intent.send_replace(Intent::Over);
     }
 
     /// Returns the messages that the client received, each once, in the order of their arrival.
     pub fn received(&self) -> Vec<Message> {
-        self.seat.lock().received.clone()
+        self.state.lock().received.clone()
     }
 
     /// Returns the fleeting messages that the client received, in the order of their arrival.
     pub fn fleeting(&self) -> Vec<Message> {
-        self.seat.lock().fleeting.clone()
+        self.state.lock().fleeting.clone()
     }
 
     /// Returns how many pushes were acknowledged.
     pub fn acknowledged(&self) -> usize {
-        self.seat.lock().acknowledged
+        self.state.lock().acknowledged
     }
 
     /// Returns how many pushes are not acknowledged yet.
     pub fn unacknowledged(&self) -> usize {
-        self.seat.lock().unacknowledged()
+        self.state.lock().unacknowledged()
     }
 
     /// Returns how many pushes were refused for good, because they are too large.
     pub fn refused(&self) -> usize {
-        self.seat.lock().refused
+        self.state.lock().refused
     }
 
     /// Returns how many gaps the client received.
     pub fn gaps(&self) -> usize {
-        self.seat.lock().gaps
+        self.state.lock().gaps
     }
 
     /// Returns how often the client came back after its session had ended, and so began a new one.
     pub fn expired(&self) -> usize {
-        self.seat.lock().expired
+        self.state.lock().expired
     }
 
     /// Returns the client's session, once it has one.
     pub fn session(&self) -> Option<SessionId> {
-        self.seat.lock().session
+        self.state.lock().session
     }
 
     /// Returns whether the client is connected.
     pub fn is_connected(&self) -> bool {
-        self.seat.lock().is_connected
+        self.state.lock().is_connected
     }
 
     /// Returns why the client must not come back, if a node has said so.
     pub fn ended(&self) -> Option<Close> {
-        self.seat.lock().ended.clone()
+        self.state.lock().ended.clone()
     }
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("wish", &*self.wish.borrow()).finish_non_exhaustive()
+        f.debug_struct("Client").field("intent", &*self.intent.borrow()).finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use tracing::Span;
 
 use super::{
     Client, connection,
-    machine::{Machine, Plan},
+    machine::{Machine, NodeSettings},
     network::Network,
 };
 use crate::{
@@ -32,7 +32,7 @@ const FIRST_PORT: usize = 5701;
 /// `tokio` runtime: it has one of its own.
 pub struct Cluster {
     network: Arc<Network>,
-    plan: Plan,
+    settings: NodeSettings,
     tasks: Tasks,
     runtime: Runtime,
 }
@@ -43,13 +43,13 @@ impl Cluster {
         Builder::new(seed)
     }
 
-    pub(super) fn start(seed: u64, nodes: usize, plan: Plan) -> Self {
+    pub(super) fn start(seed: u64, nodes: usize, settings: NodeSettings) -> Self {
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without sockets can always be built");
         let tasks = Tasks::default();
         let network = Arc::new(Network::new(seed, nodes, tasks.clone()));
-        let cluster = Self { network, plan, tasks, runtime };
+        let cluster = Self { network, settings, tasks, runtime };
         (0..nodes).for_each(|node| cluster.restart(node));
         let tending = Arc::clone(&cluster.network).tend();
         cluster.run(async {
@@ -160,7 +160,7 @@ impl Cluster {
         // The simulator has no sockets, so the address is only a name.
         let port = u16::try_from(FIRST_PORT + node).unwrap_or(u16::MAX);
         let addr = ([127, 0, 0, 1], port).into();
-        let machine = Machine::start(self.network.fresh_node(), addr, &self.plan);
+        let machine = Machine::start(self.network.fresh_node(), addr, &self.settings);
         self.network.put(node, Some(machine));
     }
 
@@ -183,12 +183,12 @@ impl fmt::Debug for Cluster {
 pub struct Builder {
     seed: u64,
     nodes: usize,
-    plan: Plan,
+    settings: NodeSettings,
 }
 
 impl Builder {
     pub(super) fn new(seed: u64) -> Self {
-        Self { seed, nodes: 3, plan: Plan::default() }
+        Self { seed, nodes: 3, settings: NodeSettings::default() }
     }
 
     /// Sets the number of nodes. Defaults to 3.
@@ -200,21 +200,21 @@ impl Builder {
     /// Adds a route, as [`Builder::route`](crate::Builder::route) does. Each node calls `handler` when it
     /// starts, and so has a handler of its own, as each process would.
     pub fn route<H: Handler>(mut self, path: &str, handler: impl Fn() -> H + 'static) -> Self {
-        self.plan.routes.push((path.to_owned(), Box::new(move || Arc::new(handler()))));
+        self.settings.routes.push((path.to_owned(), Box::new(move || Arc::new(handler()))));
         self
     }
 
     /// Sets how well a client's push must be stored before it is acknowledged, as
     /// [`Builder::durability`](crate::Builder::durability) does.
     pub fn durability(mut self, durability: Durability) -> Self {
-        self.plan.limits.durability = durability;
+        self.settings.limits.durability = durability;
         self
     }
 
     /// Sets how long people count as present after their last session has lost its client, as
     /// [`Limits::presence_grace`](crate::Limits::presence_grace) does.
     pub fn presence_grace(mut self, grace: Duration) -> Self {
-        self.plan.limits.presence_grace = grace;
+        self.settings.limits.presence_grace = grace;
         self
     }
 
@@ -224,7 +224,7 @@ impl Builder {
     ///
     /// If the pattern or the history is invalid.
     pub fn history(mut self, pattern: &str, history: History) -> Self {
-        self.plan.retention.add_history(pattern, history).expect("the history is valid");
+        self.settings.retention.add_history(pattern, history).expect("the history is valid");
         self
     }
 
@@ -234,7 +234,7 @@ impl Builder {
     ///
     /// If the pattern is invalid.
     pub fn last_value(mut self, pattern: &str) -> Self {
-        self.plan.retention.add_last_value(pattern).expect("the pattern is valid");
+        self.settings.retention.add_last_value(pattern).expect("the pattern is valid");
         self
     }
 
@@ -249,10 +249,10 @@ impl Builder {
     /// If it is called within a `tokio` runtime.
     pub fn start(self) -> Result<Cluster, InvalidRoute> {
         let mut table = Table::default();
-        for (path, handler) in &self.plan.routes {
+        for (path, handler) in &self.settings.routes {
             table.insert(path, Route::sessions(path, handler()))?;
         }
-        Ok(Cluster::start(self.seed, self.nodes, self.plan))
+        Ok(Cluster::start(self.seed, self.nodes, self.settings))
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Client, machine::Machine, network::Network, seat::Seat};
+use super::{Client, client_state::ClientState, machine::Machine, network::Network};
 use crate::{
     connection::{self, Evidence, Transport},
     hub::{Call, Front, Hub, Mailbox, Turn},
@@ -33,7 +33,7 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// What the test wants a client to do.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Wish {
+pub(super) enum Intent {
     /// Be connected to the node at this place, or to the next one that runs.
     Connected(usize),
     /// Be away, and perhaps come back.
@@ -49,26 +49,27 @@ struct Connection {
     key: AttachmentKey,
 }
 
-/// Carries out the wishes for a client, until it is gone for good.
+/// Carries out the intents for a client, until it is gone for good.
 pub(super) async fn run(network: Arc<Network>, path: TopicName, holder: Holder, client: Client) {
-    let (seat, mut wish) = (client.seat(), client.wishes());
+    let (state, mut intent) = (client.state(), client.intents());
     loop {
-        let wished = *wish.borrow_and_update();
-        let place = match wished {
-            Wish::Connected(place) => place,
-            Wish::Away => {
-                let _ = wish.changed().await; // Cannot fail: the client keeps the sender.
+        let intended = *intent.borrow_and_update();
+        let place = match intended {
+            Intent::Connected(place) => place,
+            Intent::Away => {
+                let _ = intent.changed().await; // Cannot fail: the client keeps the sender.
                 continue;
             }
-            Wish::Over => return,
+            Intent::Over => return,
         };
         if let Some(machine) = network.machine_from(place)
-            && let Some(close) = connect(&network, &machine, &path, &holder, seat, &mut wish).await
+            && let Some(close) =
+                connect(&network, &machine, &path, &holder, state, &mut intent).await
         {
-            seat.lock().ended = Some(close);
+            state.lock().ended = Some(close);
             return;
         }
-        if *wish.borrow() == wished {
+        if *intent.borrow() == intended {
             sleep(RETRY + network.latency()).await;
         }
     }
@@ -80,11 +81,11 @@ async fn connect(
     machine: &Machine,
     path: &TopicName,
     holder: &Holder,
-    seat: &Mutex<Seat>,
-    wish: &mut watch::Receiver<Wish>,
+    state: &Mutex<ClientState>,
+    intent: &mut watch::Receiver<Intent>,
 ) -> Option<Close> {
     sleep(network.latency()).await;
-    let asked = seat.lock().session;
+    let asked = state.lock().session;
     if let Some(asked) = asked {
         catch_up(&machine.hub, asked).await;
     }
@@ -95,19 +96,19 @@ async fn connect(
     if attached.ready_due {
         mailbox.post(Call::Ready);
     }
-    seat.lock().handle_attached(attached.session, network.roll());
+    state.lock().handle_attached(attached.session, network.roll());
     let connection = Connection { hub: Arc::clone(&machine.hub), mailbox, key: attached.key };
     let ended = tokio::select! {
         biased;
         () = machine.crashed() => None,
-        _ = wish.changed() => None,
-        close = connection.serve(network, seat) => Some(close),
+        _ = intent.changed() => None,
+        close = connection.serve(network, state) => Some(close),
     };
-    seat.lock().is_connected = false;
+    state.lock().is_connected = false;
     if machine.is_crashed() {
         return None; // The client learns nothing from a dead node.
     }
-    if *wish.borrow() == Wish::Over {
+    if *intent.borrow() == Intent::Over {
         connection.hub.with(|core, now| core.close_from(connection.key, now));
     }
     connection.hub.detach(connection.key, Detachment::Lost);
@@ -126,19 +127,19 @@ async fn catch_up(hub: &Hub, asked: SessionId) {
 
 impl Connection {
     /// Serves the client until the node ends the connection.
-    async fn serve(&self, network: &Network, seat: &Mutex<Seat>) -> Close {
+    async fn serve(&self, network: &Network, state: &Mutex<ClientState>) -> Close {
         let mut batch = Batch::default();
         loop {
             let turn = poll_fn(|cx| {
-                seat.lock().pusher = Some(cx.waker().clone());
-                self.push(seat);
+                state.lock().pusher = Some(cx.waker().clone());
+                self.push(state);
                 self.hub.poll_turn(self.key, BUDGET, &mut batch, cx)
             });
             if let Turn::End(close) = turn.await {
                 return close;
             }
             sleep(network.latency()).await;
-            self.hand_over(&mut batch, seat);
+            self.hand_over(&mut batch, state);
             let Some(mark) = self.hub.with(|core, _| core.mark(self.key)) else { continue };
             sleep(network.latency()).await;
             self.hub.with(|core, _| core.acknowledge(self.key, mark));
@@ -146,33 +147,33 @@ impl Connection {
     }
 
     /// Pushes the messages that this connection has not pushed yet, as far as the node accepts them.
-    fn push(&self, seat: &Mutex<Seat>) {
-        let fleeting = seat.lock().next_fleeting.take();
+    fn push(&self, state: &Mutex<ClientState>) {
+        let fleeting = state.lock().next_fleeting.take();
         if let Some(message) = fleeting {
             let _ = self.mailbox.try_post(Call::Message(message)); // Or it is dropped.
         }
         loop {
-            let Some((key, message)) = seat.lock().to_push() else { return };
+            let Some((key, message)) = state.lock().to_push() else { return };
             match self.hub.with(|core, now| core.push(self.key, &key, &message, now)) {
-                Push::Accepted => seat.lock().handle_pushed(&key),
+                Push::Accepted => state.lock().handle_pushed(&key),
                 Push::Later => return,
-                Push::Refused(why) => seat.lock().handle_refused(&key, why.to_string()),
+                Push::Refused(why) => state.lock().handle_refused(&key, why.to_string()),
             }
         }
     }
 
     /// Passes a batch to the client.
-    fn hand_over(&self, batch: &mut Batch, seat: &Mutex<Seat>) {
-        let mut seat = seat.lock();
+    fn hand_over(&self, batch: &mut Batch, state: &Mutex<ClientState>) {
+        let mut state = state.lock();
         for acknowledgement in batch.acknowledged.drain(..) {
-            seat.handle_acknowledged(&acknowledgement.key);
+            state.handle_acknowledged(&acknowledgement.key);
         }
         for gap in batch.gaps.drain(..) {
-            seat.gaps += 1;
+            state.gaps += 1;
             self.mailbox.post(Call::Gap(gap));
         }
         let fleeting = batch.fleeting.drain(..).map(|entry| entry.message().clone());
-        seat.fleeting.extend(fleeting);
-        batch.entries.drain(..).for_each(|entry| seat.handle_message(&entry));
+        state.fleeting.extend(fleeting);
+        batch.entries.drain(..).for_each(|entry| state.handle_message(&entry));
     }
 }

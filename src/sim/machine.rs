@@ -26,7 +26,7 @@ pub(super) type MakeHandler = Box<dyn Fn() -> Arc<dyn AnyHandler>>;
 
 /// The settings that all nodes share.
 #[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct NodeSettings {
     pub(super) routes: Vec<(String, MakeHandler)>,
     pub(super) limits: Limits,
     pub(super) retention: Retention,
@@ -46,17 +46,17 @@ pub(super) struct Machine {
 
 impl Machine {
     /// Starts the node `id`, which the others reach at `addr`.
-    pub(super) fn start(id: NodeId, addr: SocketAddr, plan: &Plan) -> Self {
+    pub(super) fn start(id: NodeId, addr: SocketAddr, settings: &NodeSettings) -> Self {
         let (tasks, dead) = (Tasks::default(), CancellationToken::new());
         let mut table = Table::default();
-        for (path, make) in &plan.routes {
-            let mortal = Mortal { handler: make(), dead: dead.clone() };
+        for (path, make) in &settings.routes {
+            let handler = CrashingHandler { handler: make(), dead: dead.clone() };
             table
-                .insert(path, Route::sessions(path, Arc::new(mortal)))
+                .insert(path, Route::sessions(path, Arc::new(handler)))
                 .expect("the builder has checked the routes");
         }
-        let hub = Arc::new(Hub::new(id, plan.limits, tasks.clone()));
-        hub.with(|core, now| plan.retention.clone().apply(core, now));
+        let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()));
+        hub.with(|core, now| settings.retention.clone().apply(core, now));
         let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
         let members = Members::new(roster.subscribe());
@@ -110,12 +110,12 @@ impl Machine {
 }
 
 /// A handler that dies with its node.
-struct Mortal {
+struct CrashingHandler {
     handler: Arc<dyn AnyHandler>,
     dead: CancellationToken,
 }
 
-impl AnyHandler for Mortal {
+impl AnyHandler for CrashingHandler {
     fn request<'a>(
         &'a self,
         session: &'a Session,
@@ -125,7 +125,7 @@ impl AnyHandler for Mortal {
             tokio::select! {
                 biased;
                 () = self.dead.cancelled() => std::future::pending().await,
-                said = self.handler.request(session, request) => said,
+                result = self.handler.request(session, request) => result,
             }
         })
     }
@@ -139,7 +139,7 @@ impl AnyHandler for Mortal {
             tokio::select! {
                 biased;
                 () = self.dead.cancelled() => std::future::pending().await,
-                said = self.handler.call(session, call) => said,
+                result = self.handler.call(session, call) => result,
             }
         })
     }

@@ -16,7 +16,7 @@ use crate::{
         Body, Origin, Parameters, Posted,
         origin::answer_preflight,
         receive, responses,
-        socketio::{ClientOf, Endpoint},
+        socketio::{ConnRequest, Endpoint},
         upgraded, websocket,
     },
 };
@@ -53,14 +53,14 @@ impl From<Fault> for Response<Body> {
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// What a request of Engine.IO asks for.
-struct Asked {
+struct EngineQuery {
     is_socket: bool,
     sid: Option<String>,
     /// The client's name for the request.
     turn: Option<String>,
 }
 
-impl Asked {
+impl EngineQuery {
     /// The longest `sid` or `t` that is read.
     const MAX_SID_BYTES: usize = 64;
 
@@ -107,14 +107,14 @@ impl Server {
         if parts.method == Method::OPTIONS {
             return Ok(answer_preflight(&parts.headers));
         }
-        let Asked { is_socket, sid, turn } = Asked::read(parts)?;
+        let EngineQuery { is_socket, sid, turn } = EngineQuery::read(parts)?;
         if sid.is_none() && self.hub.turned_away().is_some() {
             return Err(responses::elsewhere("this node accepts no new clients"));
         }
         let received = self.reception.receive(parts, added).await;
         let holder = received.map_err(|answer| answer.map(Body::from))?;
         let is_new = sid.is_none();
-        let named = sid.map(|sid| ClientOf { sid, principal: holder.principal.clone(), turn });
+        let named = sid.map(|sid| ConnRequest { sid, principal: holder.principal.clone(), turn });
         let client = (holder.clone(), request_of(parts));
         let mut response = match (&parts.method, named) {
             (&Method::GET, named) if is_socket => {
@@ -148,7 +148,7 @@ impl Server {
     async fn take_packets<B>(
         &self,
         endpoint: &Arc<Endpoint>,
-        named: ClientOf,
+        named: ConnRequest,
         body: B,
     ) -> Result<Response<Body>, Response<Body>>
     where

@@ -49,22 +49,22 @@ pub(super) struct Channel {
     pub(super) greeting: Option<String>,
     /// The packets that no topic carries, each with this node's next operation when it was queued. So they
     /// stay in order with what a handler publishes before and after them.
-    asides: VecDeque<(Seq, Aside)>,
+    direct: VecDeque<(Seq, DirectPacket)>,
     /// The memory that these packets take, in bytes.
-    aside_bytes: usize,
+    direct_bytes: usize,
     /// The events that the client may send again.
     pub(super) retried: Retried,
 }
 
 /// A packet that no topic carries: an acknowledgement, or an event that asks for one.
 #[derive(Clone, Debug)]
-pub(super) struct Aside {
+pub(super) struct DirectPacket {
     pub(super) is_event: bool,
     pub(super) id: i64,
     pub(super) payload: Payload,
 }
 
-impl Aside {
+impl DirectPacket {
     /// Returns the memory that the packet takes, in bytes.
     fn cost(&self) -> usize {
         let Payload { json, attachments } = &self.payload;
@@ -75,7 +75,7 @@ impl Aside {
 impl Channel {
     /// The most bytes of packets that may wait next to the events of topics: enough to acknowledge all events of
     /// the longest post. Beyond that the connection ends, so that the client does not wait for them in vain.
-    const MAX_ASIDE_BYTES: usize = 8 << 20;
+    const MAX_DIRECT_BYTES: usize = 8 << 20;
 
     pub(super) fn new(
         namespace: String,
@@ -90,8 +90,8 @@ impl Channel {
             knows_events,
             offsets,
             greeting,
-            asides: VecDeque::new(),
-            aside_bytes: 0,
+            direct: VecDeque::new(),
+            direct_bytes: 0,
             retried: Retried::default(),
         }
     }
@@ -110,19 +110,19 @@ impl Channel {
     }
 
     /// Queues a packet behind everything that this node has published.
-    pub(super) fn push(&mut self, aside: Aside) {
-        if self.aside_bytes <= Self::MAX_ASIDE_BYTES {
-            self.aside_bytes += aside.cost();
+    pub(super) fn push(&mut self, direct: DirectPacket) {
+        if self.direct_bytes <= Self::MAX_DIRECT_BYTES {
+            self.direct_bytes += direct.cost();
             let hub = self.hub();
             let next = hub.look(|core| core.replica().applied().get(hub.id()));
-            self.asides.push_back((next, aside));
+            self.direct.push_back((next, direct));
         }
     }
 
     /// Removes and returns the packets that wait next to the events of topics.
-    pub(super) fn take_asides(&mut self) -> Vec<Aside> {
-        self.aside_bytes = 0;
-        self.asides.drain(..).map(|(_, aside)| aside).collect()
+    pub(super) fn take_direct(&mut self) -> Vec<DirectPacket> {
+        self.direct_bytes = 0;
+        self.direct.drain(..).map(|(_, direct)| direct).collect()
     }
 
     /// Returns whether this node has ended the session's attachment, as when another node has taken it over.
@@ -136,7 +136,7 @@ impl Channel {
     ///
     /// The session is over, or another connection has taken it over.
     pub(super) fn write(&mut self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, Close> {
-        if self.aside_bytes > Self::MAX_ASIDE_BYTES {
+        if self.direct_bytes > Self::MAX_DIRECT_BYTES {
             return Err(Close::new(CloseCode::SlowConsumer, "too many acknowledgements wait"));
         }
         if let Some(greeting) = self.greeting.take() {
@@ -156,7 +156,7 @@ impl Channel {
         if written != Ok(true) {
             self.conclude(handled);
             self.write_answers(sink);
-            self.write_asides(None, sink);
+            self.write_direct(None, sink);
         }
         written
     }
@@ -189,7 +189,7 @@ impl Channel {
             None => in_order(entries).into_iter().map(|entry| (entry, None)).collect(),
         };
         for (entry, offset) in entries {
-            self.write_asides(Some(entry.id()), sink);
+            self.write_direct(Some(entry.id()), sink);
             match self.take_answer(&entry) {
                 true => self.write_answers(sink),
                 false => self.write_entry(&entry, offset.as_deref(), sink),
@@ -213,15 +213,15 @@ impl Channel {
     }
 
     /// Writes the queued packets that come before this message, or all of them.
-    fn write_asides(&mut self, before: Option<MessageId>, sink: &mut dyn Sink) {
+    fn write_direct(&mut self, before: Option<MessageId>, sink: &mut dyn Sink) {
         let own = self.hub().id();
         let is_due = |next: Seq| before.is_none_or(|id| id.origin == own && id.seq >= next);
-        while let Some((_, aside)) = self.asides.pop_front_if(|(next, _)| is_due(*next)) {
-            self.aside_bytes -= aside.cost();
-            sink.packet(if aside.is_event {
-                packet::event(&self.namespace, aside.payload, Some(aside.id))
+        while let Some((_, direct)) = self.direct.pop_front_if(|(next, _)| is_due(*next)) {
+            self.direct_bytes -= direct.cost();
+            sink.packet(if direct.is_event {
+                packet::event(&self.namespace, direct.payload, Some(direct.id))
             } else {
-                packet::acknowledgement(&self.namespace, aside.payload, aside.id)
+                packet::acknowledgement(&self.namespace, direct.payload, direct.id)
             });
         }
     }

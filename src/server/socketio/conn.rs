@@ -32,11 +32,11 @@ use tracing::debug;
 
 use super::{
     Endpoint, Settings,
-    channel::{Aside, Channel},
+    channel::{Channel, DirectPacket},
     connect::path_of,
     packet::{self, EnginePacket, Malformed, Sink},
     peers::PeerQuestion,
-    polling::Answered,
+    polling::LastAnswer,
 };
 use crate::{
     connection::ClientRequest,
@@ -66,7 +66,7 @@ pub(super) struct State {
     pub(super) channels: Vec<Channel>,
     /// Packets of Engine.IO that are to be written.
     pub(super) out: VecDeque<EnginePacket>,
-    pub(super) heart: Heart,
+    pub(super) heartbeat: Heartbeat,
     /// When the connection ends unless the client has connected to a namespace.
     connect_by: Option<Instant>,
     /// True while a packet is handled. Meanwhile the client's pong cannot be read.
@@ -81,7 +81,7 @@ pub(super) struct State {
     /// What the last poll's answer contained.
     pub(super) marks: Vec<(AttachmentKey, Mark)>,
     /// That answer, until there is another poll.
-    pub(super) answered: Option<Answered>,
+    pub(super) answered: Option<LastAnswer>,
 }
 
 /// How a connection reaches its client.
@@ -101,7 +101,7 @@ pub(super) enum Carrier {
 
 /// The heartbeat of a connection: the node sends a ping, and the client answers.
 #[derive(Debug)]
-pub(super) struct Heart {
+pub(super) struct Heartbeat {
     /// When the next ping is sent, or the client counts as gone.
     pub(super) due: Instant,
     is_waiting: bool,
@@ -156,7 +156,7 @@ impl Conn {
             carrier,
             channels: Vec::new(),
             out: VecDeque::new(),
-            heart: Heart { due: now + ping_interval, is_waiting: false },
+            heartbeat: Heartbeat { due: now + ping_interval, is_waiting: false },
             connect_by: (!endpoint.settings.is_echo).then(|| now + connect_timeout),
             is_busy: false,
             is_parked: false,
@@ -184,7 +184,7 @@ impl Conn {
         match incoming {
             EnginePacket::Close => return Err(End::Left),
             EnginePacket::Pong => {
-                self.state.lock().heart.answer(clock::now() + settings.ping_interval)
+                self.state.lock().heartbeat.answer(clock::now() + settings.ping_interval)
             }
             EnginePacket::Message(_) | EnginePacket::Binary(_) if settings.is_echo => {
                 self.send(incoming)
@@ -265,24 +265,24 @@ impl Conn {
         let conn = Arc::downgrade(self);
         Box::new(move |payload| {
             if let Some(conn) = conn.upgrade() {
-                conn.push(&namespace, Aside { is_event: false, id, payload });
+                conn.push(&namespace, DirectPacket { is_event: false, id, payload });
             }
         })
     }
 
     /// Queues a packet for a namespace, on whichever node the connection is now. Returns false if the client
     /// is not connected to the namespace.
-    pub(super) fn push(&self, namespace: &str, aside: Aside) -> bool {
+    pub(super) fn push(&self, namespace: &str, direct: DirectPacket) -> bool {
         let mut state = self.state.lock();
         if let Carrier::Moved { to, .. } = state.carrier {
             drop(state);
             let sid = self.sid.clone();
             let namespace = namespace.to_owned();
             self.endpoint
-                .tell_peer(to, PeerQuestion::Push { sid, namespace, packet: aside.into() });
+                .tell_peer(to, PeerQuestion::Push { sid, namespace, packet: direct.into() });
             return true;
         }
-        let is_there = state.channel_in(namespace).map(|channel| channel.push(aside)).is_some();
+        let is_there = state.channel_in(namespace).map(|channel| channel.push(direct)).is_some();
         state.wake();
         is_there
     }
@@ -300,7 +300,7 @@ impl Conn {
             return None;
         }
         let id = state.last_asked;
-        state.channel_of(session)?.push(Aside { is_event: true, id, payload });
+        state.channel_of(session)?.push(DirectPacket { is_event: true, id, payload });
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
         state.last_asked += 1;
@@ -347,7 +347,7 @@ impl Conn {
                 Ok(more) => has_more |= more,
                 Err(close) => {
                     debug!(code = close.code.get(), reason = %close.reason, "namespace closed");
-                    if is_for_all(&close) {
+                    if ends_connection(&close) {
                         return Err(End::SentAway);
                     }
                     sink.packet(Packet::disconnect(channels.remove(at).namespace));
@@ -377,7 +377,7 @@ impl Conn {
 }
 
 /// Returns whether a close of one session ends the client's connection, so that the client connects again.
-fn is_for_all(close: &Close) -> bool {
+fn ends_connection(close: &Close) -> bool {
     use CloseCode::{GoingAway, Internal, SlowConsumer, Superseded};
     matches!(close.code, GoingAway | Internal | SlowConsumer | Superseded)
 }
@@ -419,24 +419,24 @@ impl State {
         {
             self.carrier = Carrier::Polled;
         }
-        while self.heart.due <= now {
-            if self.heart.is_waiting {
+        while self.heartbeat.due <= now {
+            if self.heartbeat.is_waiting {
                 if !self.is_busy {
                     return false;
                 }
-                self.heart.due = now + settings.ping_timeout;
+                self.heartbeat.due = now + settings.ping_timeout;
                 break;
             }
             self.out.push_back(EnginePacket::Ping);
-            self.heart.is_waiting = true;
-            self.heart.due += settings.ping_timeout;
+            self.heartbeat.is_waiting = true;
+            self.heartbeat.due += settings.ping_timeout;
         }
         true
     }
 
     /// Returns when [`beat`](Self::beat) has something to do.
     pub(super) fn due(&self) -> Instant {
-        let due = self.connect_by.map_or(self.heart.due, |due| due.min(self.heart.due));
+        let due = self.connect_by.map_or(self.heartbeat.due, |due| due.min(self.heartbeat.due));
         match self.carrier {
             Carrier::Probed { noop_at, .. } if self.is_parked => due.min(noop_at),
             _ => due,
@@ -449,7 +449,7 @@ impl State {
     }
 }
 
-impl Heart {
+impl Heartbeat {
     /// Records a pong. The next ping is sent at `next`.
     fn answer(&mut self, next: Instant) {
         if std::mem::take(&mut self.is_waiting) {

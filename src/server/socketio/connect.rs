@@ -42,12 +42,12 @@ const SID_DIGEST_BYTES: usize = 12;
 
 /// The part of the client's `auth` by which it resumes a session.
 #[derive(Debug, Default, Deserialize)]
-struct Had {
+struct RecoveryRequest {
     pid: Option<Value>,
     offset: Option<Value>,
 }
 
-impl Had {
+impl RecoveryRequest {
     fn session(&self) -> Option<SessionId> {
         self.pid.as_ref()?.as_str()?.parse().ok()
     }
@@ -125,7 +125,7 @@ impl Conn {
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
             return Err(Rejection::new("too many namespaces on one connection").into());
         }
-        let had: Had = serde_json::from_str(&auth)
+        let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
         let (principal, request) = (self.holder.principal.clone(), self.request.clone());
         let handshake = Handshake { path: path.clone(), auth: auth.clone(), principal, request };
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_client_that_makes_up_a_session_or_an_offset_begins_anew() {
-        let had = |json: &str| serde_json::from_str::<Had>(json).unwrap();
+        let had = |json: &str| serde_json::from_str::<RecoveryRequest>(json).unwrap();
         assert!(had("{}").session().is_none());
         assert!(had(r#"{"pid":7,"offset":{}}"#).session().is_none());
         assert!(had(r#"{"pid":"a","offset":"a"}"#).offset().is_none());

@@ -15,10 +15,10 @@ use uuid::Uuid;
 
 use super::{
     Endpoint,
-    channel::Aside,
+    channel::DirectPacket,
     conn::{Carrier, Conn, End},
     packet::EnginePacket,
-    polling::{Refused, Turn},
+    polling::{PollId, Refused},
 };
 use crate::{
     hub::{Payload, clock},
@@ -31,34 +31,34 @@ use crate::{
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PeerQuestion {
     /// Answer a poll, by [`Answered`](Self::Answered).
-    Poll { request: ClientOf, from: NodeId, ticket: u64 },
+    Poll { request: ConnRequest, from: NodeId, ticket: u64 },
     /// The client has dropped its poll.
-    Dropped { request: ClientOf },
+    Dropped { request: ConnRequest },
     /// Handle a post.
-    Post { request: ClientOf, body: String },
+    Post { request: ConnRequest, body: String },
     /// A WebSocket wants to take over.
-    Probe { request: ClientOf },
+    Probe { request: ConnRequest },
     /// The WebSocket is gone.
-    ForgetProbe { request: ClientOf },
+    ForgetProbe { request: ConnRequest },
     /// The client has upgraded, and is connected to this node from now on.
-    Upgrade { request: ClientOf, to: NodeId },
+    Upgrade { request: ConnRequest, to: NodeId },
     /// Send a packet to a client that has moved.
-    Push { sid: String, namespace: String, packet: Carried },
+    Push { sid: String, namespace: String, packet: PeerPacket },
     /// Let the client of a session acknowledge an event, by [`Answered`](Self::Answered).
     Ask {
         session: SessionId,
-        payload: Carried,
+        payload: PeerPacket,
         from: NodeId,
         ticket: u64,
         patience: Option<Duration>,
     },
     /// The answer to an earlier question, if there is one.
-    Answered { ticket: u64, answer: Option<Carried> },
+    Answered { ticket: u64, answer: Option<PeerPacket> },
 }
 
 /// A request for an existing connection, and who makes it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct ClientOf {
+pub(crate) struct ConnRequest {
     pub(in crate::server) sid: String,
     pub(in crate::server) principal: Option<Principal>,
     /// The client's name for this request, if it has one. A proxy that sends the request again does not change it.
@@ -66,10 +66,10 @@ pub(crate) struct ClientOf {
     pub(in crate::server) turn: Option<String>,
 }
 
-impl ClientOf {
+impl ConnRequest {
     /// Returns the id of this poll, which has reached the node `via`.
-    pub(super) fn turn_via(&self, via: NodeId) -> Option<Turn> {
-        self.turn.clone().map(|name| Turn { name, via })
+    pub(super) fn poll_id(&self, via: NodeId) -> Option<PollId> {
+        self.turn.clone().map(|name| PollId { name, via })
     }
 }
 
@@ -103,7 +103,8 @@ pub(crate) struct MovedChannel {
     pub(super) offset: Option<String>,
     /// The answer to the client's request to connect, if it does not have it yet.
     pub(super) greeting: Option<String>,
-    pub(super) asides: Vec<Carried>,
+    /// The [`DirectPacket`]s that were not written yet.
+    pub(super) asides: Vec<PeerPacket>,
     /// The events that the client may send again, with the numbers of their acknowledgements.
     #[serde(default)]
     pub(super) retried: Vec<(PushKey, i64)>,
@@ -111,7 +112,7 @@ pub(crate) struct MovedChannel {
 
 /// A packet or an answer between nodes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Carried {
+pub(crate) struct PeerPacket {
     #[serde(default)]
     is_event: bool,
     #[serde(default)]
@@ -122,28 +123,28 @@ pub(crate) struct Carried {
     attachments: Vec<String>,
 }
 
-impl From<Payload> for Carried {
+impl From<Payload> for PeerPacket {
     fn from(payload: Payload) -> Self {
         let attachments = payload.attachments.iter().map(|bytes| STANDARD.encode(bytes)).collect();
         Self { json: payload.json, attachments, ..Self::default() }
     }
 }
 
-impl From<Aside> for Carried {
-    fn from(Aside { is_event, id, payload }: Aside) -> Self {
+impl From<DirectPacket> for PeerPacket {
+    fn from(DirectPacket { is_event, id, payload }: DirectPacket) -> Self {
         Self { is_event, id, ..payload.into() }
     }
 }
 
-impl From<Carried> for Payload {
-    fn from(Carried { json, attachments, .. }: Carried) -> Self {
+impl From<PeerPacket> for Payload {
+    fn from(PeerPacket { json, attachments, .. }: PeerPacket) -> Self {
         let decode = |text: String| Bytes::from(STANDARD.decode(text).unwrap_or_default());
         Self { json, attachments: attachments.into_iter().map(decode).collect() }
     }
 }
 
-impl From<Carried> for Aside {
-    fn from(carried: Carried) -> Self {
+impl From<PeerPacket> for DirectPacket {
+    fn from(carried: PeerPacket) -> Self {
         Self { is_event: carried.is_event, id: carried.id, payload: carried.into() }
     }
 }
@@ -190,7 +191,7 @@ impl Endpoint {
     pub(super) async fn poll_peer(
         self: &Arc<Self>,
         node: NodeId,
-        request: ClientOf,
+        request: ConnRequest,
     ) -> Result<String, Refused> {
         let mut guard = DroppedPoll { endpoint: self, node, request: Some(request.clone()) };
         let poll = |from, ticket| PeerQuestion::Poll { request, from, ticket };
@@ -204,7 +205,7 @@ impl Endpoint {
         &self,
         node: NodeId,
         question: impl FnOnce(NodeId, u64) -> PeerQuestion,
-    ) -> Result<Carried, Refused> {
+    ) -> Result<PeerPacket, Refused> {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
         self.tickets.lock().insert(ticket, sender);
@@ -230,8 +231,8 @@ impl Endpoint {
             PeerQuestion::Poll { request, from, ticket } => self.find(&request).map(|conn| {
                 let endpoint = Arc::clone(self);
                 self.tasks.spawn(Span::current(), async move {
-                    let text = conn.poll(request.turn_via(from)).await.ok();
-                    let answer = text.map(|json| Carried { json, ..Carried::default() });
+                    let text = conn.poll(request.poll_id(from)).await.ok();
+                    let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
                     let answered = PeerQuestion::Answered { ticket, answer };
                     if endpoint.ask_peer(from, answered).await.is_err() {
                         conn.end(End::Silent, None); // The answer is lost.
@@ -262,7 +263,7 @@ impl Endpoint {
                         let answer =
                             tokio::time::timeout(patience.unwrap_or(Duration::MAX), answer);
                         let Ok(answer) = answer.await else { return }; // Nobody waits any more.
-                        let answer = answer.ok().map(Carried::from);
+                        let answer = answer.ok().map(PeerPacket::from);
                         endpoint.tell_peer(from, PeerQuestion::Answered { ticket, answer });
                     });
                 })
@@ -276,7 +277,7 @@ impl Endpoint {
     }
 
     /// Handles a post that another node has received.
-    async fn post_of_peer(&self, request: &ClientOf, body: String) -> PeerAnswer {
+    async fn post_of_peer(&self, request: &ConnRequest, body: String) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
         if conn.parser.try_lock().is_err() {
             return PeerAnswer::Busy;
@@ -288,7 +289,7 @@ impl Endpoint {
     }
 
     /// Hands a connection over to the node that its client's WebSocket has reached.
-    async fn hand_over(&self, request: &ClientOf, to: NodeId) -> PeerAnswer {
+    async fn hand_over(&self, request: &ConnRequest, to: NodeId) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
         let moved = Carrier::Moved { to, since: clock::now() };
         match tokio::time::timeout(POST_PATIENCE, conn.upgrade(moved)).await {
@@ -310,7 +311,7 @@ impl Conn {
             session: channel.session(),
             offset: channel.offset().map(Position::token),
             greeting: channel.greeting.take(),
-            asides: channel.take_asides().into_iter().map(Carried::from).collect(),
+            asides: channel.take_direct().into_iter().map(PeerPacket::from).collect(),
             retried: channel.retried.expected(),
         });
         let channels = channels.collect();
@@ -334,7 +335,7 @@ impl Drop for Ticket<'_> {
 struct DroppedPoll<'a> {
     endpoint: &'a Arc<Endpoint>,
     node: NodeId,
-    request: Option<ClientOf>,
+    request: Option<ConnRequest>,
 }
 
 impl Drop for DroppedPoll<'_> {

@@ -31,7 +31,7 @@ pub(in crate::server) struct Refused;
 
 /// Identifies a poll, to detect that a proxy has sent it again.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Turn {
+pub(super) struct PollId {
     /// The client's name for it.
     pub(super) name: String,
     /// The node that it reached.
@@ -44,27 +44,27 @@ pub(super) struct Turn {
 /// the answer then, and gets it once more. But some clients give all their polls the same name, and must get the next
 /// answer. So the polls of one name get one answer again, once, and only by another way.
 #[derive(Debug)]
-pub(super) struct Answered {
-    turn: Turn,
+pub(super) struct LastAnswer {
+    poll: PollId,
     /// `None` if another poll had the same name.
     answer: Option<String>,
 }
 
-impl Answered {
-    /// Returns the answer if the poll `turn` is the last one again.
-    fn repeat(last: &mut Option<Self>, turn: Option<&Turn>) -> Option<String> {
+impl LastAnswer {
+    /// Returns the answer if `poll` is the last one again.
+    fn repeat(last: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
         let Some(same) =
-            last.as_mut().filter(|it| turn.is_some_and(|turn| turn.name == it.turn.name))
+            last.as_mut().filter(|it| poll.is_some_and(|poll| poll.name == it.poll.name))
         else {
             *last = None;
             return None;
         };
-        same.answer.take().filter(|_| turn.is_some_and(|turn| turn.via != same.turn.via))
+        same.answer.take().filter(|_| poll.is_some_and(|poll| poll.via != same.poll.via))
     }
 
     /// Records the answer to a poll.
-    fn set(last: &mut Option<Self>, turn: Turn, answer: &str) {
-        last.get_or_insert_with(|| Self { turn, answer: Some(answer.to_owned()) });
+    fn set(last: &mut Option<Self>, poll: PollId, answer: &str) {
+        last.get_or_insert_with(|| Self { poll, answer: Some(answer.to_owned()) });
     }
 }
 
@@ -83,7 +83,7 @@ impl Drop for Parked<'_> {
 }
 
 impl Conn {
-    /// Waits for something to write, and returns the answer to a poll. `turn` is `None` if the client gives its polls no
+    /// Waits for something to write, and returns the answer to a poll. `poll` is `None` if the client gives its polls no
     /// names.
     ///
     /// # Errors
@@ -93,8 +93,8 @@ impl Conn {
     /// # Cancel safety
     ///
     /// Dropping the future ends the connection: its client has dropped the poll.
-    pub(super) async fn poll(&self, turn: Option<Turn>) -> Result<String, Refused> {
-        if let Some(last) = self.begin_poll(turn.as_ref())? {
+    pub(super) async fn poll(&self, poll: Option<PollId>) -> Result<String, Refused> {
+        if let Some(last) = self.begin_poll(poll.as_ref())? {
             return Ok(last);
         }
         let mut parked = Parked { conn: self, is_answered: false };
@@ -107,15 +107,15 @@ impl Conn {
             }
         };
         parked.is_answered = true;
-        if let (Some(turn), Ok(answer)) = (turn, &answer) {
-            Answered::set(&mut self.state.lock().answered, turn, answer);
+        if let (Some(poll), Ok(answer)) = (poll, &answer) {
+            LastAnswer::set(&mut self.state.lock().answered, poll, answer);
         }
         answer
     }
 
     /// Begins a poll, which proves that the client has the last answer. Returns the answer if there is one already.
-    fn begin_poll(&self, turn: Option<&Turn>) -> Result<Option<String>, Refused> {
-        if let Some(answer) = Answered::repeat(&mut self.state.lock().answered, turn) {
+    fn begin_poll(&self, poll: Option<&PollId>) -> Result<Option<String>, Refused> {
+        if let Some(answer) = LastAnswer::repeat(&mut self.state.lock().answered, poll) {
             return Ok(Some(answer));
         }
         let now = clock::now();
@@ -295,26 +295,26 @@ impl State {
 mod tests {
     use super::*;
 
-    fn turn(name: &str, via: u64) -> Turn {
-        Turn { name: name.to_owned(), via: NodeId::from_bits(via) }
+    fn poll(name: &str, via: u64) -> PollId {
+        PollId { name: name.to_owned(), via: NodeId::from_bits(via) }
     }
 
     #[test]
     fn a_poll_that_a_proxy_sends_again_gets_the_same_answer() {
         let mut last = None;
-        Answered::set(&mut last, turn("a", 1), "first");
-        assert_eq!(Answered::repeat(&mut last, Some(&turn("a", 2))).as_deref(), Some("first"));
-        assert_eq!(Answered::repeat(&mut last, Some(&turn("b", 2))), None);
-        Answered::set(&mut last, turn("b", 2), "second");
-        assert_eq!(Answered::repeat(&mut last, Some(&turn("b", 1))).as_deref(), Some("second"));
+        LastAnswer::set(&mut last, poll("a", 1), "first");
+        assert_eq!(LastAnswer::repeat(&mut last, Some(&poll("a", 2))).as_deref(), Some("first"));
+        assert_eq!(LastAnswer::repeat(&mut last, Some(&poll("b", 2))), None);
+        LastAnswer::set(&mut last, poll("b", 2), "second");
+        assert_eq!(LastAnswer::repeat(&mut last, Some(&poll("b", 1))).as_deref(), Some("second"));
     }
 
     #[test]
     fn a_client_whose_polls_have_one_name_gets_new_answers() {
         let mut last = None;
         for via in [1, 1, 2, 1, 2] {
-            assert_eq!(Answered::repeat(&mut last, Some(&turn("token", via))), None);
-            Answered::set(&mut last, turn("token", via), "an answer");
+            assert_eq!(LastAnswer::repeat(&mut last, Some(&poll("token", via))), None);
+            LastAnswer::set(&mut last, poll("token", via), "an answer");
         }
     }
 }

@@ -26,10 +26,10 @@ use crate::{
 
 /// The events with keys that a client waits for, and what their handlers have acknowledged.
 #[derive(Debug, Default)]
-pub(super) struct Retried(VecDeque<Sent>);
+pub(super) struct Retried(VecDeque<KeyedEvent>);
 
 #[derive(Debug)]
-struct Sent {
+struct KeyedEvent {
     key: PushKey,
     /// The number of the acknowledgement, until it is written.
     id: Option<i64>,
@@ -43,7 +43,7 @@ impl Retried {
 
     /// Records that the client waits for the acknowledgement of an event.
     pub(super) fn expect(&mut self, key: &PushKey, id: i64, is_stored: bool) {
-        let sent = self.of(key);
+        let sent = self.entry(key);
         (sent.id, sent.is_stored) = (Some(id), is_stored);
     }
 
@@ -52,7 +52,7 @@ impl Retried {
         self.0.iter().filter_map(|sent| Some((sent.key.clone(), sent.id?))).collect()
     }
 
-    fn of(&mut self, key: &PushKey) -> &mut Sent {
+    fn entry(&mut self, key: &PushKey) -> &mut KeyedEvent {
         let at = self.0.iter().position(|sent| sent.key == *key).unwrap_or_else(|| {
             // A client that sends events again has the acknowledgement of one before it sends the next.
             self.0.retain(|sent| sent.id.is_some());
@@ -60,7 +60,7 @@ impl Retried {
                 self.0.pop_front();
             }
             let key = key.clone();
-            self.0.push_back(Sent { key, id: None, is_stored: false, answer: None });
+            self.0.push_back(KeyedEvent { key, id: None, is_stored: false, answer: None });
             self.0.len() - 1
         });
         &mut self.0[at]
@@ -69,7 +69,7 @@ impl Retried {
     /// Records the answer of an event's handler, or `None` if the handler has failed. The client then sends the event
     /// again, and that has another key here.
     fn set_answer(&mut self, key: &PushKey, answer: Option<Payload>) {
-        let sent = self.of(key);
+        let sent = self.entry(key);
         if answer.is_none() {
             sent.id = None;
         }
@@ -78,7 +78,7 @@ impl Retried {
 
     /// Returns the next acknowledgement that can be written.
     fn take_due(&mut self) -> Option<(i64, Payload)> {
-        let is_due = |it: &&mut Sent| it.id.is_some() && it.is_stored && it.answer.is_some();
+        let is_due = |it: &&mut KeyedEvent| it.id.is_some() && it.is_stored && it.answer.is_some();
         let sent = self.0.iter_mut().find(is_due)?;
         // The client may ask for it again.
         Some((sent.id.take()?, sent.answer.clone()?))
@@ -166,13 +166,13 @@ impl Channel {
 
     /// Records that the cluster has stored an event.
     pub(super) fn set_stored(&mut self, stored: &Acknowledgement) {
-        self.retried.of(&stored.key).is_stored = true;
+        self.retried.entry(&stored.key).is_stored = true;
     }
 
     /// Acknowledges these events without arguments, unless there is an answer.
     pub(super) fn conclude(&mut self, handled: Vec<PushKey>) {
         for key in handled {
-            self.retried.of(&key).answer.get_or_insert_default();
+            self.retried.entry(&key).answer.get_or_insert_default();
         }
     }
 
@@ -207,9 +207,9 @@ mod tests {
         let mut retried = Retried::default();
         let key = PushKey::event(7, 1);
         retried.expect(&key, 3, false);
-        retried.of(&key).answer = Some(Payload::default());
+        retried.entry(&key).answer = Some(Payload::default());
         assert_eq!(retried.take_due(), None);
-        retried.of(&key).is_stored = true;
+        retried.entry(&key).is_stored = true;
         assert_eq!(retried.take_due(), Some((3, Payload::default())));
         assert_eq!(retried.take_due(), None);
         retried.expect(&key, 4, true);

@@ -20,7 +20,7 @@ use super::{
     channel::Channel,
     conn::{Carrier, Conn, End, Work},
     packet::{self, EnginePacket, Sink},
-    peers::{ClientOf, Handover, MovedChannel, PeerAnswer, PeerQuestion},
+    peers::{ConnRequest, Handover, MovedChannel, PeerAnswer, PeerQuestion},
     polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
@@ -46,7 +46,7 @@ const MAX_READ: usize = 64;
 pub(in crate::server) struct Opening {
     pub(super) endpoint: Arc<Endpoint>,
     /// The connection that the client upgrades. Otherwise the WebSocket begins one.
-    pub(super) upgraded: Option<ClientOf>,
+    pub(super) upgraded: Option<ConnRequest>,
     pub(super) client: (Holder, ClientRequest),
     pub(super) slot: Option<Slot>,
 }
@@ -65,11 +65,11 @@ impl Upgrade for Opening {
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
             let Some(conn) = conn else { return end(&mut socket, CloseCode::Normal).await };
-            let mut link = Link::new(socket, conn);
+            let mut task = SocketTask::new(socket, conn);
             // A new task, so that the memory of the upgrade is freed.
             endpoint.tasks.spawn(Span::current(), async move {
-                link.run().await;
-                drop(link);
+                task.run().await;
+                drop(task);
                 drop(slot);
             });
         }
@@ -92,7 +92,7 @@ impl Endpoint {
     async fn upgrade<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
-        request: &ClientOf,
+        request: &ConnRequest,
         client: (Holder, ClientRequest),
     ) -> Option<Arc<Conn>> {
         let owner = self.remote_owner(request);
@@ -140,7 +140,7 @@ impl Endpoint {
     async fn take_over(
         self: &Arc<Self>,
         owner: NodeId,
-        request: &ClientOf,
+        request: &ConnRequest,
         client: (Holder, ClientRequest),
     ) -> Result<Arc<Conn>, Refused> {
         let to = self.hub.id();
@@ -165,7 +165,7 @@ impl Endpoint {
             let mut channel = Channel::new(namespace, opened, knows_events, offsets, greeting);
             // This node has stored these events, as it has all operations of the other node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
-            asides.into_iter().for_each(|aside| channel.push(aside.into()));
+            asides.into_iter().for_each(|direct| channel.push(direct.into()));
             conn.add(channel);
         }
         debug!(%owner, "connection of Socket.IO taken over");
@@ -213,7 +213,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
 }
 
 /// A WebSocket that carries a connection.
-struct Link<IO> {
+struct SocketTask<IO> {
     socket: Socket<IO>,
     conn: Arc<Conn>,
     parser: ParserState,
@@ -230,7 +230,7 @@ struct Link<IO> {
     is_unmarked: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
     fn new(socket: Socket<IO>, conn: Arc<Conn>) -> Self {
         let now = clock::now();
         Self {

@@ -14,7 +14,7 @@ use crate::{
 
 /// The state of a simulated client.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct ClientState {
     pub(super) session: Option<SessionId>,
     /// The epoch of the client's pushes: see [`PushKey::Counted`].
     epoch: u64,
@@ -40,7 +40,7 @@ pub(super) struct Seat {
     pub(super) pusher: Option<Waker>,
 }
 
-impl Seat {
+impl ClientState {
     pub(super) fn new(epoch: u64) -> Self {
         Self {
             session: None,
