@@ -322,3 +322,27 @@ async fn thousands_of_acknowledgements_wait_for_the_next_poll() {
         acknowledged += polled.body.split('\x1e').filter(|it| it.starts_with("43")).count();
     }
 }
+
+/// Connects to the namespace `/` by a WebSocket.
+async fn connect(http: std::net::SocketAddr) -> Client {
+    let mut client = Client::bare(http, "/socket.io/?EIO=4&transport=websocket").await;
+    client.send("40").await;
+    while !client.text().await.starts_with("40") {}
+    client
+}
+
+#[tokio::test]
+async fn a_socket_io_client_that_stops_reading_times_out() {
+    let io = SocketIo::new()
+        .ping_interval(Duration::from_secs(2))
+        .ping_timeout(Duration::from_secs(1))
+        .ns("/", Namespace::new());
+    let node = Place::new("stalled").node().socket_io(io).start().await.unwrap();
+    let _client = connect(serve(&node)).await;
+    let all = node.namespace("/").unwrap();
+    for _ in 0..16 {
+        all.emit("large", "x".repeat(500_000)).await.unwrap(); // Fills the buffers of TCP.
+    }
+    until("the client is gone", || all.fetch_sockets().unwrap().is_empty()).await;
+    node.shutdown().await;
+}

@@ -5,8 +5,9 @@
 
 use std::{
     future::{Future, poll_fn},
+    pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
@@ -30,14 +31,15 @@ use crate::{
     proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
         Incoming, Reader, Slot, Socket, frame,
+        marking::Marking,
         session_socket::CLOSE_PATIENCE,
         signals::{Alarm, Signals},
         upgraded::Upgrade,
     },
 };
 
-/// How often a client is asked to confirm what it has, while messages flow.
-const MARK_EVERY: Duration = Duration::from_millis(500);
+/// How long after an event a client is asked to confirm it, at the latest.
+const MARK_WITHIN: Duration = Duration::from_millis(500);
 
 /// How many messages are read before the task lets others run.
 const MAX_READ: usize = 64;
@@ -225,9 +227,9 @@ struct SocketTask<IO> {
     pings: u64,
     /// What the client confirms by the pong to the last ping.
     marks: Vec<(AttachmentKey, Mark)>,
-    mark_at: Instant,
-    /// True if something was written since the last mark.
-    is_unmarked: bool,
+    marking: Marking,
+    /// When the heartbeat is due. A copy, so that a delivery needs no lock to look at it.
+    beat_at: Instant,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
@@ -242,8 +244,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
             alarm: Alarm::new(now),
             pings: 0,
             marks: Vec::new(),
-            mark_at: now,
-            is_unmarked: false,
+            marking: Marking::new(MARK_WITHIN, now),
+            beat_at: now,
         }
     }
 
@@ -251,10 +253,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
     async fn run(&mut self) {
         let tasks = self.conn.endpoint.tasks.clone();
         let reading = self.signals.reading_waker();
-        let why = tokio::select! {
-            why = poll_fn(|cx| self.poll_serve(cx, &mut Context::from_waker(&reading))) => why,
-            () = tasks.cancelled() => End::SentAway,
-        };
+        let timing = self.signals.timing_waker();
+        let mut shutdown = pin!(tasks.cancelled());
+        let why = poll_fn(|cx| self.poll_serve(cx, &reading, &timing, shutdown.as_mut())).await;
         self.conn.end(why, None);
         self.conn.endpoint.remove(&self.conn);
         let code = match why {
@@ -265,37 +266,38 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
         end(&mut self.socket, code).await;
     }
 
-    fn poll_serve(&mut self, cx: &mut Context<'_>, reading: &mut Context<'_>) -> Poll<End> {
+    fn poll_serve(
+        &mut self,
+        cx: &mut Context<'_>,
+        reading: &Waker,
+        timing: &Waker,
+        mut shutdown: Pin<&mut impl Future>,
+    ) -> Poll<End> {
         self.signals.register(cx.waker());
         loop {
-            if let Err(end) = self.read(cx, reading) {
-                return Poll::Ready(end);
-            }
-            let now = clock::now();
-            let due = {
-                let mut state = self.conn.state.lock();
-                state.is_busy = self.work.is_some();
-                if !state.beat(now, &self.conn.endpoint.settings) {
-                    return Poll::Ready(End::Silent);
-                }
-                state.due()
+            let read = self.read(cx, &mut Context::from_waker(reading));
+            let has_more = match read.and_then(|()| self.write(cx, clock::now())) {
+                Ok(has_more) => has_more,
+                Err(end) => return Poll::Ready(end),
             };
-            let mut has_more = !self.socket.has_room();
-            while self.socket.has_room() {
-                let before = self.socket.queue().waiting_bytes();
-                match self.conn.write(&mut self.socket, cx) {
-                    Ok(more) => has_more = more,
-                    Err(end) => return Poll::Ready(end),
+            let due = self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at));
+            if self.alarm.due() != due {
+                self.alarm.set(due);
+                self.signals.set_timing();
+            }
+            // Not for each delivery: polling `shutdown` takes locks that all clients share.
+            if self.signals.take_timing() {
+                let timing = &mut Context::from_waker(timing);
+                if shutdown.as_mut().poll(timing).is_ready() {
+                    return Poll::Ready(End::SentAway);
                 }
-                self.is_unmarked |= self.socket.queue().waiting_bytes() != before;
-                if !has_more {
-                    break;
+                if self.alarm.poll(timing).is_ready() {
+                    self.signals.set_timing();
+                    continue;
                 }
             }
-            self.mark(now);
             match self.socket.poll_flush(cx) {
                 Poll::Ready(Ok(())) if has_more => {}
-                Poll::Ready(Ok(())) if self.poll_alarm(due, cx).is_ready() => {}
                 Poll::Ready(Err(error)) => {
                     debug!(%error, "writing to the WebSocket failed");
                     return Poll::Ready(End::Silent);
@@ -340,31 +342,45 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
                 }
             };
             self.work = self.conn.receive(&self.parser, incoming)?;
+            self.beat_at = self.conn.state.lock().due();
         }
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    /// Asks the client to confirm what was written, unless an earlier request is open or recent.
-    fn mark(&mut self, now: Instant) {
-        if self.is_unmarked && self.marks.is_empty() && now >= self.mark_at {
+    /// Queues the heartbeat, events and mark that are due, as far as there is room. Returns whether there may be more.
+    fn write(&mut self, cx: &Context<'_>, now: Instant) -> Result<bool, End> {
+        if now >= self.beat_at {
+            let mut state = self.conn.state.lock();
+            state.is_busy = self.work.is_some();
+            if !state.beat(now, &self.conn.endpoint.settings) {
+                return Err(End::Silent);
+            }
+            self.beat_at = state.due();
+        }
+        let before = self.socket.queue().waiting_bytes();
+        let mut has_more = true;
+        while has_more && self.socket.has_room() {
+            has_more = self.conn.write(&mut self.socket, cx)?;
+        }
+        let mut is_mark_due = self.mark_due().is_some_and(|due| due <= now);
+        if self.socket.queue().waiting_bytes() != before {
+            is_mark_due |= self.marks.is_empty() && now >= self.marking.with_messages_from();
+            self.marking.handle_messages(now);
+        }
+        if is_mark_due {
+            self.marking.handle_mark();
             self.marks = self.conn.state.lock().mark(now);
-            self.is_unmarked = false;
             if !self.marks.is_empty() {
                 self.pings += 1;
                 self.socket.push(frame::ping(self.pings));
-                self.mark_at = now + MARK_EVERY;
             }
         }
+        Ok(has_more)
     }
 
-    /// Waits until something is due: a heartbeat, or a mark.
-    fn poll_alarm(&mut self, due: Instant, cx: &mut Context<'_>) -> Poll<Instant> {
-        let is_mark_due = self.is_unmarked && self.marks.is_empty();
-        let due = if is_mark_due { due.min(self.mark_at) } else { due };
-        if self.alarm.due() != due {
-            self.alarm.set(due);
-        }
-        self.alarm.poll(cx)
+    /// Returns when a mark must be written without events. Only one may be unconfirmed at a time.
+    fn mark_due(&self) -> Option<Instant> {
+        self.marking.due().filter(|_| self.marks.is_empty())
     }
 }
