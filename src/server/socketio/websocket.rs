@@ -153,7 +153,7 @@ impl Endpoint {
         };
         self.wait_until(|core| core.replica().applied().get(owner) >= next).await;
         let conn = Conn::new(request.sid.clone(), Carrier::Socket, client, Arc::clone(self));
-        self.insert(&conn);
+
         out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
         for MovedChannel { namespace, session, offset, greeting, asides, retried } in channels {
             let offset = offset.and_then(|it| Position::parse_token(&it).ok());
@@ -170,6 +170,7 @@ impl Endpoint {
             asides.into_iter().for_each(|direct| channel.push(direct.into()));
             conn.add(channel);
         }
+        self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.
         debug!(%owner, "connection of Socket.IO taken over");
         Ok(conn)
     }
