@@ -20,7 +20,10 @@ mod websocket;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, OnceLock, Weak},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -160,6 +163,7 @@ pub(crate) struct Endpoint {
     tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     /// Notified when a connection begins, which may be the first.
     begun: Notify,
+    next_ack_id: AtomicU64,
 }
 
 /// The most polled connections of a node. Further clients are sent away.
@@ -192,6 +196,7 @@ impl Endpoint {
         span: Span,
     ) -> Arc<Self> {
         let endpoint = Arc::new(Self {
+            next_ack_id: hub.id().to_bits().into(),
             settings,
             hub,
             front,
@@ -341,6 +346,13 @@ impl Endpoint {
     /// Returns a secret for a new connection, which names this node.
     fn fresh_sid(&self) -> String {
         format!("{}{}", self.hub.id(), Uuid::new_v4().simple())
+    }
+
+    /// Returns the id for an event that a client must acknowledge. A client may answer on a later connection, even to
+    /// another node. So connections share the counter, and each node starts it at another number.
+    fn fresh_ack_id(&self) -> i64 {
+        // Some clients keep the id in a signed integer of 32 bits.
+        (self.next_ack_id.fetch_add(1, Ordering::Relaxed) % (1 << 31)) as i64
     }
 
     /// Returns the next operation of this node.

@@ -346,3 +346,29 @@ async fn a_socket_io_client_that_stops_reading_times_out() {
     until("the client is gone", || all.fetch_sockets().unwrap().is_empty()).await;
     node.shutdown().await;
 }
+
+async fn quiz(socket: Socket, _: Event) -> Result<(), HandlerError> {
+    let answer = socket.emit_with_ack("question", (), support::PATIENCE).await?;
+    socket.emit("heard", answer).await?;
+    Ok(())
+}
+
+/// Goal: the stock client sends a late acknowledgement on its next connection. It must answer no other event there.
+#[tokio::test]
+async fn an_acknowledgement_for_an_earlier_connection_is_ignored() {
+    let io = SocketIo::new().ns("/", Namespace::new().on("quiz", quiz));
+    let node = Place::new("late").node().socket_io(io).start().await.unwrap();
+    let http = serve(&node);
+    let ask = async || {
+        let mut client = connect(http).await;
+        client.send(r#"42["quiz"]"#).await;
+        let id = client.text().await[2..].replace(r#"["question"]"#, "");
+        (client, id)
+    };
+    let (_, earlier) = ask().await;
+    let (mut client, id) = ask().await;
+    client.send(format!(r#"43{earlier}["late"]"#)).await;
+    client.send(format!(r#"43{id}["right"]"#)).await;
+    assert_eq!(client.text().await, r#"42["heard","right"]"#);
+    node.shutdown().await;
+}

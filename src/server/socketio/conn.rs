@@ -77,7 +77,7 @@ pub(super) struct State {
     pub(super) writer: Option<Waker>,
     /// The events that the client is to acknowledge, by their numbers.
     asked: BTreeMap<i64, oneshot::Sender<Payload>>,
-    last_asked: i64,
+
     /// What the last poll's answer contained.
     pub(super) marks: Vec<(AttachmentKey, Mark)>,
     /// That answer, until there is another poll.
@@ -162,7 +162,7 @@ impl Conn {
             is_parked: false,
             writer: None,
             asked: BTreeMap::new(),
-            last_asked: 0,
+
             marks: Vec::new(),
             answered: None,
         };
@@ -299,11 +299,11 @@ impl Conn {
         if state.asked.len() >= Self::MAX_ASKED {
             return None;
         }
-        let id = state.last_asked;
+        let id = self.endpoint.fresh_ack_id();
         state.channel_of(session)?.push(DirectPacket { is_event: true, id, payload });
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
-        state.last_asked += 1;
+
         state.wake();
         Some(answer)
     }
