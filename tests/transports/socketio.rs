@@ -372,3 +372,48 @@ async fn an_acknowledgement_for_an_earlier_connection_is_ignored() {
     assert_eq!(client.text().await, r#"42["heard","right"]"#);
     node.shutdown().await;
 }
+
+#[tokio::test]
+async fn origins_authentication_and_limits_apply_to_socket_io() {
+    let io = SocketIo::new().ns("/", Namespace::new());
+    let builder = Place::new("guards").node().socket_io(io).max_sessions(1);
+    let builder = builder.authenticate(async |request| {
+        match request.uri.query().unwrap().split_once("user=") {
+            Some((_, user)) => Ok(Some(exosphere::Principal::new(user).unwrap())),
+            None => Err(http::Response::builder().status(401).body("".into()).unwrap()),
+        }
+    });
+    let node = builder.start().await.unwrap();
+    let http = serve(&node);
+    let path = "/socket.io/?EIO=4&transport=polling";
+    assert_eq!(get(http, path).await.status, 401);
+    let as_ana = format!("{path}&user=ana");
+    let foreign = ["Origin: https://other.example"];
+    assert_eq!(support::request(http, "GET", &as_ana, &foreign, b"").await.status, 403);
+    // The second connection is closed, because the node has room for one session.
+    for answer in ["40", "1"] {
+        let greeting: Value = serde_json::from_str(&get(http, &as_ana).await.body[1..]).unwrap();
+        let of = |user| format!("{path}&sid={}&user={user}", greeting["sid"].as_str().unwrap());
+        assert_eq!(post(http, &of("bob"), b"40").await.status, 400);
+        assert_eq!(post(http, &of("ana"), b"40").await.body, "ok");
+        assert!(get(http, &of("ana")).await.body.starts_with(answer));
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_pong_confirms_an_event_and_explain_reports_it() {
+    let io = SocketIo::new().ns("/", Namespace::new());
+    let node = Place::new("explain").node().socket_io(io).start().await.unwrap();
+    let mut client = connect(serve(&node)).await;
+    let socket = node.namespace("/").unwrap().fetch_sockets().unwrap().remove(0);
+    let id = socket.emit("news", 7).await.unwrap().id();
+    assert_eq!(client.text().await, r#"42["news",7]"#);
+    let is_confirmed =
+        || node.explain(id, socket.session().id()).outcome == exosphere::Outcome::Acknowledged;
+    tokio::select! {
+    () = until("the event is confirmed", is_confirmed) => {}
+    text = client.text() => panic!("unexpected {text}"), // Reading answers pings.
+    }
+    node.shutdown().await;
+}
