@@ -18,7 +18,7 @@ use crate::{
         topic::Topic,
     },
     hub::{Front, Tasks},
-    id::{InvalidTopicName, Principal, TopicName},
+    id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, Durability, History, Holder},
 };
 
@@ -40,7 +40,7 @@ pub struct Cluster {
 impl Cluster {
     /// Returns a builder for a cluster, all random choices of which come from `seed`.
     pub fn builder(seed: u64) -> Builder {
-        Builder::new(seed)
+        Builder { seed, nodes: 3, settings: NodeSettings::default() }
     }
 
     pub(super) fn start(seed: u64, nodes: usize, settings: NodeSettings) -> Self {
@@ -104,8 +104,7 @@ impl Cluster {
     ///
     /// If the node has crashed.
     pub fn topic(&self, node: usize, name: &str) -> Result<Topic, InvalidTopicName> {
-        let machine = self.network.machine(node).expect("the node runs");
-        Ok(Topic::new(TopicName::parse(name)?, Arc::clone(&machine.hub)))
+        self.handle(node).topic(name)
     }
 
     /// Returns a handle to the cluster, as the application on a node uses it.
@@ -160,7 +159,7 @@ impl Cluster {
         // The simulator has no sockets, so the address is only a name.
         let port = u16::try_from(FIRST_PORT + node).unwrap_or(u16::MAX);
         let addr = ([127, 0, 0, 1], port).into();
-        let machine = Machine::start(self.network.fresh_node(), addr, &self.settings);
+        let machine = Machine::start(NodeId::from_bits(self.network.roll()), addr, &self.settings);
         self.network.put(node, Some(machine));
     }
 
@@ -187,10 +186,6 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { seed, nodes: 3, settings: NodeSettings::default() }
-    }
-
     /// Sets the number of nodes. Defaults to 3.
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;

@@ -1,6 +1,6 @@
 //! The connections of a simulated client, with both of their ends.
 //!
-//! The node's end does what `server::attachment` does, without bytes.
+//! The node's end does what `server::session_socket` does, without bytes.
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
 

@@ -115,19 +115,24 @@ struct CrashingHandler {
     dead: CancellationToken,
 }
 
+impl CrashingHandler {
+    /// Runs a call of the handler. Once the node has crashed, the call never returns.
+    async fn until_crash<T>(&self, call: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            () = self.dead.cancelled() => std::future::pending().await,
+            result = call => result,
+        }
+    }
+}
+
 impl AnyHandler for CrashingHandler {
     fn request<'a>(
         &'a self,
         session: &'a Session,
         request: Request<Bytes>,
     ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>> {
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                () = self.dead.cancelled() => std::future::pending().await,
-                result = self.handler.request(session, request) => result,
-            }
-        })
+        Box::pin(self.until_crash(self.handler.request(session, request)))
     }
 
     fn call<'a>(
@@ -135,12 +140,6 @@ impl AnyHandler for CrashingHandler {
         session: &'a Session,
         call: Call,
     ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                () = self.dead.cancelled() => std::future::pending().await,
-                result = self.handler.call(session, call) => result,
-            }
-        })
+        Box::pin(self.until_crash(self.handler.call(session, call)))
     }
 }

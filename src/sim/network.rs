@@ -76,13 +76,6 @@ struct View {
     due: Option<Instant>,
 }
 
-/// News that a node receives of another.
-enum News {
-    Down(NodeId),
-    Live(NodeId),
-    Dead(NodeId),
-}
-
 impl Network {
     pub(super) fn new(seed: u64, nodes: usize, tasks: Tasks) -> Self {
         let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b)));
@@ -162,45 +155,29 @@ impl Network {
         self.state.lock().dice.millis(LATENCY)
     }
 
-    pub(super) fn fresh_node(&self) -> NodeId {
-        NodeId::from_bits(self.state.lock().dice.roll())
-    }
-
     pub(super) fn fresh_session(&self) -> SessionId {
-        let mut state = self.state.lock();
-        let (high, low) = (state.dice.roll(), state.dice.roll());
-        SessionId::from_bits(u128::from(high) << 64 | u128::from(low))
+        SessionId::from_bits(u128::from(self.roll()) << 64 | u128::from(self.roll()))
     }
 
     pub(super) fn roll(&self) -> u64 {
         self.state.lock().dice.roll()
     }
 
-    /// Waits until a link has been replaced or lost.
-    pub(super) async fn ended(&self, way: (usize, usize), generation: u64) {
+    /// Waits until a condition on links and cuts holds.
+    async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.generation(way) != generation {
+            if holds() {
                 return;
             }
             changed.await;
         }
     }
 
-    /// Waits until frames can pass in one direction of a link. Returns false if the link is lost by then.
-    pub(super) async fn passes(&self, way: (usize, usize), generation: u64) -> bool {
-        loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            if self.generation(way) != generation {
-                return false;
-            }
-            if !self.state.lock().cuts.contains(&way) {
-                return true;
-            }
-            changed.await;
-        }
+    /// Returns the node with this id, unless it has crashed.
+    pub(super) fn find(&self, id: NodeId) -> Option<Arc<Machine>> {
+        self.state.lock().machines.iter().flatten().find(|machine| machine.id() == id).cloned()
     }
 
     fn generation(&self, (from, to): (usize, usize)) -> u64 {
@@ -239,15 +216,16 @@ impl Network {
         let machines = state.machines.clone();
         drop(state);
         self.changed.notify_waiters();
-        for (a, b) in lost {
-            tell(&machines, a, &News::Down(b));
-            tell(&machines, b, &News::Down(a));
+        for (node, other) in lost.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
+            if let Some(machine) = self.find(node) {
+                machine.hub.with(|core, _| core.handle_link_down(other));
+            }
         }
         for (pair, generation, ..) in made {
             if let (Some(a), Some(b)) = (&machines[pair.0], &machines[pair.1]) {
                 a.meet(b);
                 b.meet(a);
-                make_links(self, &self.tasks, pair, generation, [a, b]);
+                make_links(self, pair, generation, [a, b]);
             }
         }
     }
@@ -275,13 +253,19 @@ impl Network {
                 view.due = None;
             } else if *view.due.get_or_insert_with(|| now + dice.millis(GOSSIPED)) <= now {
                 *view = View { is_live, due: None };
-                news.push((node, if is_live { News::Live(other) } else { News::Dead(other) }));
+                news.push((node, other, is_live));
             }
         }
-        let machines = state.machines.clone();
         drop(state);
-        for (node, news) in news {
-            tell(&machines, node, &news);
+        for (node, other, is_live) in news {
+            let machine = self.find(node).expect("only running nodes have views");
+            if is_live {
+                self.find(other).into_iter().for_each(|other| machine.meet(&other));
+                machine.hub.with(|core, now| core.handle_live(other, now));
+            } else {
+                machine.forget(other);
+                machine.hub.with(|core, now| core.handle_dead(other, now));
+            }
         }
     }
 }
@@ -309,23 +293,6 @@ impl State {
     }
 }
 
-/// Passes news to a node, if the node still runs.
-fn tell(machines: &[Option<Arc<Machine>>], node: NodeId, news: &News) {
-    let find = |node| machines.iter().flatten().find(|machine| machine.id() == node);
-    if let Some(machine) = find(node) {
-        match *news {
-            News::Down(_) => {}
-            News::Live(other) => find(other).into_iter().for_each(|other| machine.meet(other)),
-            News::Dead(other) => machine.forget(other),
-        }
-        machine.hub.with(|core, now| match *news {
-            News::Down(other) => core.handle_link_down(other),
-            News::Live(other) => core.handle_live(other, now),
-            News::Dead(other) => core.handle_dead(other, now),
-        });
-    }
-}
-
 /// How much is taken from the core at once.
 const BATCH_BYTES: usize = 64 << 10;
 
@@ -345,9 +312,8 @@ struct Wire {
 }
 
 /// Connects two nodes with a link, which lasts until its generation is over.
-pub(super) fn make_links(
+fn make_links(
     network: &Arc<Network>,
-    tasks: &Tasks,
     (a, b): (usize, usize),
     generation: u64,
     [one, other]: [&Machine; 2],
@@ -361,8 +327,10 @@ pub(super) fn make_links(
             let wire = Wire { network: Arc::clone(network), way, generation, lane };
             let (out, parcels) = mpsc::channel(UNDER_WAY);
             let sending = send(wire.clone(), Arc::clone(&from.hub), to.id(), out);
-            tasks.spawn(Span::none(), sending);
-            tasks.spawn(Span::none(), deliver(wire, Arc::clone(&to.hub), from.id(), parcels));
+            network.tasks.spawn(Span::none(), sending);
+            network
+                .tasks
+                .spawn(Span::none(), deliver(wire, Arc::clone(&to.hub), from.id(), parcels));
         }
     }
 }
@@ -380,7 +348,7 @@ async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<Parcel>) 
         if frames.is_empty() {
             tokio::select! {
                 biased;
-                () = network.ended(way, generation) => return,
+                () = network.until(|| network.generation(way) != generation) => return,
                 () = due => {}
                 () = sleep_until(later.unwrap_or_else(clock::far_off).into()) => {}
             }
@@ -401,7 +369,9 @@ async fn deliver(wire: Wire, hub: Arc<Hub>, from: NodeId, mut parcels: mpsc::Rec
     let Wire { network, way, generation, .. } = wire;
     while let Some((arrives, bytes)) = parcels.recv().await {
         sleep_until(arrives.into()).await;
-        if !network.passes(way, generation).await {
+        let is_lost = || network.generation(way) != generation;
+        network.until(|| is_lost() || !network.state.lock().cuts.contains(&way)).await;
+        if is_lost() {
             return;
         }
         let frame = Frame::decode(&bytes).expect("nodes send valid frames");
