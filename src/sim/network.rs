@@ -339,7 +339,8 @@ fn make_links(
 async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<Parcel>) {
     let Wire { network, way, generation, lane } = wire;
     let (lanes, mut arrives) = (hub.lanes(to), clock::now());
-    loop {
+    // A crash cancels the tasks. Frames that are under way still arrive.
+    while !hub.tasks().is_cancelled() {
         let due = lanes.due(lane);
         let (frames, later) = hub.with(|core, now| {
             let frames = core.poll_transmit(to, lane, BATCH_BYTES, now);

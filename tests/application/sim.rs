@@ -376,3 +376,17 @@ fn a_history_and_a_last_value_outlive_their_node() {
     assert_eq!(late.received(), ["2".into()]);
     assert_eq!(cluster.topic(2, ROOM).unwrap().history(None, 10).messages.len(), 2);
 }
+
+#[test]
+fn a_crashed_node_sends_nothing() {
+    let cluster = Cluster::builder(1).route(ROOM, Chat::default).start().unwrap();
+    let client = cluster.client(1, ROOM);
+    cluster.run_for(seconds(1));
+    let topic = cluster.topic(0, ROOM).unwrap();
+    cluster.run(async {
+        topic.publish("unsent").await.unwrap();
+        cluster.crash(0);
+    });
+    cluster.run_for(seconds(10));
+    assert_eq!(client.received(), []);
+}
