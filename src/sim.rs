@@ -61,6 +61,7 @@
 //!   message to their application once, and come back by themselves. If their node is dead, they go to the
 //!   next one. They send no heartbeats, and lose their connection only with [`Client::disconnect`] and with
 //!   their node.
+//! - With the feature `socketio`, a `SocketIoClient` behaves like `socket.io-client` on a WebSocket. It does not poll.
 //! - A node that [crashes](Cluster::crash) does nothing more, and neither do its handlers, whatever they
 //!   were waiting for. There are no stores: what all nodes have forgotten is lost.
 //! - Handlers run on a `tokio` runtime of the cluster's own. It has one thread, and timers but neither
@@ -76,6 +77,10 @@ mod connection;
 mod machine;
 mod network;
 mod questions;
+#[cfg(feature = "socketio")]
+mod socketio;
 
 pub use client::Client;
 pub use cluster::{Builder, Cluster};
+#[cfg(feature = "socketio")]
+pub use socketio::SocketIoClient;

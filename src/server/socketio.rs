@@ -12,7 +12,7 @@
 mod channel;
 mod conn;
 mod connect;
-mod packet;
+pub(crate) mod packet;
 mod peers;
 mod polling;
 mod retries;
@@ -188,7 +188,7 @@ const WAIT_PATIENCE: Duration = Duration::from_secs(5);
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Endpoint {
-    fn start(
+    pub(crate) fn start(
         settings: Settings,
         hub: Arc<Hub>,
         front: Arc<dyn Front>,

@@ -3,9 +3,11 @@
 use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
-use super::{client_state::ClientState, connection::Intent};
+use super::{
+    client_state::ClientState,
+    connection::{Controls, Intent},
+};
 use crate::{
     id::SessionId,
     message::{AnswerError, Message},
@@ -17,23 +19,13 @@ use crate::{
 /// The client carries out these calls while the cluster [runs](super::Cluster::run_for).
 #[derive(Clone)]
 pub struct Client {
-    state: Arc<Mutex<ClientState>>,
-    intent: watch::Sender<Intent>,
-    nodes: usize,
+    pub(super) state: Arc<Mutex<ClientState>>,
+    controls: Controls,
 }
 
 impl Client {
-    pub(super) fn new(epoch: u64, nodes: usize) -> Self {
-        let intent = watch::Sender::new(Intent::Away);
-        Self { state: Arc::new(Mutex::new(ClientState::new(epoch))), intent, nodes }
-    }
-
-    pub(super) fn state(&self) -> &Mutex<ClientState> {
-        &self.state
-    }
-
-    pub(super) fn intents(&self) -> watch::Receiver<Intent> {
-        self.intent.subscribe()
+    pub(super) fn new(epoch: u64, controls: Controls) -> Self {
+        Self { state: Arc::new(Mutex::new(ClientState::new(epoch))), controls }
     }
 
     /// Pushes a message, and repeats that until the message is acknowledged.
@@ -81,18 +73,17 @@ impl Client {
     ///
     /// If there is no such node.
     pub fn connect(&self, node: usize) {
-        assert!(node < self.nodes, "there are {} nodes, counted from 0", self.nodes);
-        self.intent.send_replace(Intent::Connected(node));
+        self.controls.set(Intent::Connected(node));
     }
 
     /// Drops the connection, until the client [connects](Self::connect) again.
     pub fn disconnect(&self) {
-        self.intent.send_replace(Intent::Away);
+        self.controls.set(Intent::Away);
     }
 
     /// Ends the session.
     pub fn close(&self) {
-        self.intent.send_replace(Intent::Over);
+        self.controls.set(Intent::Over);
     }
 
     /// Returns the messages that the client received, each once, in the order of their arrival.
@@ -148,6 +139,6 @@ impl Client {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("intent", &*self.intent.borrow()).finish_non_exhaustive()
+        f.debug_struct("Client").field("session", &self.session()).finish_non_exhaustive()
     }
 }

@@ -3,20 +3,17 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::runtime::{self, Runtime};
+use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::{
-    Client, connection,
+    Client,
+    connection::{self, Dialer},
     machine::{Machine, NodeSettings},
     network::Network,
 };
 use crate::{
-    app::{
-        handler::Handler,
-        route::{InvalidRoute, Route, Table},
-        session::ClusterHandle,
-        topic::Topic,
-    },
+    app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
     hub::{Front, Tasks},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, Durability, History, Holder},
@@ -31,8 +28,8 @@ const FIRST_PORT: usize = 5701;
 /// counted from 0, and a method panics if it gets a node that does not exist. Do not use a cluster within a
 /// `tokio` runtime: it has one of its own.
 pub struct Cluster {
-    network: Arc<Network>,
-    settings: NodeSettings,
+    pub(super) network: Arc<Network>,
+    pub(super) settings: NodeSettings,
     tasks: Tasks,
     runtime: Runtime,
 }
@@ -86,12 +83,16 @@ impl Cluster {
         let has_route = machines.first().is_none_or(|machine| machine.routes.has_route(path));
         let path = TopicName::parse(path).ok().filter(|_| has_route);
         let path = path.expect("there is a route for the client's path");
-        let client = Client::new(self.network.roll(), self.network.len());
-        client.connect(node);
-        let connecting = connection::run(Arc::clone(&self.network), path, holder, client.clone());
-        let _guard = self.runtime.enter();
-        self.tasks.spawn(Span::none(), connecting);
+        let (dialer, controls) = Dialer::new(&self.network, node);
+        let client = Client::new(self.network.roll(), controls);
+        let connecting = connection::run(dialer, path, holder, client.clone());
+        self.spawn(connecting);
         client
+    }
+
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let _guard = self.runtime.enter();
+        self.tasks.spawn(Span::none(), task);
     }
 
     /// Returns a topic, as the application on a node uses it.
@@ -160,6 +161,8 @@ impl Cluster {
         let port = u16::try_from(FIRST_PORT + node).unwrap_or(u16::MAX);
         let addr = ([127, 0, 0, 1], port).into();
         let machine = Machine::start(NodeId::from_bits(self.network.roll()), addr, &self.settings);
+        #[cfg(feature = "socketio")]
+        super::socketio::connect_to_network(&machine, &self.network);
         self.network.put(node, Some(machine));
     }
 
@@ -182,7 +185,7 @@ impl fmt::Debug for Cluster {
 pub struct Builder {
     seed: u64,
     nodes: usize,
-    settings: NodeSettings,
+    pub(super) settings: NodeSettings,
 }
 
 impl Builder {
@@ -243,10 +246,7 @@ impl Builder {
     ///
     /// If it is called within a `tokio` runtime.
     pub fn start(self) -> Result<Cluster, InvalidRoute> {
-        let mut table = Table::default();
-        for (path, handler) in &self.settings.routes {
-            table.insert(path, Route::sessions(path, handler()))?;
-        }
+        self.settings.application(&CancellationToken::new())?;
         Ok(Cluster::start(self.seed, self.nodes, self.settings))
     }
 }

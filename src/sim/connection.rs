@@ -49,42 +49,103 @@ struct Connection {
     key: AttachmentKey,
 }
 
-/// Carries out the intents for a client, until it is gone for good.
-pub(super) async fn run(network: Arc<Network>, path: TopicName, holder: Holder, client: Client) {
-    let (state, mut intent) = (client.state(), client.intents());
-    loop {
-        let intended = *intent.borrow_and_update();
-        let place = match intended {
-            Intent::Connected(place) => place,
-            Intent::Away => {
-                let _ = intent.changed().await; // Cannot fail: the client keeps the sender.
-                continue;
-            }
-            Intent::Over => return,
-        };
-        if let Some(machine) = network.machine_from(place)
-            && let Some(close) =
-                connect(&network, &machine, &path, &holder, state, &mut intent).await
-        {
-            state.lock().ended = Some(close);
-            return;
+/// The test's end of a [`Dialer`].
+#[derive(Clone, Debug)]
+pub(super) struct Controls {
+    intent: watch::Sender<Intent>,
+    nodes: usize,
+}
+
+impl Controls {
+    pub(super) fn set(&self, intent: Intent) {
+        if let Intent::Connected(node) = intent {
+            assert!(node < self.nodes, "there are {} nodes, counted from 0", self.nodes);
         }
-        if *intent.borrow() == intended {
-            sleep(RETRY + network.latency()).await;
+        self.intent.send_replace(intent);
+    }
+}
+
+/// Decides when a client connects, and to which node.
+pub(super) struct Dialer {
+    pub(super) network: Arc<Network>,
+    intent: watch::Receiver<Intent>,
+    /// The node that the last attempt was meant for.
+    tried: Option<usize>,
+}
+
+impl Dialer {
+    /// Creates the dialer of a client that connects to `node` first.
+    pub(super) fn new(network: &Arc<Network>, node: usize) -> (Self, Controls) {
+        let (sender, intent) = watch::channel(Intent::Away);
+        let controls = Controls { intent: sender, nodes: network.len() };
+        controls.set(Intent::Connected(node));
+        (Self { network: Arc::clone(network), intent, tried: None }, controls)
+    }
+
+    /// Waits until the client reaches a node. Returns `None` once the test has closed the client.
+    pub(super) async fn dial(&mut self) -> Option<Arc<Machine>> {
+        loop {
+            if self
+                .tried
+                .take()
+                .is_some_and(|node| *self.intent.borrow() == Intent::Connected(node))
+            {
+                sleep(RETRY + self.network.latency()).await;
+            }
+            let intent = *self.intent.borrow_and_update();
+            match intent {
+                Intent::Connected(node) => {
+                    self.tried = Some(node);
+                    if let Some(machine) = self.network.machine_from(node) {
+                        sleep(self.network.latency()).await;
+                        return Some(machine);
+                    }
+                }
+                Intent::Away => self.intent.changed().await.ok()?,
+                Intent::Over => return None,
+            }
+        }
+    }
+
+    /// Runs a connection. Returns `None` if its node crashes or the test ends it first.
+    pub(super) async fn hold<T>(
+        &mut self,
+        machine: &Machine,
+        connection: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = machine.crashed() => None,
+            _ = self.intent.changed() => None,
+            ended = connection => Some(ended),
+        }
+    }
+
+    /// Returns whether the test has closed the client.
+    pub(super) fn is_closed(&self) -> bool {
+        *self.intent.borrow() == Intent::Over
+    }
+}
+
+/// Runs the connections of a client, until it is gone for good.
+pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, client: Client) {
+    while let Some(machine) = dialer.dial().await {
+        if let Some(close) = connect(&mut dialer, &machine, &path, &holder, &client.state).await {
+            client.state.lock().ended = Some(close);
+            return;
         }
     }
 }
 
 /// Runs one connection. Returns why the client must not come back, if that is so.
 async fn connect(
-    network: &Network,
+    dialer: &mut Dialer,
     machine: &Machine,
     path: &TopicName,
     holder: &Holder,
     state: &Mutex<ClientState>,
-    intent: &mut watch::Receiver<Intent>,
 ) -> Option<Close> {
-    sleep(network.latency()).await;
+    let network = Arc::clone(&dialer.network);
     let asked = state.lock().session;
     if let Some(asked) = asked {
         catch_up(&machine.hub, asked).await;
@@ -98,17 +159,12 @@ async fn connect(
     }
     state.lock().handle_attached(attached.session, network.roll());
     let connection = Connection { hub: Arc::clone(&machine.hub), mailbox, key: attached.key };
-    let ended = tokio::select! {
-        biased;
-        () = machine.crashed() => None,
-        _ = intent.changed() => None,
-        close = connection.serve(network, state) => Some(close),
-    };
+    let ended = dialer.hold(machine, connection.serve(&network, state)).await;
     state.lock().is_connected = false;
     if machine.is_crashed() {
         return None; // The client learns nothing from a dead node.
     }
-    if *intent.borrow() == Intent::Over {
+    if dialer.is_closed() {
         connection.hub.with(|core, now| core.close_from(connection.key, now));
     }
     connection.hub.detach(connection.key, Detachment::Lost);

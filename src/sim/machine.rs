@@ -13,12 +13,19 @@ use crate::{
         handler::AnyHandler,
         history::Retention,
         members::Members,
-        route::{Route, Routes, Table},
+        route::{InvalidRoute, Route, Routes, Table},
         session::Session,
     },
     hub::{Call, Hub, Tasks},
     id::NodeId,
     proto::{Announcement, Close, Limits, Member, Roster},
+};
+#[cfg(feature = "socketio")]
+use crate::{
+    hub::{Emitted, Handshake, Rejection},
+    message::Message,
+    server::socketio::{Endpoint, Settings},
+    socketio::SocketIo,
 };
 
 /// Makes the handler of one node.
@@ -30,12 +37,52 @@ pub(super) struct NodeSettings {
     pub(super) routes: Vec<(String, MakeHandler)>,
     pub(super) limits: Limits,
     pub(super) retention: Retention,
+    #[cfg(feature = "socketio")]
+    pub(super) socket_io: Option<Box<dyn Fn() -> SocketIo>>,
+}
+
+/// The handlers of one node.
+pub(super) struct Application {
+    table: Table,
+    #[cfg(feature = "socketio")]
+    socket_io: Option<Settings>,
+}
+
+impl NodeSettings {
+    /// Makes the handlers of one node. They stop once `dead` is cancelled.
+    pub(super) fn application(
+        &self,
+        dead: &CancellationToken,
+    ) -> Result<Application, InvalidRoute> {
+        let mut table = Table::default();
+        let mut insert = |path: &str, handler: Arc<dyn AnyHandler>| {
+            let handler = CrashingHandler { handler, dead: dead.clone() };
+            table.insert(path, Route::sessions(path, Arc::new(handler)))
+        };
+        for (path, make) in &self.routes {
+            insert(path, make())?;
+        }
+        #[cfg(feature = "socketio")]
+        if let Some(io) = self.socket_io.as_ref().map(|make| make()) {
+            for (path, namespace) in io.namespaces {
+                insert(&path, Arc::new(namespace))?;
+            }
+            return Ok(Application { table, socket_io: Some(io.settings) });
+        }
+        Ok(Application {
+            table,
+            #[cfg(feature = "socketio")]
+            socket_io: None,
+        })
+    }
 }
 
 /// One run of a simulated node.
 pub(super) struct Machine {
     pub(super) hub: Arc<Hub>,
     pub(super) routes: Arc<Routes>,
+    #[cfg(feature = "socketio")]
+    pub(super) socket_io: Option<Arc<Endpoint>>,
     /// This node, as the others see it.
     member: Member,
     /// The nodes that this node takes to be alive.
@@ -48,23 +95,29 @@ impl Machine {
     /// Starts the node `id`, which the others reach at `addr`.
     pub(super) fn start(id: NodeId, addr: SocketAddr, settings: &NodeSettings) -> Self {
         let (tasks, dead) = (Tasks::default(), CancellationToken::new());
-        let mut table = Table::default();
-        for (path, make) in &settings.routes {
-            let handler = CrashingHandler { handler: make(), dead: dead.clone() };
-            table
-                .insert(path, Route::sessions(path, Arc::new(handler)))
-                .expect("the builder has checked the routes");
-        }
+        let app = settings.application(&dead).expect("the builder has checked the routes");
         let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()));
         hub.with(|core, now| settings.retention.clone().apply(core, now));
         let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
         let members = Members::new(roster.subscribe());
         let span = info_span!(parent: Span::none(), "node", id = %id.short());
-        let routes = Routes::new(table, Arc::clone(&hub), tasks.clone(), members, span.clone());
+        let routes = Routes::new(app.table, Arc::clone(&hub), tasks.clone(), members, span.clone());
+        #[cfg(feature = "socketio")]
+        let socket_io = app.socket_io.map(|io| {
+            Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
+        });
         let swept = Arc::clone(&hub);
         tasks.spawn(span, async move { swept.sweep().await });
-        Self { hub, routes, member, roster, dead }
+        Self {
+            hub,
+            routes,
+            #[cfg(feature = "socketio")]
+            socket_io,
+            member,
+            roster,
+            dead,
+        }
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -127,6 +180,24 @@ impl CrashingHandler {
 }
 
 impl AnyHandler for CrashingHandler {
+    #[cfg(feature = "socketio")]
+    fn knows_events(&self) -> bool {
+        self.handler.knows_events()
+    }
+
+    #[cfg(feature = "socketio")]
+    fn to_push(&self, event: &Emitted) -> Option<(String, Message)> {
+        self.handler.to_push(event)
+    }
+
+    #[cfg(feature = "socketio")]
+    fn admit(
+        &self,
+        handshake: Handshake,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send + '_>> {
+        Box::pin(self.until_crash(self.handler.admit(handshake)))
+    }
+
     fn request<'a>(
         &'a self,
         session: &'a Session,

@@ -180,6 +180,14 @@ impl Network {
         self.state.lock().machines.iter().flatten().find(|machine| machine.id() == id).cloned()
     }
 
+    /// Returns whether two nodes run, and reach each other directly.
+    #[cfg(feature = "socketio")]
+    pub(super) fn connects(&self, a: NodeId, b: NodeId) -> bool {
+        let state = self.state.lock();
+        let mut pairs = state.links.keys().filter_map(|&pair| state.reach_each_other(pair));
+        pairs.any(|pair| pair == (a, b) || pair == (b, a))
+    }
+
     fn generation(&self, (from, to): (usize, usize)) -> u64 {
         self.state.lock().links[&(from.min(to), from.max(to))].generation
     }

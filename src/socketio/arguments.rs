@@ -13,7 +13,7 @@ use crate::{hub::Payload, message::JsonError};
 
 /// The arguments of an event or of an acknowledgement. Cheap to clone if there are no bytes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Arguments(pub(super) Payload);
+pub struct Arguments(pub(crate) Payload);
 
 impl Arguments {
     /// Writes arguments: a tuple as several, and any other value as one.

@@ -33,6 +33,8 @@ mod released_interface;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;
+#[cfg(all(feature = "sim", feature = "socketio"))]
+mod sim_socketio;
 mod slow_consumers;
 #[cfg(feature = "sim")]
 mod subscriptions;

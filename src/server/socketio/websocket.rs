@@ -79,6 +79,18 @@ impl Upgrade for Opening {
 }
 
 impl Endpoint {
+    /// Serves a new client on a WebSocket of the simulator, which needs no HTTP.
+    #[cfg(feature = "sim")]
+    pub(crate) async fn accept(
+        self: Arc<Self>,
+        io: tokio::io::DuplexStream,
+        client: (Holder, ClientRequest),
+    ) {
+        Opening { endpoint: self, upgraded: None, client, slot: None }
+            .serve(io, Bytes::new())
+            .await;
+    }
+
     /// Begins a connection.
     fn greet<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,

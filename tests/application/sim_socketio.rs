@@ -1,0 +1,163 @@
+//! Namespaces and clients of Socket.IO in a simulated cluster.
+
+use std::time::Duration;
+
+use exosphere::{
+    HandlerError, Principal,
+    sim::{Cluster, SocketIoClient},
+    socketio::{Arguments, Binary, Event, Namespace, Refusal, Socket, SocketIo, Visitor},
+};
+use serde_json::{Value, json};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn admit(visitor: Visitor) -> Result<(), Refusal> {
+    if visitor.principal().is_some() || visitor.auth::<Value>().unwrap()["token"] == "open" {
+        return Ok(());
+    }
+    Err(Refusal::new("wrong token").data(json!(7)))
+}
+
+async fn join(socket: Socket, _: Event) -> Result<(), HandlerError> {
+    Ok(socket.join("lobby").await?)
+}
+
+async fn say(socket: Socket, event: Event) -> Result<(), HandlerError> {
+    let arguments = event.arguments().clone();
+    socket.to("lobby").emit("said", &arguments).await?;
+    Ok(event.acknowledge(arguments)?)
+}
+
+async fn order(socket: Socket, event: Event) -> Result<(), HandlerError> {
+    tokio::time::sleep(7 * SECOND).await; // Longer than a client waits before it retries.
+    say(socket, event).await
+}
+
+/// Starts three nodes, with a client in the room `lobby` on each of the first two.
+fn start(seed: u64, recovery: bool) -> (Cluster, [SocketIoClient; 2]) {
+    let io = move || {
+        let chat = Namespace::new().authorize(admit).on("join", join).on("say", say);
+        SocketIo::new().recovery(recovery).ns("/", chat.on_keyed("order", order))
+    };
+    let builder = Cluster::builder(seed).route("/plain", || crate::support::publish);
+    let cluster = builder.socket_io(io).start().unwrap();
+    let clients =
+        [0, 1].map(|node| cluster.socket_io_client(node, "/", json!({ "token": "open" })));
+    clients.iter().for_each(|client| client.emit("join", ()));
+    cluster.run_for(SECOND);
+    (cluster, clients)
+}
+
+fn numbers(client: &SocketIoClient) -> Vec<u32> {
+    client.received().iter().map(|(_, arguments)| arguments.parse().unwrap()).collect()
+}
+
+#[test]
+fn a_namespace_decides_by_auth_and_principal() {
+    let (cluster, [ana, _]) = start(1, false);
+    let stranger = cluster.socket_io_client(0, "/", json!({}));
+    let known = cluster.socket_io_client_as(Principal::new("cy").unwrap(), 0, "/", json!({}));
+    let lost = cluster.socket_io_client(0, "/nowhere", json!({}));
+    let id = ana.id().unwrap();
+    cluster.run_for(100 * SECOND);
+    assert_eq!(ana.id(), Some(id), "the client answers pings");
+    assert!(known.is_connected());
+    assert_eq!(stranger.refusal(), Some(Refusal::new("wrong token").data(json!(7))));
+    assert_eq!(lost.refusal(), Some(Refusal::new("Invalid namespace")));
+}
+
+#[test]
+fn events_and_acknowledgements_carry_bytes() {
+    for recovery in [false, true] {
+        let (cluster, [ana, bob]) = start(2, recovery);
+        let file = Arguments::new(&(Binary(vec![0, 10].into()), "a\nb")).unwrap();
+        ana.emit_with_ack("say", &file);
+        cluster.run_for(SECOND);
+        assert_eq!(bob.received(), [("said".to_owned(), file.clone())]);
+        assert_eq!(ana.acknowledgements(), [file]);
+        assert_eq!(ana.received(), []);
+    }
+}
+
+#[test]
+fn a_node_asks_the_client_of_another_node_unless_they_are_partitioned() {
+    let (cluster, [ana, _]) = start(3, true);
+    ana.on_question(|_, arguments| 2 * arguments.parse::<u32>().unwrap());
+    let chosen = cluster.namespace(2, "/").unwrap().to(&ana.id().unwrap());
+    let ask = async || chosen.fetch_sockets().unwrap()[0].emit_with_ack("double", 4, SECOND).await;
+    assert_eq!(cluster.run(ask()).unwrap().as_json(), "[8]");
+    cluster.partition(0, 2);
+    assert!(cluster.run(ask()).is_err());
+}
+
+#[test]
+fn a_client_recovers_each_event_once_after_its_node_crashes() {
+    for seed in 0..20 {
+        let (cluster, [ana, bob]) = start(seed, true);
+        let id = ana.id();
+        for number in 0..100 {
+            bob.emit("say", number);
+            cluster.run_for(SECOND / 100);
+            if number == 3 * seed {
+                cluster.crash(0);
+            }
+        }
+        cluster.run_for(20 * SECOND);
+        assert!(ana.recovered(), "seed {seed}");
+        assert_eq!(ana.id(), id, "seed {seed}");
+        assert_eq!(numbers(&ana), Vec::from_iter(0..100), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_client_recovers_only_with_recovery_and_while_its_session_is_kept() {
+    for (recovery, away, recovers) in [(true, 60, true), (true, 200, false), (false, 1, false)] {
+        let (cluster, [ana, bob]) = start(4, recovery);
+        ana.disconnect();
+        bob.emit("say", 1);
+        cluster.run_for(away * SECOND);
+        ana.connect(2);
+        cluster.run_for(10 * SECOND);
+        assert!(ana.is_connected());
+        assert_eq!(ana.recovered(), recovers);
+        assert_eq!(ana.received().len(), usize::from(recovers));
+    }
+}
+
+#[test]
+fn a_keyed_event_takes_effect_once_though_its_node_crashes() {
+    for seed in 0..10 {
+        let (cluster, [ana, bob]) = start(seed, true);
+        let orders = ["a", "b"].map(|key| Arguments::new(&("tea", key)).unwrap());
+        orders.iter().for_each(|order| ana.emit_with_retries("order", order));
+        cluster.run_for(Duration::from_secs(seed));
+        cluster.crash(0);
+        cluster.run_for(60 * SECOND);
+        assert_eq!(ana.acknowledgements(), orders, "seed {seed}");
+        assert_eq!(bob.received().len(), 2, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_client_that_leaves_or_is_disconnected_stays_away() {
+    let (cluster, [ana, bob]) = start(5, true);
+    let all = cluster.namespace(2, "/").unwrap();
+    ana.close();
+    cluster.run_for(SECOND);
+    assert_eq!(all.fetch_sockets().unwrap().len(), 1);
+    cluster.run(async { all.disconnect().unwrap() });
+    cluster.run_for(10 * SECOND);
+    assert!(!bob.is_connected());
+}
+
+#[test]
+fn a_socket_io_client_shares_a_route_with_other_clients() {
+    let (cluster, _) = start(6, true);
+    let ana = cluster.socket_io_client(0, "/plain", json!({}));
+    let bob = cluster.client(1, "/plain");
+    cluster.run_for(SECOND);
+    ana.emit("message", "hello");
+    cluster.run_for(SECOND);
+    assert_eq!(bob.received(), ["hello".into()]);
+    assert_eq!(ana.received(), [("message".to_owned(), Arguments::new("hello").unwrap())]);
+}
