@@ -406,7 +406,9 @@ impl Endpoint {
             match carrier {
                 Carrier::Ended { since, .. } if now >= since + ENDED_FOR => self.remove(&conn),
                 Carrier::Moved { since, .. } if now >= since + MOVED_FOR => self.remove(&conn),
-                Carrier::Moved { .. } => conn.state.lock().channels.retain(|it| !it.is_over()),
+                Carrier::Moved { .. } => {
+                    conn.state.lock().channels.retain(|it| it.feed.ended().is_none())
+                }
                 Carrier::Polled | Carrier::Probed { .. } => _ = conn.check_alive(now),
                 Carrier::Ended { .. } | Carrier::Socket => {}
             }

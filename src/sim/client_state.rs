@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The state of a simulated client.
-#[derive(Debug)]
+#[derive(Default)]
 pub(super) struct ClientState {
     pub(super) session: Option<SessionId>,
     /// The epoch of the client's pushes: see [`PushKey::Counted`].
@@ -42,26 +42,7 @@ pub(super) struct ClientState {
 
 impl ClientState {
     pub(super) fn new(epoch: u64) -> Self {
-        Self {
-            session: None,
-            epoch,
-            outbox: BTreeMap::new(),
-            next_number: 1,
-            next_to_push: 1,
-            acknowledged: 0,
-            refused: 0,
-            received: Vec::new(),
-            fleeting: Vec::new(),
-            next_fleeting: None,
-            questions: Questions::default(),
-            ids: BTreeSet::new(),
-            causes: BTreeSet::new(),
-            gaps: 0,
-            expired: 0,
-            is_connected: false,
-            ended: None,
-            pusher: None,
-        }
+        Self { epoch, next_number: 1, next_to_push: 1, ..Self::default() }
     }
 
     /// Notes a new connection, which belongs to `session`.

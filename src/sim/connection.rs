@@ -13,17 +13,15 @@ use tokio::{
 use super::{Client, client_state::ClientState, machine::Machine, network::Network};
 use crate::{
     connection::{self, Evidence, Transport},
-    hub::{Call, Front, Hub, Mailbox, Turn},
+    hub::{Call, Front, Hub},
     id::{SessionId, TopicName},
-    proto::{AttachmentKey, Batch, Budget, Close, CloseCode, Core, Detachment, Holder, Push},
+    proto::{Batch, Close, CloseCode, Core, Holder, Push},
+    server::{Feed, feed::BUDGET},
 };
 
 /// The connection that handlers see for every simulated client.
 const CONNECTED: connection::Connection =
     connection::Connection { transport: Transport::WebSocket, evidence: Evidence::Client };
-
-/// How much is taken from the logs of topics at once.
-const BUDGET: Budget = Budget { messages: 256, bytes: 64 << 10 };
 
 /// How long a returning client may wait for a node to learn of its session.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
@@ -40,13 +38,6 @@ pub(super) enum Intent {
     Away,
     /// End the session for good.
     Over,
-}
-
-/// A connection to one node.
-struct Connection {
-    hub: Arc<Hub>,
-    mailbox: Arc<Mailbox>,
-    key: AttachmentKey,
 }
 
 /// The test's end of a [`Dialer`].
@@ -158,16 +149,15 @@ async fn connect(
         mailbox.post(Call::Ready);
     }
     state.lock().handle_attached(attached.session, network.roll());
-    let connection = Connection { hub: Arc::clone(&machine.hub), mailbox, key: attached.key };
-    let ended = dialer.hold(machine, connection.serve(&network, state)).await;
+    let feed = Feed::new(Arc::clone(&machine.hub), mailbox, attached);
+    let ended = dialer.hold(machine, serve(&feed, &network, state)).await;
     state.lock().is_connected = false;
     if machine.is_crashed() {
         return None; // The client learns nothing from a dead node.
     }
     if dialer.is_closed() {
-        connection.hub.with(|core, now| core.close_from(connection.key, now));
+        feed.close();
     }
-    connection.hub.detach(connection.key, Detachment::Lost);
     let is_final = |close: &Close| {
         matches!(close.code, CloseCode::Normal | CloseCode::Forbidden | CloseCode::Superseded)
     };
@@ -181,55 +171,46 @@ async fn catch_up(hub: &Hub, asked: SessionId) {
     let _ = timeout(CATCH_UP_PATIENCE, news).await; // After that, the client begins a new session.
 }
 
-impl Connection {
-    /// Serves the client until the node ends the connection.
-    async fn serve(&self, network: &Network, state: &Mutex<ClientState>) -> Close {
-        let mut batch = Batch::default();
-        loop {
-            let turn = poll_fn(|cx| {
-                state.lock().pusher = Some(cx.waker().clone());
-                self.push(state);
-                self.hub.poll_turn(self.key, BUDGET, &mut batch, cx)
-            });
-            if let Turn::End(close) = turn.await {
-                return close;
-            }
-            sleep(network.latency()).await;
-            self.hand_over(&mut batch, state);
-            let Some(mark) = self.hub.with(|core, _| core.mark(self.key)) else { continue };
-            sleep(network.latency()).await;
-            self.hub.with(|core, _| core.acknowledge(self.key, mark));
-        }
+/// Serves the client until the node ends the connection.
+async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Close {
+    loop {
+        let turn = poll_fn(|cx| {
+            state.lock().pusher = Some(cx.waker().clone());
+            push(feed, state);
+            feed.poll(BUDGET, None, cx)
+        });
+        let batch = match turn.await {
+            Ok((batch, _)) => batch,
+            Err(close) => return close,
+        };
+        sleep(network.latency()).await;
+        hand_over(&batch, &mut state.lock());
+        let Some((mark, _)) = feed.mark(None) else { continue };
+        sleep(network.latency()).await;
+        feed.acknowledge(mark);
     }
+}
 
-    /// Pushes the messages that this connection has not pushed yet, as far as the node accepts them.
-    fn push(&self, state: &Mutex<ClientState>) {
-        let fleeting = state.lock().next_fleeting.take();
-        if let Some(message) = fleeting {
-            let _ = self.mailbox.try_post(Call::Message(message)); // Or it is dropped.
-        }
-        loop {
-            let Some((key, message)) = state.lock().to_push() else { return };
-            match self.hub.with(|core, now| core.push(self.key, &key, &message, now)) {
-                Push::Accepted => state.lock().handle_pushed(&key),
-                Push::Later => return,
-                Push::Refused(why) => state.lock().handle_refused(&key, why.to_string()),
-            }
+/// Pushes the messages that this connection has not pushed yet, as far as the node accepts them.
+fn push(feed: &Feed, state: &Mutex<ClientState>) {
+    let fleeting = state.lock().next_fleeting.take();
+    if let Some(message) = fleeting {
+        let _ = feed.mailbox().try_post(Call::Message(message)); // Or it is dropped.
+    }
+    loop {
+        let Some((key, message)) = state.lock().to_push() else { return };
+        match feed.hub().with(|core, now| core.push(feed.key(), &key, &message, now)) {
+            Push::Accepted => state.lock().handle_pushed(&key),
+            Push::Later => return,
+            Push::Refused(why) => state.lock().handle_refused(&key, why.to_string()),
         }
     }
+}
 
-    /// Passes a batch to the client.
-    fn hand_over(&self, batch: &mut Batch, state: &Mutex<ClientState>) {
-        let mut state = state.lock();
-        for acknowledgement in batch.acknowledged.drain(..) {
-            state.handle_acknowledged(&acknowledgement.key);
-        }
-        for gap in batch.gaps.drain(..) {
-            state.gaps += 1;
-            self.mailbox.post(Call::Gap(gap));
-        }
-        let fleeting = batch.fleeting.drain(..).map(|entry| entry.message().clone());
-        state.fleeting.extend(fleeting);
-        batch.entries.drain(..).for_each(|entry| state.handle_message(&entry));
-    }
+/// Passes a batch to the client.
+fn hand_over(batch: &Batch, state: &mut ClientState) {
+    batch.acknowledged.iter().for_each(|stored| state.handle_acknowledged(&stored.key));
+    state.gaps += batch.gaps.len();
+    state.fleeting.extend(batch.fleeting.iter().map(|entry| entry.message().clone()));
+    batch.entries.iter().for_each(|entry| state.handle_message(entry));
 }

@@ -1,6 +1,6 @@
 //! The questions of a simulated client, and those that the application asks it.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use crate::{
     id::{Answer, PushKey},
@@ -90,11 +90,5 @@ impl Questions {
     pub(super) fn to_push(&self) -> Option<(PushKey, Message)> {
         let next = self.unstored.iter().find(|it| !it.is_pushed)?;
         Some((next.key.clone(), next.message.clone()))
-    }
-}
-
-impl fmt::Debug for Questions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Questions").field("open", &self.open).finish_non_exhaustive()
     }
 }

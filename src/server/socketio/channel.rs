@@ -6,7 +6,6 @@
 
 use std::{
     collections::VecDeque,
-    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
@@ -19,17 +18,13 @@ use super::{
 };
 use crate::{
     connection::{Connection, Evidence, Transport},
-    hub::{Call, Hub, Mailbox, Outline, Payload, Turn},
-    id::{MessageId, Seq, SessionId},
+    hub::{Outline, Payload},
+    id::{MessageId, Seq},
     proto::{
         AttachmentKey, Batch, Budget, Close, CloseCode, Detachment, Entry, Holder, Mark, Offsets,
         Position, in_order,
     },
-    server::{
-        dialect::form,
-        opening::{Opened, expire},
-        session_socket::BATCH,
-    },
+    server::{Feed, dialect::form, opening::expire},
 };
 
 /// How much is taken from the logs at once. If that is not everything, and several topics have more, the offset
@@ -40,7 +35,7 @@ const BUDGET: Budget = Budget { messages: 1_024, bytes: 256 << 10 };
 #[derive(Debug)]
 pub(super) struct Channel {
     pub(super) namespace: String,
-    pub(super) opened: Opened,
+    pub(super) feed: Feed,
     /// Whether the handler knows events. Otherwise a text is always a message, even if it looks like an
     /// event.
     pub(super) knows_events: bool,
@@ -79,14 +74,14 @@ impl Channel {
 
     pub(super) fn new(
         namespace: String,
-        opened: Opened,
+        feed: Feed,
         knows_events: bool,
         offsets: Option<Offsets>,
         greeting: Option<String>,
     ) -> Self {
         Self {
             namespace,
-            opened,
+            feed,
             knows_events,
             offsets,
             greeting,
@@ -94,14 +89,6 @@ impl Channel {
             direct_bytes: 0,
             retried: Retried::default(),
         }
-    }
-
-    pub(super) fn session(&self) -> SessionId {
-        self.opened.attached().session
-    }
-
-    pub(super) fn mailbox(&self) -> &Arc<Mailbox> {
-        self.opened.mailbox()
     }
 
     /// Returns the client's offset after everything that was written.
@@ -113,7 +100,7 @@ impl Channel {
     pub(super) fn push(&mut self, direct: DirectPacket) {
         if self.direct_bytes <= Self::MAX_DIRECT_BYTES {
             self.direct_bytes += direct.cost();
-            let hub = self.hub();
+            let hub = self.feed.hub();
             let next = hub.look(|core| core.replica().applied().get(hub.id()));
             self.direct.push_back((next, direct));
         }
@@ -123,11 +110,6 @@ impl Channel {
     pub(super) fn take_direct(&mut self) -> Vec<DirectPacket> {
         self.direct_bytes = 0;
         self.direct.drain(..).map(|(_, direct)| direct).collect()
-    }
-
-    /// Returns whether this node has ended the session's attachment, as when another node has taken it over.
-    pub(super) fn is_over(&self) -> bool {
-        self.hub().ended(self.key()).is_some()
     }
 
     /// Writes what there is, once at most as much as the budget allows. Returns whether there may be more.
@@ -143,16 +125,13 @@ impl Channel {
             sink.packet(packet::connect(&self.namespace, greeting));
         }
         let handled = self.handled();
-        let mut batch = BATCH.take();
-        let written = match self.hub().poll_turn(self.key(), BUDGET, &mut batch, cx) {
-            Poll::Ready(Turn::Write { .. }) => {
-                let has_more = batch.more;
-                self.write_batch(&mut batch, sink).map(|()| has_more)
+        let written = match self.feed.poll(BUDGET, None, cx) {
+            Poll::Ready(Ok((mut batch, _))) => {
+                self.write_batch(&mut batch, sink).map(|()| batch.more)
             }
-            Poll::Ready(Turn::End(close)) => Err(close),
+            Poll::Ready(Err(close)) => Err(close),
             Poll::Pending => Ok(false),
         };
-        BATCH.set(batch);
         if written != Ok(true) {
             self.conclude(handled);
             self.write_answers(sink);
@@ -163,14 +142,9 @@ impl Channel {
 
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         batch.acknowledged.drain(..).for_each(|stored| self.set_stored(&stored));
-        let has_gap = !batch.gaps.is_empty();
-        for gap in batch.gaps.drain(..) {
-            self.mailbox().post(Call::Gap(gap));
-        }
-        if has_gap && self.offsets.is_some() {
+        if !batch.gaps.is_empty() && self.offsets.is_some() {
             // The client connects again, and learns that it was not recovered.
-            batch.entries.clear();
-            self.hub().with(|core, now| core.close_from(self.key(), now));
+            self.feed.close();
             return Err(Close::new(CloseCode::SlowConsumer, "messages were lost"));
         }
         for entry in batch.fleeting.drain(..) {
@@ -179,9 +153,9 @@ impl Channel {
             self.write_entry(&entry, offset.as_deref(), sink);
         }
         let entries = std::mem::take(&mut batch.entries);
-        let key = self.key();
+
         let unread = match batch.more || batch.is_partial {
-            true => self.hub().with(|core, _| core.unread(key)),
+            true => self.feed.hub().with(|core, _| core.unread(self.feed.key())),
             false => Vec::new(),
         };
         let entries = match &mut self.offsets {
@@ -214,7 +188,7 @@ impl Channel {
 
     /// Writes the queued packets that come before this message, or all of them.
     fn write_direct(&mut self, before: Option<MessageId>, sink: &mut dyn Sink) {
-        let own = self.hub().id();
+        let own = self.feed.hub().id();
         let is_due = |next: Seq| before.is_none_or(|id| id.origin == own && id.seq >= next);
         while let Some((_, direct)) = self.direct.pop_front_if(|(next, _)| is_due(*next)) {
             self.direct_bytes -= direct.cost();
@@ -228,43 +202,32 @@ impl Channel {
 
     /// Returns a mark after everything that was written, unless one is under way or nothing is new.
     pub(super) fn mark(&mut self, now: Instant) -> Option<(AttachmentKey, Mark)> {
-        let key = self.key();
-        let (mark, _) = self.hub().mark(key, None)?;
+        let (mark, _) = self.feed.mark(None)?;
         if let Some(offsets) = &mut self.offsets {
             offsets.fade(now);
         }
-        Some((key, mark))
+        Some((self.feed.key(), mark))
     }
 
     /// Records whether a polling client has an answer and no poll now. If it connects again, it may have lost that
     /// answer. Its offset says so.
     pub(super) fn set_away(&self, is_away: bool) {
-        self.hub().with(|core, _| core.set_away(self.key(), is_away));
+        self.feed.hub().with(|core, _| core.set_away(self.feed.key(), is_away));
     }
 
     /// Records that a client which polled has a WebSocket now.
     pub(super) fn set_upgraded(&self, holder: &Holder) {
         self.set_away(false);
         let connection = Connection::new(Transport::SocketIoWebSocket, Evidence::Pong);
-        self.hub().set_connection(self.key(), connection);
-        expire(self.hub(), self.key(), holder);
+        self.feed.hub().set_connection(self.feed.key(), connection);
+        expire(self.feed.hub(), self.feed.key(), holder);
     }
 
     /// Detaches the session, which its client may resume. Closes it if the client cannot.
     pub(super) fn detach(self, why: Detachment) {
-        let is_kept = self.offsets.is_some();
-        let (hub, _, attached) = self.opened.release();
-        if !is_kept {
-            hub.with(|core, now| core.close_from(attached.key, now));
+        if self.offsets.is_none() {
+            self.feed.close();
         }
-        hub.detach(attached.key, why);
-    }
-
-    pub(super) fn hub(&self) -> &Arc<Hub> {
-        self.opened.hub()
-    }
-
-    pub(super) fn key(&self) -> AttachmentKey {
-        self.opened.attached().key
+        self.feed.detach(why);
     }
 }

@@ -208,7 +208,7 @@ impl Conn {
             }
             PacketData::Disconnect => {
                 if let Some(channel) = self.state.lock().remove(&namespace) {
-                    channel.opened.close();
+                    channel.feed.close();
                 }
             }
             PacketData::Event(value, id) | PacketData::BinaryEvent(value, id) => {
@@ -235,8 +235,8 @@ impl Conn {
     ) -> Option<Work> {
         let mut state = self.state.lock();
         let channel = state.channel_in(&namespace)?;
-        let mailbox = Arc::clone(channel.mailbox());
-        let session = channel.session();
+        let mailbox = Arc::clone(channel.feed.mailbox());
+        let session = channel.feed.session();
         drop(state);
         if let Some(push) = self.endpoint.front.to_push(path_of(&namespace).ok()?.as_str(), &event)
         {
@@ -396,7 +396,7 @@ impl State {
     }
 
     pub(super) fn channel_of(&mut self, session: SessionId) -> Option<&mut Channel> {
-        self.channels.iter_mut().find(|channel| channel.session() == session)
+        self.channels.iter_mut().find(|channel| channel.feed.session() == session)
     }
 
     fn remove(&mut self, namespace: &str) -> Option<Channel> {

@@ -19,10 +19,7 @@ use crate::{
     hub::{Call, Handshake, Rejection},
     id::{InvalidTopicName, SessionId, TopicName},
     proto::{Attached, Core, Offsets, Position},
-    server::{
-        Negotiation, Transport,
-        opening::{self, Opened},
-    },
+    server::{Feed, Negotiation, Transport, opening},
 };
 
 /// The path of the namespace `/`, since no topic has this name.
@@ -135,16 +132,16 @@ impl Conn {
             None => None,
         };
         let recovered = resumed.is_some();
-        let (opened, offsets) = match resumed {
+        let (feed, offsets) = match resumed {
             Some(resumed) => resumed,
             None => (self.begin(&path).await?, Offsets::new(Position::new())),
         };
-        let (key, session) = (opened.attached().key, opened.attached().session);
-        let greeted = opened.mailbox().ask(Call::Connected { auth, recovered });
+        let session = feed.session();
+        let greeted = feed.mailbox().ask(Call::Connected { auth, recovered });
         let greeted = tokio::time::timeout(GREETING_PATIENCE, greeted).await;
-        let refused = greeted.ok().and_then(Result::err).or_else(|| endpoint.hub.ended(key));
+        let refused = greeted.ok().and_then(Result::err).or_else(|| feed.ended());
         if let Some(close) = refused {
-            opened.close();
+            feed.close();
             return Err(Rejection::new(&close.reason).into());
         }
         let offsets = endpoint.settings.recovery.then_some(offsets);
@@ -157,13 +154,13 @@ impl Conn {
         }
         let greeting = Some(greeting.to_string());
         let knows_events = endpoint.front.knows_events(path.as_str());
-        self.add(Channel::new(namespace.to_owned(), opened, knows_events, offsets, greeting));
+        self.add(Channel::new(namespace.to_owned(), feed, knows_events, offsets, greeting));
         Ok(())
     }
 
     /// Adds the session of a namespace to this connection.
     pub(super) fn add(self: &Arc<Self>, channel: Channel) {
-        self.endpoint.register(channel.session(), self);
+        self.endpoint.register(channel.feed.session(), self);
         let mut state = self.state.lock();
         let is_over = matches!(state.carrier, Carrier::Ended { .. } | Carrier::Moved { .. });
         if !is_over {
@@ -174,7 +171,7 @@ impl Conn {
     }
 
     /// Attaches a new session.
-    async fn begin(&self, path: &TopicName) -> Result<Opened, Denied> {
+    async fn begin(&self, path: &TopicName) -> Result<Feed, Denied> {
         let (hub, holder) = (&self.endpoint.hub, &self.holder);
         let has_room = |core: &Core| core.has_room_for_session(None, path.as_str(), holder);
         if hub.turned_away().is_some() || !hub.with(|core, _| has_room(core)) {
@@ -190,7 +187,7 @@ impl Conn {
         session: SessionId,
         offset: Option<Position>,
         path: &TopicName,
-    ) -> Option<(Opened, Offsets)> {
+    ) -> Option<(Feed, Offsets)> {
         let endpoint = &self.endpoint;
         opening::catch_up(&endpoint.hub, &endpoint.tasks, session).await;
         let is_known =
@@ -198,18 +195,18 @@ impl Conn {
         if endpoint.hub.turned_away().is_some() || !endpoint.hub.with(|core, _| is_known(core)) {
             return None;
         }
-        let opened = self.open(Some(session), offset.clone(), path).await;
-        let Attached { resumed, ready_due, .. } = *opened.attached();
+        let feed = self.open(Some(session), offset.clone(), path).await;
+        let Attached { resumed, ready_due, .. } = *feed.attached();
         if !resumed || ready_due {
             // The last node died before others knew in which rooms the client was.
-            opened.close();
+            feed.close();
             return None;
         }
-        let key = opened.attached().key;
+
         let recover = |core: &mut Core, _| {
             let offsets =
                 Offsets::resumed(offset.clone().unwrap_or_default(), core.replica().applied());
-            core.recover(key, offset.as_ref()).then_some(offsets)
+            core.recover(feed.key(), offset.as_ref()).then_some(offsets)
         };
         // Without an offset, and in some cases with one, only the last node knows what the client has.
         let mut offsets = offset.as_ref().and_then(|_| endpoint.hub.with(recover));
@@ -218,10 +215,10 @@ impl Conn {
             offsets = endpoint.hub.with(recover);
         }
         let Some(offsets) = offsets else {
-            opened.close();
+            feed.close();
             return None;
         };
-        Some((opened, offsets))
+        Some((feed, offsets))
     }
 
     async fn open(
@@ -229,7 +226,7 @@ impl Conn {
         session: Option<SessionId>,
         offset: Option<Position>,
         path: &TopicName,
-    ) -> Opened {
+    ) -> Feed {
         let endpoint = &self.endpoint;
         let transport = match self.state.lock().carrier {
             Carrier::Socket => Transport::SocketIoWebSocket,
@@ -238,7 +235,7 @@ impl Conn {
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
         let negotiation = Negotiation::of_stream(transport, &asked, offset, self.holder.clone());
         let asked = (&negotiation, self.request.clone());
-        Opened::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, asked, path).await
+        Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, asked, path).await
     }
 }
 

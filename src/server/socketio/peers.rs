@@ -308,7 +308,7 @@ impl Conn {
         let out = out.map(String::from).collect();
         let channels = state.channels.iter_mut().map(|channel| MovedChannel {
             namespace: channel.namespace.clone(),
-            session: channel.session(),
+            session: channel.feed.session(),
             offset: channel.offset().map(Position::token),
             greeting: channel.greeting.take(),
             asides: channel.take_direct().into_iter().map(PeerPacket::from).collect(),

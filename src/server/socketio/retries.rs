@@ -131,12 +131,12 @@ impl Conn {
 
 impl Channel {
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
-        let (session, attachment) = (self.session(), self.key());
-        let key = self.hub().with(|core, now| push_key(core, session, key, now));
+        let (session, attachment) = (self.feed.session(), self.feed.key());
+        let key = self.feed.hub().with(|core, now| push_key(core, session, key, now));
         if let Some(id) = id {
             self.retried.expect(&key, id, false);
         }
-        self.hub().with(|core, now| core.push(attachment, &key, event, now))
+        self.feed.hub().with(|core, now| core.push(attachment, &key, event, now))
     }
 
     /// Returns the events that the client waits for and whose handlers have returned. Their answers are among the
@@ -147,8 +147,8 @@ impl Channel {
         if expected.is_empty() {
             return Vec::new();
         }
-        let session = self.session();
-        self.hub().with(|core, now| {
+        let session = self.feed.session();
+        self.feed.hub().with(|core, now| {
             if core.is_asking(session) {
                 return Vec::new();
             }

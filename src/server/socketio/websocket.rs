@@ -170,13 +170,13 @@ impl Endpoint {
         for MovedChannel { namespace, session, offset, greeting, asides, retried } in channels {
             let offset = offset.and_then(|it| Position::parse_token(&it).ok());
             let path = super::path_of(&namespace).map_err(|_| Refused)?;
-            let Some((opened, offsets)) = conn.resume(session, offset.clone(), &path).await else {
+            let Some((feed, offsets)) = conn.resume(session, offset.clone(), &path).await else {
                 conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
             let knows_events = self.front.knows_events(path.as_str());
             let offsets = offset.map(|_| offsets);
-            let mut channel = Channel::new(namespace, opened, knows_events, offsets, greeting);
+            let mut channel = Channel::new(namespace, feed, knows_events, offsets, greeting);
             // This node has stored these events, as it has all operations of the other node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
             asides.into_iter().for_each(|direct| channel.push(direct.into()));
