@@ -52,13 +52,6 @@ impl Feed {
         }
     }
 
-    /// Returns the parts of the attachment, which the caller must detach.
-    #[cfg(feature = "socketio")]
-    pub(super) fn release(mut self) -> (Arc<Hub>, Arc<Mailbox>, Attached) {
-        *self.is_detached.get_mut() = true;
-        (Arc::clone(&self.hub), Arc::clone(&self.mailbox), self.attached)
-    }
-
     /// Takes the next batch, and reports its gaps to the handler. Unless there is [more](Batch::more), the
     /// task is woken once there is another one. `mark` asks for a mark under the same lock.
     ///

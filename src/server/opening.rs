@@ -31,9 +31,6 @@ const READY_PATIENCE: Duration = Duration::from_secs(5);
 /// The longest life of a connection whose credential expires.
 const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
 
-#[cfg(feature = "socketio")]
-pub(super) type Opened = Feed;
-
 impl Feed {
     /// Attaches the session that a client asks for, if it belongs to the client, or a new one.
     ///

@@ -483,11 +483,5 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
     }
 }
 
-#[cfg(feature = "socketio")]
-thread_local! {
-    /// The buffer for batches from the logs. It is taken out while it is in use.
-    pub(super) static BATCH: std::cell::Cell<Batch> = Default::default();
-}
-
 #[cfg(test)]
 mod tests;

@@ -24,17 +24,8 @@ pub(crate) struct WantedMark<'a> {
 impl Hub {
     /// Returns what an attachment does next, and puts what it is to write into `batch`. Unless
     /// there is [more](Batch::more), its task is woken once there is something to do.
-    pub(crate) fn poll_turn(
-        &self,
-        key: AttachmentKey,
-        budget: Budget,
-        batch: &mut Batch,
-        cx: &Context<'_>,
-    ) -> Poll<Turn> {
-        self.poll_marked_turn(key, budget, None, batch, cx)
-    }
-
-    /// Does the same as [`poll_turn`](Self::poll_turn), and may put a mark behind the messages. If filters
+    ///
+    /// It may put a mark behind the messages. If filters
     /// withhold messages, there is none, and the caller may [ask](Self::mark) for it.
     pub(crate) fn poll_marked_turn(
         &self,
@@ -65,7 +56,7 @@ impl Hub {
         turn
     }
 
-    /// Does the same as [`poll_turn`](Self::poll_turn), but includes messages that filters will withhold.
+    /// Does the same as [`poll_marked_turn`](Self::poll_marked_turn), but includes messages that filters will withhold.
     fn poll_unfiltered(
         &self,
         key: AttachmentKey,
