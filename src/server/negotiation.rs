@@ -38,6 +38,8 @@ pub(crate) struct Negotiation {
     pub(crate) series: Option<Series>,
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
+    /// The id for a new session, if the simulator chooses it. Otherwise it is random.
+    pub(crate) fresh: Option<SessionId>,
     /// The identity of the client. The caller sets this after authentication.
     pub(crate) holder: Holder,
 }
@@ -96,6 +98,7 @@ impl Negotiation {
                 series => series,
             },
             callback: value(name::CALLBACK).and_then(|text| Callback::read(&text)),
+            fresh: None,
             holder: Holder::default(),
         };
         if negotiation.position.is_none() {
@@ -430,6 +433,7 @@ mod tests {
             presence: Viewed::Nobody,
             series: None,
             callback: None,
+            fresh: None,
             holder: Holder::default(),
         };
         assert_eq!(read, Ok(expected));

@@ -57,7 +57,8 @@ impl Feed {
         }
         let (holder, connection) = (&negotiation.holder, negotiation.connection());
         let path_text = path.as_str();
-        let attached = hub.attach(asked, fresh_id(), path_text, holder, connection, Some(request));
+        let fresh = negotiation.fresh.unwrap_or_else(fresh_id);
+        let attached = hub.attach(asked, fresh, path_text, holder, connection, Some(request));
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));

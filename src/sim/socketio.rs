@@ -34,7 +34,7 @@ use super::{
 use crate::{
     connection::ClientRequest,
     hub::{Emitted, Payload, clock},
-    id::{InvalidTopicName, NodeId, Principal},
+    id::{InvalidTopicName, NodeId, Principal, SessionId},
     proto::Holder,
     server::socketio::{
         Asking, PeerQuestion, Peers,
@@ -455,6 +455,10 @@ struct SimulatedPeers {
 }
 
 impl Peers for SimulatedPeers {
+    fn seeded_session(&self) -> Option<SessionId> {
+        Some(self.network.upgrade()?.fresh_session())
+    }
+
     fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_> {
         Box::pin(async move {
             let network = self.network.upgrade()?;

@@ -161,3 +161,19 @@ fn a_socket_io_client_shares_a_route_with_other_clients() {
     assert_eq!(bob.received(), ["hello".into()]);
     assert_eq!(ana.received(), [("message".to_owned(), Arguments::new("hello").unwrap())]);
 }
+
+#[test]
+fn a_run_with_socket_io_repeats_with_its_seed() {
+    let run = |seed| {
+        let (cluster, [ana, bob]) = start(seed, true);
+        cluster.crash(0);
+        let step = |number| {
+            bob.emit("say", number);
+            cluster.run_for(SECOND / 50);
+            (ana.id(), ana.received().len())
+        };
+        (0..300).map(step).collect::<Vec<_>>()
+    };
+    assert_eq!(run(7), run(7));
+    assert_ne!(run(7), run(8));
+}

@@ -233,7 +233,9 @@ impl Conn {
             _ => Transport::SocketIoPolling,
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
-        let negotiation = Negotiation::of_stream(transport, &asked, offset, self.holder.clone());
+        let mut negotiation =
+            Negotiation::of_stream(transport, &asked, offset, self.holder.clone());
+        negotiation.fresh = endpoint.peers.get().and_then(|peers| peers.seeded_session());
         let asked = (&negotiation, self.request.clone());
         Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, asked, path).await
     }

@@ -153,6 +153,11 @@ impl From<PeerPacket> for DirectPacket {
 pub(crate) trait Peers: Send + Sync {
     /// Asks a node. Returns `None` if it does not answer.
     fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_>;
+
+    /// Returns the id for a new session, if the cluster is simulated and takes it from its seed.
+    fn seeded_session(&self) -> Option<SessionId> {
+        None
+    }
 }
 
 /// The future of an answer.
