@@ -131,14 +131,16 @@ impl Offsets {
     /// Returns the offset after a message. `is_next` says that the client has everything that the same node has
     /// published before, and `is_last` that it has everything.
     fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> String {
-        self.ahead.advance(id.origin, id.seq.next());
+        if is_next || is_last {
+            self.recent.advance(id.origin, id.seq.next());
+            self.whole.advance(id.origin, id.seq.next());
+        } else {
+            self.ahead.advance(id.origin, id.seq.next());
+        }
         if is_last {
             let ahead = std::mem::take(&mut self.ahead);
             self.recent.merge(&ahead);
             self.whole.merge(&ahead);
-        } else if is_next {
-            self.recent.advance(id.origin, id.seq.next());
-            self.whole.advance(id.origin, id.seq.next());
         }
         self.whole.token()
     }

@@ -118,7 +118,8 @@ impl Position {
     /// The text is Base64url without padding. It encodes a version byte and, for each origin, its 8
     /// bytes (big endian) and its number as a LEB128 varint.
     pub fn token(&self) -> String {
-        let mut bytes = vec![Self::TOKEN_VERSION];
+        let mut bytes = Vec::with_capacity(1 + self.0.len() * (8 + 10)); // A varint has up to 10 bytes.
+        bytes.push(Self::TOKEN_VERSION);
         for &(origin, next) in &self.0 {
             bytes.extend(origin.to_bits().to_be_bytes());
             write_varint(&mut bytes, next.get());
