@@ -65,6 +65,7 @@ use journaling::Gathering;
 use limits::check_message;
 use posts::Posts;
 use pushes::{PATIENT_FOR, Pushes};
+use reports::LargeTopics;
 use restoration::Restoration;
 use schedules::Schedules;
 use takeover::Takeovers;
@@ -142,6 +143,7 @@ pub struct Core {
     next_repeat: Option<Instant>,
     /// When the next reports may be made.
     reports_at: Option<Instant>,
+    large: LargeTopics,
     snapshots_made: u64,
     /// The end of what is on this node's disk of its own journal. `None` without a working disk.
     durable: Option<Seq>,
@@ -198,6 +200,7 @@ impl Core {
             next_sweep: None,
             next_repeat: None,
             reports_at: None,
+            large: LargeTopics::default(),
             snapshots_made: 0,
             durable: None,
             recorder: None,
@@ -418,12 +421,16 @@ impl Core {
             self.note_presence(&change, now);
             match change {
                 Change::Claimed { session, lost } => {
+                    for topic in self.replica.topics_of(session).to_vec() {
+                        self.index_session(session, topic);
+                    }
                     if lost == Some(self.id) {
                         self.note_claimed(session);
                         self.handle_lost_claim(session, now);
                     }
                 }
-                Change::Closed { session, owner, reason, .. } => {
+                Change::Closed { session, owner, reason, topics } => {
+                    topics.into_iter().for_each(|topic| self.index_session(session.id, topic));
                     self.note_closed(&session, reason);
                     self.end_attachment(session.id, Ended::Closed(reason));
                     self.clear_deadline(session.id);
@@ -451,7 +458,7 @@ impl Core {
                         self.follow(key, session, topic);
                     }
                     self.look_at_session(session);
-                    self.report(topic);
+                    self.report_session(session, topic);
                 }
             }
         }

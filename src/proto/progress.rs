@@ -8,10 +8,12 @@
 //! complete in itself, it counts only for sessions that its sender knew when it made it, and
 //! merging takes the maximum.
 
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::{Membership, Position, Session};
-use crate::id::{NodeId, SessionId, TopicName};
+use crate::id::{NodeId, Seq, SessionId, TopicName};
 
 /// How far one node's sessions have read one topic.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -43,18 +45,32 @@ impl Report {
     ) -> Option<Self> {
         let mut sessions: Vec<_> = acknowledged.collect();
         let few = Self::MAX_BEHIND.min(sessions.len().checked_sub(1)?);
-        if few > 0 {
-            sessions.select_nth_unstable_by_key(few, |(_, position)| position.total());
-        }
+        let rank = |&(session, position): &(SessionId, &Position)| (position.total(), session);
+        sessions.select_nth_unstable_by_key(few, rank).0.sort_unstable_by_key(rank);
         let (last, most) = sessions.split_at(few);
         let mut common = most[0].1.clone();
         most[1..].iter().for_each(|(_, position)| common.meet(position));
-        let behind = last
-            .iter()
-            .filter(|(_, position)| !position.includes(&common))
-            .map(|&(session, position)| (session, position.clone()))
-            .collect();
-        Some(Self { as_of, topic, common, behind })
+        Some(Self::listing(as_of, topic, common, last))
+    }
+
+    /// Creates a report that lists those of the `slowest` sessions that are behind `common`.
+    fn listing(
+        as_of: Position,
+        topic: TopicName,
+        common: Position,
+        slowest: &[(SessionId, &Position)],
+    ) -> Self {
+        let behind = slowest.iter().filter(|(_, position)| !position.includes(&common));
+        let behind = behind.map(|&(session, position)| (session, position.clone())).collect();
+        Self { as_of, topic, common, behind }
+    }
+
+    /// Returns whether this report is at least as far as `other` of the same sender, for every session.
+    pub(super) fn replaces(&self, other: &Self) -> bool {
+        let is_as_far = |session| self.listed(session).includes(other.listed(session));
+        self.as_of.includes(&other.as_of)
+            && self.common.includes(&other.common)
+            && self.behind.iter().chain(&other.behind).all(|&(session, _)| is_as_far(session))
     }
 
     /// Returns the acknowledged position of `session`, if this report of `sender` covers the session.
@@ -67,10 +83,70 @@ impl Report {
         let is_meant = session.claim.node == sender
             && session.claim.is_known_at(&self.as_of)
             && membership.is_known_at(&self.as_of);
-        is_meant.then(|| {
-            let named = self.behind.iter().find(|(behind, _)| *behind == session.id);
-            named.map_or(&self.common, |(_, position)| position)
-        })
+        is_meant.then(|| self.listed(session.id))
+    }
+
+    fn listed(&self, session: SessionId) -> &Position {
+        let named = self.behind.iter().find(|(behind, _)| *behind == session);
+        named.map_or(&self.common, |(_, position)| position)
+    }
+}
+
+/// The positions of this node's sessions in a large topic. Each acknowledgement updates it, so that a report
+/// costs the same for any number of sessions.
+#[derive(Debug, Default)]
+pub(super) struct ProgressIndex {
+    positions: BTreeMap<SessionId, Position>,
+    /// The sessions by the [total](Position::total) of their positions: the slowest is first.
+    ranking: BTreeSet<(u64, SessionId)>,
+    /// For each origin, how many sessions are at each of its operations.
+    counts: BTreeMap<NodeId, BTreeMap<Seq, usize>>,
+}
+
+impl ProgressIndex {
+    /// Sets the position of a session, or removes the session. Returns its previous position.
+    pub(super) fn set(&mut self, session: SessionId, new: Option<&Position>) -> Option<Position> {
+        for (origin, _) in new.into_iter().flat_map(Position::iter) {
+            let all = (!self.positions.is_empty()).then_some((Seq::FIRST, self.positions.len()));
+            self.counts.entry(origin).or_insert_with(|| all.into_iter().collect());
+        }
+        let old = match new {
+            Some(new) => self.positions.insert(session, new.clone()),
+            None => self.positions.remove(&session),
+        };
+        if let Some(old) = &old {
+            self.ranking.remove(&(old.total(), session));
+        }
+        self.ranking.extend(new.map(|new| (new.total(), session)));
+        for (&origin, counts) in &mut self.counts {
+            if let Some(new) = new {
+                *counts.entry(new.get(origin)).or_default() += 1;
+            }
+            if let Some(old) = &old
+                && let Entry::Occupied(mut count) = counts.entry(old.get(origin))
+            {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+        }
+        old
+    }
+
+    /// Returns the same report as [`Report::of`] for these sessions.
+    pub(super) fn report(&self, as_of: Position, topic: TopicName) -> Option<Report> {
+        let few = Report::MAX_BEHIND.min(self.positions.len().checked_sub(1)?);
+        let slowest = self.ranking.iter().take(few).map(|(_, id)| (*id, &self.positions[id]));
+        let slowest: Vec<_> = slowest.collect();
+        let mut common = Position::new();
+        for (&origin, counts) in &self.counts {
+            let slow: Vec<_> = slowest.iter().map(|(_, position)| position.get(origin)).collect();
+            let slow_at = |next| slow.iter().filter(|&it| it == next).count();
+            let (&lowest, _) = counts.iter().find(|&(next, &all)| all > slow_at(next))?;
+            common.advance(origin, lowest);
+        }
+        Some(Report::listing(as_of, topic, common, &slowest))
     }
 }
 
@@ -121,6 +197,26 @@ mod tests {
         let report = report(&acknowledged).unwrap();
         assert_eq!(report.behind.len(), Report::MAX_BEHIND);
         assert_eq!(report.common, upto(Report::MAX_BEHIND as u64));
+    }
+
+    #[test]
+    fn an_index_reports_the_same_as_a_scan_of_all_sessions() {
+        let topic = TopicName::parse("/a").unwrap();
+        let mut index = ProgressIndex::default();
+        let mut all = BTreeMap::new();
+        for step in 0..2_000_u64 {
+            let session = SessionId::from_bits((step * 37 % 150).into());
+            let mut position = upto(step / 10 + step % 7);
+            position.advance(NodeId::from_bits(2), Seq::new((step / 300).saturating_sub(step % 3)));
+            if step % 11 == 0 {
+                all.remove(&session);
+            } else {
+                all.insert(session, position);
+            }
+            index.set(session, all.get(&session));
+            let scanned = Report::of(upto(1), topic.clone(), all.iter().map(|(&id, at)| (id, at)));
+            assert_eq!(index.report(upto(1), topic.clone()), scanned, "step {step}");
+        }
     }
 
     #[test]

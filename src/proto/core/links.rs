@@ -62,6 +62,7 @@ impl Core {
             self.dead.remove(&node);
             self.strangers.remove(&node);
             if self.replica.recall(node) {
+                self.large.own.clear();
                 let topics = self.replica.topics().keys();
                 topics.into_iter().for_each(|topic| self.report(topic));
             }

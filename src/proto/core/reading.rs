@@ -248,7 +248,7 @@ impl Core {
         for (topic, position) in positions {
             if self.replica.acknowledge(session, topic, &position) {
                 self.look_at_session(session);
-                self.report(topic);
+                self.report_session(session, topic);
             }
         }
     }
@@ -283,6 +283,7 @@ impl Core {
         holder: &Holder,
         now: Instant,
     ) -> Attached {
+        asked.into_iter().for_each(|session| self.apply_deferred_reports_to(session));
         let usable = asked.and_then(|id| self.replica.session_of(id, path, holder));
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
@@ -358,7 +359,7 @@ impl Core {
         }
         if self.replica.acknowledge(session, key, &position) {
             self.look_at_session(session);
-            self.report(key);
+            self.report_session(session, key);
             if let Some(attachment) = self.attachment_of(session) {
                 self.follow(attachment, session, key);
             }

@@ -1,14 +1,23 @@
 //! Reports on how far sessions have read: this node makes each once for all peers, and applies those of peers.
+//!
+//! A topic is large if it has more than `Limits::at_once` members. Reports on it would cost too much if each
+//! looked at all members. So the sender keeps a [`ProgressIndex`]. The receiver applies a peer's first report
+//! after a sweep at once, and the latest one at the next sweep. A session that moves gets its part earlier.
 
 use std::{
     collections::BTreeMap,
+    ops::RangeBounds,
     time::{Duration, Instant},
 };
 
 use super::{Core, Lane};
 use crate::{
-    id::{NodeId, TopicName},
-    proto::{TopicKey, progress::Report, wire::Encoded},
+    id::{NodeId, SessionId, TopicName},
+    proto::{
+        TopicKey,
+        progress::{ProgressIndex, Report},
+        wire::Encoded,
+    },
 };
 
 /// The most reports of one peer that wait for operations which have not arrived yet. At the limit a new one
@@ -18,7 +27,38 @@ const MAX_HELD_REPORTS: usize = 10_000;
 /// The interval between reports, in which acknowledgements are gathered.
 const REPORT_EVERY: Duration = Duration::from_millis(25);
 
+/// What is kept about the progress in large topics.
+#[derive(Debug, Default)]
+pub(super) struct LargeTopics {
+    /// The positions of this node's sessions. Must be cleared when many change at once.
+    pub(super) own: BTreeMap<TopicKey, ProgressIndex>,
+    /// The peers that have reported since the last sweep, each with its report that is not applied yet.
+    deferred: BTreeMap<(TopicKey, NodeId), Option<Report>>,
+}
+
 impl Core {
+    /// Handles that a session has acknowledged messages of `topic`, or that its membership has changed.
+    pub(super) fn report_session(&mut self, session: SessionId, topic: TopicKey) {
+        if self.large.own.contains_key(&topic) {
+            self.note_progress(topic);
+            self.index_session(session, topic);
+        } else {
+            self.report(topic);
+        }
+    }
+
+    /// Updates a session in the index of `topic`, if there is one.
+    pub(super) fn index_session(&mut self, session: SessionId, topic: TopicKey) {
+        let Some(index) = self.large.own.get_mut(&topic) else { return };
+        let is_own = self.replica.session(session).is_some_and(|it| it.claim.node == self.id);
+        let open = self.replica.topics().try_get(topic).filter(|_| is_own);
+        let position = open.and_then(|open| Some(&open.members.get(&session)?.acknowledged));
+        // Peers know the position of a new member from its join or its claim.
+        if index.set(session, position).is_some_and(|old| Some(&old) != position) {
+            self.report(topic);
+        }
+    }
+
     /// Schedules a report to peers on how far this node's sessions have read `topic`.
     pub(super) fn report(&mut self, topic: TopicKey) {
         self.note_progress(topic);
@@ -30,8 +70,7 @@ impl Core {
         }
     }
 
-    /// Makes the reports of all peers, if it is time for those of `asking`. A report looks at every member of
-    /// its topic, and is the same for all peers.
+    /// Makes the reports of all peers, if it is time for those of `asking`. A report is the same for all peers.
     pub(super) fn make_reports(&mut self, asking: NodeId, now: Instant) {
         let has_any = self.peers.get(&asking).is_some_and(|peer| !peer.reports_due.is_empty());
         if !has_any || self.reports_at.is_some_and(|due| now < due) {
@@ -42,7 +81,8 @@ impl Core {
         }
         self.reports_at = Some(now + REPORT_EVERY);
         let mut made = BTreeMap::new();
-        for &topic in self.peers.values().flat_map(|peer| &peer.reports_due) {
+        let due = self.peers.values().flat_map(|peer| &peer.reports_due);
+        for topic in due.copied().collect::<Vec<_>>() {
             let make = || self.report_on(topic).map(|report| Encoded::report(&report));
             made.entry(topic).or_insert_with(make);
         }
@@ -56,18 +96,38 @@ impl Core {
     }
 
     /// Returns a report on how far this node's sessions have read `topic`, if it has any there.
-    fn report_on(&self, topic: TopicKey) -> Option<Report> {
-        let topic = self.replica.topics().try_get(topic)?;
+    fn report_on(&mut self, key: TopicKey) -> Option<Report> {
+        let topic = self.replica.topics().try_get(key)?;
         let own = topic.members.iter().filter_map(|(&id, member)| {
             let session = self.replica.session(id)?;
             (session.claim.node == self.id).then_some((id, &member.acknowledged))
         });
-        Report::of(self.replica.known().clone(), topic.name.clone(), own)
+        let as_of = self.replica.known();
+        let scan = || Report::of(as_of.clone(), topic.name.clone(), own.clone());
+        if !self.is_large(key) {
+            self.large.own.remove(&key);
+            return scan();
+        }
+        let index = self.large.own.entry(key).or_insert_with(|| {
+            let mut index = ProgressIndex::default();
+            for (session, position) in own.clone() {
+                index.set(session, Some(position));
+            }
+            index
+        });
+        let report = index.report(as_of.clone(), topic.name.clone());
+        debug_assert_eq!(report, scan(), "the index has missed a change");
+        report
+    }
+
+    fn is_large(&self, topic: TopicKey) -> bool {
+        let topic = self.replica.topics().try_get(topic);
+        topic.is_some_and(|topic| topic.members.len() > self.limits.at_once.get())
     }
 
     pub(super) fn handle_report(&mut self, peer: NodeId, report: Report, now: Instant) {
         if self.replica.knows(&report.as_of) {
-            self.apply_report(peer, &report, now);
+            self.accept_report(peer, report, now);
             return;
         }
         let held = &mut self.peers.entry(peer).or_default().held_reports;
@@ -98,30 +158,69 @@ impl Core {
             let ready: Vec<_> =
                 ready.iter().filter_map(|topic| state.held_reports.remove(topic)).collect();
             for report in ready {
-                self.apply_report(peer, &report, now);
+                self.accept_report(peer, report, now);
             }
         }
     }
 
-    fn apply_report(&mut self, peer: NodeId, report: &Report, now: Instant) {
+    /// Applies a report whose operations have all arrived, or defers it to the next sweep.
+    fn accept_report(&mut self, peer: NodeId, report: Report, now: Instant) {
         let Some(topic) = self.replica.topics().find(&report.topic) else {
             return;
         };
-        let members = &self.replica.topics().get(topic).members;
-        let told: Vec<_> = members
-            .iter()
-            .filter_map(|(&id, member)| {
-                let session = self.replica.session(id)?;
-                let position = report.position_of(peer, session, member)?;
-                (!member.acknowledged.includes(position)).then(|| (id, position.clone()))
-            })
-            .collect();
-        for (session, position) in told {
-            if self.replica.acknowledge(session, topic, &position) {
-                self.look_at_session(session);
+        self.schedule_trim(now);
+        let Some(deferred) = self.large.deferred.get_mut(&(topic, peer)) else {
+            if self.is_large(topic) {
+                self.large.deferred.insert((topic, peer), None);
             }
+            return self.apply_report(peer, topic, &report, ..);
+        };
+        let displaced = deferred.take().filter(|older| !report.replaces(older));
+        *deferred = Some(report);
+        if let Some(older) = displaced {
+            self.apply_report(peer, topic, &older, ..);
+        }
+    }
+
+    /// Applies all deferred reports. Must be called before topics are closed, as their keys are used again.
+    pub(super) fn apply_deferred_reports(&mut self) {
+        for ((topic, peer), report) in std::mem::take(&mut self.large.deferred) {
+            if let Some(report) = report {
+                self.apply_report(peer, topic, &report, ..);
+                self.large.deferred.insert((topic, peer), None); // More will probably follow.
+            }
+        }
+    }
+
+    /// Applies what deferred reports say about a session, before this node claims it.
+    pub(super) fn apply_deferred_reports_to(&mut self, session: SessionId) {
+        let Some(owner) = self.replica.session(session).map(|it| it.claim.node) else { return };
+        for topic in self.replica.topics_of(session).to_vec() {
+            if let Some(report) =
+                self.large.deferred.get_mut(&(topic, owner)).and_then(Option::take)
+            {
+                self.apply_report(owner, topic, &report, session..=session);
+                self.large.deferred.insert((topic, owner), Some(report));
+            }
+        }
+    }
+
+    fn apply_report(
+        &mut self,
+        peer: NodeId,
+        topic: TopicKey,
+        report: &Report,
+        sessions: impl RangeBounds<SessionId>,
+    ) {
+        let members = self.replica.topics().get(topic).members.range(sessions);
+        let news = members.filter_map(|(&id, member)| {
+            let position = report.position_of(peer, self.replica.session(id)?, member)?;
+            (!member.acknowledged.includes(position)).then_some((id, position))
+        });
+        for (session, position) in news.collect::<Vec<_>>() {
+            self.replica.acknowledge(session, topic, position);
+            self.look_at_session(session);
             self.note_progress(topic);
         }
-        self.schedule_trim(now);
     }
 }

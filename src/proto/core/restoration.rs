@@ -163,6 +163,7 @@ impl Core {
                 continue;
             }
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
+                self.large.own.clear();
                 self.record_all(); // No operation contains what comes now.
                 self.restoring = Some(Restoration {
                     restoring,

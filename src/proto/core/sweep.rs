@@ -135,6 +135,7 @@ impl Core {
         self.orphans_at = Some(now + PAUSE);
         let next = self.orphans.len().min(self.limits.at_once.get());
         for session in self.orphans.drain(..next).collect::<Vec<_>>() {
+            self.apply_deferred_reports_to(session);
             // It may have an owner again, or have ended.
             let known = self.replica.session(session).filter(|session| self.is_orphan(session));
             if known.is_some()
@@ -189,6 +190,7 @@ impl Core {
     }
 
     fn sweep(&mut self, now: Instant) {
+        self.apply_deferred_reports();
         let stable = self.stable();
         for (&origin, tail) in &mut self.tails {
             tail.trim(stable.get(origin));
@@ -343,6 +345,7 @@ impl Core {
             if !self.replica.forget(node) {
                 kept.push(node);
             } else {
+                self.large.own.clear();
                 self.dead.remove(&node);
                 self.tails.remove(&node);
                 self.peers.remove(&node);

@@ -148,3 +148,37 @@ fn a_burst_of_fleeting_messages_reaches_another_node_completely() {
     let frames = nodes.get(1).poll_transmit(NodeId::from_bits(2), Lane::Journal, usize::MAX, now);
     assert_eq!(frames.len(), 500);
 }
+
+/// Goal: deferring the reports on a large topic repeats no message after a crash.
+#[test]
+fn a_session_of_a_large_topic_resumes_behind_its_latest_report() {
+    for is_adopted in [false, true] {
+        let limits = Limits { at_once: 1.try_into().unwrap(), ..Limits::default() };
+        let mut nodes = Nodes::new([]);
+        (1..=2).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
+        let key = nodes.attach(1);
+        let now = nodes.now;
+        let other = SessionId::from_bits(99);
+        nodes.get(2).attach(None, other, "/a", &Holder::default(), now);
+        nodes.get(2).join(other, &topic(), now).unwrap();
+        nodes.get(1).join(session(), &topic(), now).unwrap();
+        nodes.settle();
+        let acknowledged = |nodes: &mut Nodes, id| {
+            nodes.get(id).replica().membership(session(), &topic()).unwrap().acknowledged.clone()
+        };
+        for _ in 0..3 {
+            nodes.now += Duration::from_millis(30); // Reports are due, and no sweep runs.
+            nodes.publish(2);
+            assert_eq!(nodes.receive(1, key), 1);
+        }
+        let latest = acknowledged(&mut nodes, 1);
+        assert_ne!(acknowledged(&mut nodes, 2), latest, "the report is deferred");
+        if is_adopted {
+            nodes.kill(1);
+        } else {
+            nodes.cores.remove(&NodeId::from_bits(1));
+            nodes.attach(2);
+        }
+        assert_eq!(acknowledged(&mut nodes, 2), latest);
+    }
+}
