@@ -7,6 +7,8 @@ pub(crate) mod clock;
 #[cfg(feature = "socketio")]
 mod event;
 #[cfg(feature = "node")]
+mod fan_out;
+#[cfg(feature = "node")]
 mod filters;
 #[cfg(feature = "node")]
 mod line;
@@ -35,6 +37,8 @@ pub(crate) use crate::proto::Pattern;
 pub(crate) use event::{
     Acknowledge, Emitted, Handshake, Outline, Payload, Rejection, is_reserved, split,
 };
+#[cfg(feature = "node")]
+pub(crate) use fan_out::Writable;
 #[cfg(feature = "node")]
 pub use filters::{Filter, FilterError, FilterInfo, Refusal};
 #[cfg(feature = "node")]

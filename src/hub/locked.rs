@@ -5,6 +5,7 @@
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
 
+mod due;
 mod failing;
 mod farewell;
 mod figures;
@@ -20,7 +21,6 @@ mod turns;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     hash::BuildHasherDefault,
-    mem::take,
     panic::resume_unwind,
     sync::{
         Arc, OnceLock, Weak,
@@ -36,14 +36,13 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
 
 use self::turns::KeyHasher;
-use super::{Call, Filters, Front, Handlers, Scribe, Tasks, clock, statistics::Counters};
+use super::{Call, Filters, Front, Handlers, Scribe, Tasks, Writable, clock, statistics::Counters};
 use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Close, CloseReason, Core, Detachment, Event, Holder,
-        Lane, Limits, NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict,
-        WatchKey,
+        Attached, AttachmentKey, AudienceKey, Close, CloseReason, Core, Detachment, Holder, Limits,
+        NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict, WatchKey,
     },
 };
 pub(crate) use figures::Counted;
@@ -127,6 +126,8 @@ struct State {
 struct Slot {
     session: SessionId,
     waker: Option<Waker>,
+    /// The connection, if messages can be written to it without its task.
+    writable: Option<Weak<dyn Writable>>,
     ended: Option<Close>,
     connection: Connection,
     request: Option<ClientRequest>,
@@ -136,28 +137,6 @@ struct Slot {
     expires: Option<Instant>,
     /// What the client is shown of who is present, if it has asked.
     view: Option<Box<PresenceView>>,
-}
-
-/// The work that remains once the lock is released.
-#[derive(Default)]
-struct Due {
-    wakers: Vec<Waker>,
-    /// Calls to the handlers of sessions, for events that no client's connection brings.
-    calls: Vec<(Session, Call)>,
-    lanes: BTreeSet<(Lane, Option<NodeId>)>,
-    verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
-    posted: Vec<(oneshot::Sender<Posted>, Posted)>,
-    answered: Vec<(oneshot::Sender<questions::Answered>, questions::Answered)>,
-    /// The audiences that have changed.
-    audiences: Vec<Arc<Notify>>,
-    /// How long sampled messages took to settle.
-    settled: Vec<Duration>,
-    /// Events for followers.
-    events: Vec<NodeEvent>,
-    is_sweep_earlier: bool,
-    is_store_due: bool,
-    has_news: bool,
-    has_asked: bool,
 }
 
 impl Hub {
@@ -249,6 +228,11 @@ impl Hub {
         waker.into_iter().for_each(Waker::wake);
     }
 
+    /// Lets the [fan-out loop](super::fan_out) write the messages of an attachment to its connection.
+    pub(crate) fn set_writable(&self, key: AttachmentKey, connection: Weak<dyn Writable>) {
+        self.change_slot(key, |slot| slot.writable = Some(connection));
+    }
+
     /// Looks at the core. This costs less than [`with`](Self::with), because no work follows from it.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
         self.locked(|state| look(&state.core))
@@ -270,6 +254,7 @@ impl Hub {
             let slot = Slot {
                 session: attached.session,
                 waker: None,
+                writable: None,
                 ended: state.closing.clone(),
                 connection,
                 request,
@@ -469,40 +454,6 @@ impl Hub {
             scribe.close(patience).await;
         }
     }
-
-    fn carry_out(&self, due: Due) {
-        due.wakers.into_iter().for_each(Waker::wake);
-        self.lanes.wake(due.lanes);
-        self.call(due.calls);
-        if due.is_sweep_earlier {
-            self.timeout.notify_one();
-        }
-        if due.is_store_due
-            && let Some(scribe) = self.scribe.get()
-        {
-            scribe.wake();
-        }
-        if !due.events.is_empty() {
-            self.tell(due.events);
-        }
-        due.settled.into_iter().for_each(|time| self.counters.settled.record(time));
-        for (watcher, verdict) in due.verdicts {
-            let _ = watcher.send(verdict); // The caller may have stopped waiting.
-        }
-        for (poster, posted) in due.posted {
-            let _ = poster.send(posted);
-        }
-        for (caller, answer) in due.answered {
-            let _ = caller.send(answer);
-        }
-        due.audiences.iter().for_each(|changed| changed.notify_waiters());
-        if due.has_news {
-            self.news.notify_waiters();
-        }
-        if due.has_asked {
-            self.asked.notify_one();
-        }
-    }
 }
 
 impl Drop for Hub {
@@ -517,69 +468,6 @@ impl State {
     /// Returns the slot of a session whose client is attached here.
     fn slot_of(&mut self, session: SessionId) -> Option<&mut Slot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)
-    }
-
-    /// Turns the core's outputs into the work that follows once the lock is released.
-    fn collect(&mut self, now: Instant) -> Due {
-        self.now = now;
-        let mut due = Due::default();
-        let mut out = self.core.outputs();
-        while let Some(event) = out.events.pop_front() {
-            match event {
-                Event::SessionEnded { session, reason } => {
-                    due.calls.push((session, Call::Disconnect(reason)));
-                }
-                Event::Pushed { session } => due.calls.push((session, Call::Push)),
-                Event::NodeDied { session } => {
-                    due.calls.push((session, Call::Detached(Detachment::NodeDied)));
-                }
-                Event::NeverGone { session } => due.calls.push((session, Call::Resumed)),
-                Event::AttachmentEnded { key, why } => {
-                    if let Some(slot) = self.slots.get_mut(&key) {
-                        slot.ended.get_or_insert_with(|| farewell::closing(why));
-                        due.wakers.extend(slot.waker.take());
-                    }
-                }
-            }
-        }
-        if let Some(early) = &mut self.early {
-            early.append(&mut due.calls);
-        }
-        due.wakers.reserve(out.wakes.len());
-        for key in take(out.wakes) {
-            due.wakers.extend(self.slots.get_mut(&key).and_then(|slot| slot.waker.take()));
-        }
-        for key in take(out.subscriptions) {
-            due.wakers.extend(self.subscribers.remove(&key));
-        }
-        for (key, verdict) in take(out.verdicts) {
-            due.settled.extend(self.samples.settle(key, verdict, now));
-            due.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
-        }
-        for (key, posted) in take(out.posted) {
-            due.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
-        }
-        for answer in take(out.answers) {
-            due.answered.extend(self.questions.take(answer));
-        }
-        for session in take(out.ended) {
-            due.answered.extend(self.questions.end(session));
-        }
-        while let Some(key) = out.audiences.pop_first() {
-            due.audiences.extend(self.audiences.get(&key).cloned());
-        }
-        due.lanes = take(out.lanes);
-        due.has_news = take(out.has_news);
-        due.has_asked = take(out.has_asked);
-        due.events = out.node_events(now);
-        due.is_store_due = self.core.has_work();
-        let next = self.next_timeout();
-        due.is_sweep_earlier =
-            next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
-        if due.is_sweep_earlier {
-            self.sweep_at = next;
-        }
-        due
     }
 }
 

@@ -24,6 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{debug, trace};
 
@@ -37,7 +38,7 @@ use super::{
     signals::{Alarm, Signals},
 };
 use crate::{
-    hub::{Call, Full, WantedMark, clock},
+    hub::{Call, Full, WantedMark, Writable, clock},
     id::{PushKey, TopicName},
     message::Message,
     proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
@@ -112,7 +113,34 @@ struct Heartbeat {
     is_silent: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
+/// A socket that its task shares with the hub's fan-out loop. The loop never waits for the lock, so the task may
+/// hold it while a handler runs.
+struct SharedSocket<IO> {
+    socket: Mutex<SessionSocket<IO>>,
+    wakers: Wakers,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Writable for SharedSocket<IO> {
+    fn try_write(&self) -> bool {
+        let Some(mut it) = self.socket.try_lock() else { return false };
+        if it.blocked.is_some() || it.is_held || !it.socket.queue().is_empty() {
+            return false;
+        }
+        let mut cx = Context::from_waker(&self.wakers.turn);
+        let due = it.alarm.due();
+        // The task meets an end, an error or a due alarm again, and handles it.
+        matches!(it.write_next(&cx), Ok(false))
+            && matches!(it.socket.poll_flush(&mut cx), Poll::Ready(Ok(())))
+            && (it.alarm.due() == due
+                || it.alarm.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
+    }
+
+    fn wake(&self) {
+        self.wakers.turn.wake_by_ref();
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     pub(super) fn new(
         mut socket: Socket<IO>,
         feed: Feed,
@@ -150,17 +178,33 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
         }
     }
 
-    /// Serves the client until it is gone. Call it once.
+    /// Serves the client until it is gone.
     ///
-    /// This borrows the attachment, because a future that owned it would take its memory twice for
-    /// every client.
-    pub(super) async fn run(&mut self) {
+    /// This is no `async fn`, because such a future would have room for a second copy of `self`.
+    pub(super) fn run(self) -> impl Future<Output = ()> {
         let wakers = Wakers {
             reading: self.signals.reading_waker(),
             timing: self.signals.timing_waker(),
             turn: self.signals.turn_waker(),
         };
-        let end = poll_fn(|cx| self.poll_serve(cx, &wakers)).await;
+        let hub = Arc::clone(self.feed.hub());
+        let key = self.feed.key();
+        let shared = Arc::new(SharedSocket { socket: Mutex::new(self), wakers });
+        hub.set_writable(key, Arc::downgrade(&shared) as _);
+        async move {
+            poll_fn(|cx| {
+                let mut socket = shared.socket.lock();
+                socket.poll_serve(cx, &shared.wakers).map(|end| socket.finish(end))
+            })
+            .await;
+            let closed = poll_fn(|cx| shared.socket.lock().socket.poll_shutdown(cx));
+            // Boxed, or the task of every client would have room for this timer all the time.
+            let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
+        }
+    }
+
+    /// Starts to close the connection, and detaches the session.
+    fn finish(&mut self, end: End) {
         let why = match end {
             End::Closed(close, why) => {
                 debug!(code = close.code.get(), reason = %close.reason, "closing");
@@ -178,9 +222,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
             }
         };
         self.feed.detach(why);
-        let closed = poll_fn(|cx| self.socket.poll_shutdown(cx));
-        // Boxed, or the task of every client would have room for this timer all the time.
-        let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
     }
 
     fn poll_serve(&mut self, cx: &mut Context<'_>, wakers: &Wakers) -> Poll<End> {
@@ -234,19 +275,25 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SessionSocket<IO> {
     /// has ended. If it is pending and there is still room, everything was taken.
     fn poll_turns(&mut self, cx: &Context<'_>) -> Poll<Close> {
         while self.socket.has_room() && self.signals.take_turn() {
-            let topic = self.dialect.mark_topic();
-            let from = self.marking.with_messages_from();
-            let mark = self.marked.is_none().then_some(WantedMark { from, topic });
-            let (mut batch, now) = match ready!(self.feed.poll(BUDGET, mark, cx)) {
-                Ok(taken) => taken,
+            match self.write_next(cx) {
+                Ok(true) => self.signals.set_turn(),
+                Ok(false) => {}
                 Err(close) => return Poll::Ready(close),
-            };
-            self.write(&mut batch, now);
-            if batch.more {
-                self.signals.set_turn();
             }
         }
         Poll::Pending
+    }
+
+    /// Writes one batch to the queue, if there is one. Returns whether there is more.
+    fn write_next(&mut self, cx: &Context<'_>) -> Result<bool, Close> {
+        let topic = self.dialect.mark_topic();
+        let from = self.marking.with_messages_from();
+        let mark = self.marked.is_none().then_some(WantedMark { from, topic });
+        let Poll::Ready((mut batch, now)) = self.feed.poll(BUDGET, mark, cx)? else {
+            return Ok(false);
+        };
+        self.write(&mut batch, now);
+        Ok(batch.more)
     }
 
     /// Reads what the client sends, as far as the handler keeps up.

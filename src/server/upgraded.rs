@@ -3,6 +3,7 @@
 use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use tokio::{
@@ -69,13 +70,8 @@ impl Upgrade for Attach {
     ) -> impl Future<Output = ()> + Send + 'static {
         let Self { feed, negotiation, path, slot } = self;
         let socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
-        let mut attachment = SessionSocket::new(socket, feed, &negotiation, &path);
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
-        async move {
-            attachment.run().await;
-            drop(attachment);
-            drop(permit);
-        }
+        SessionSocket::new(socket, feed, &negotiation, &path).run().map(|()| drop(permit))
     }
 }
 

@@ -24,7 +24,7 @@ fn attach(query: &str) -> (DuplexStream, Arc<Hub>, SessionSocket<DuplexStream>) 
 
 /// Returns the recorded reason why a client is gone, after it sent `bytes` and closed its side.
 async fn why_gone(bytes: &[u8], is_shut_down: bool) -> Presence {
-    let (mut client, hub, mut attachment) = attach("");
+    let (mut client, hub, attachment) = attach("");
     if is_shut_down {
         hub.end_attachments(&Close::new(CloseCode::GoingAway, "bye"));
     }
@@ -53,13 +53,12 @@ async fn the_reason_of_a_disconnect_is_recorded() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
     for (asked, texts, patience) in [("", 2, 3), ("0", 0, 3), ("4000000000", 2, 36)] {
-        let (mut client, _hub, mut attachment) = attach(&format!(
+        let (mut client, _hub, attachment) = attach(&format!(
             "X-atmo-protocol&X-Heartbeat-Server={asked}&X-Atmosphere-Framework=5.0.1\
              &X-Atmosphere-Transport=websocket"
         ));
         let begin = clock::now();
         attachment.run().await;
-        drop(attachment);
         let lived = clock::now() - begin;
         assert!(lived <= HEARTBEAT * patience + CLOSE_PATIENCE, "{asked}: {lived:?}");
         let mut written = Vec::new();
@@ -86,7 +85,7 @@ async fn next_ping(client: &mut DuplexStream) -> [u8; 8] {
 #[tokio::test(start_paused = true)]
 async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
     for (made_up, repeated) in [(None, 0), (Some([0xff; 8]), 1)] {
-        let (mut client, hub, mut attachment) =
+        let (mut client, hub, attachment) =
             attach("X-Atmosphere-Transport=websocket&X-Atmosphere-Framework=5.0.1");
         hub.with(|core, now| {
             core.join(SESSION, &path(), now).unwrap();
@@ -114,4 +113,45 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
         let batch = hub.with(|core, _| core.read(back.key, BUDGET));
         assert_eq!(batch.entries.len(), repeated, "{made_up:?}");
     }
+}
+
+/// Goal: the fan-out loop serves a crowd. Its tasks are needed only for a full socket and for a lone mark.
+#[tokio::test(start_paused = true)]
+async fn a_crowd_gets_messages_while_its_tasks_sleep() {
+    let (first, asked) = connect("X-Atmosphere-Transport=websocket");
+    let hub = first.hub();
+    let mut clients = Vec::new();
+    let mut tasks = Vec::new();
+    for session in (100..120).map(SessionId::from_bits) {
+        let attached = hub.attach(None, session, "/chat", &asked.holder, asked.connection(), None);
+        hub.with(|core, now| core.join(session, &path(), now)).unwrap();
+        let feed = Feed::new(Arc::clone(hub), Arc::clone(first.mailbox()), attached);
+        let (client, server) = tokio::io::duplex(64);
+        let socket = Socket::new(server, Bytes::new(), crate::server::Reader::new(1024));
+        let mut task = Box::pin(SessionSocket::new(socket, feed, &asked, &path()).run());
+        assert!(futures_util::poll!(&mut task).is_pending());
+        clients.push(client);
+        tasks.push(task);
+    }
+    let mut exchange = async |text: &str| {
+        let began = clock::now();
+        hub.with(|core, now| {
+            core.publish(&path(), Recipients::Everyone, text.to_owned().into(), now)
+        })
+        .unwrap();
+        for client in &mut clients {
+            let mut frame = vec![0; 2 + text.len()];
+            tokio::time::timeout(HEARTBEAT, client.read_exact(&mut frame)).await.unwrap().unwrap();
+            assert_eq!(&frame[2..], text.as_bytes());
+            let pong = [&b"\x8a\x88\0\0\0\0"[..], &next_ping(client).await].concat();
+            client.write_all(&pong).await.unwrap();
+        }
+        assert!(clock::now() - began < Duration::from_secs(1), "a mark came too late");
+        tokio::time::sleep(Duration::from_millis(1)).await; // In paused time: until all tasks rest.
+    };
+    exchange("no task runs").await;
+    tasks.into_iter().for_each(|task| hub.tasks().spawn(tracing::Span::none(), task));
+    exchange(&"more than a socket takes".repeat(4)).await;
+    exchange("one of these").await;
+    exchange("has a lone mark").await;
 }

@@ -1,0 +1,107 @@
+//! Writes new messages to many clients in a loop, instead of waking a task for each client.
+//!
+//! A client's own task is woken only if the loop cannot finish the write, for example because the socket is
+//! full. Each loop serves a share of the clients, so that several threads can work on one message.
+
+use std::sync::Weak;
+
+use tokio::task::coop::unconstrained;
+use tracing::Span;
+
+use super::Tasks;
+
+/// From how many clients on a loop costs less than their tasks.
+const MIN_CLIENTS: usize = 8;
+
+/// How many clients one loop serves. It keeps its thread for about a millisecond.
+const CLIENTS_PER_LOOP: usize = 128;
+
+/// A connection that other tasks can write to.
+pub(crate) trait Writable: Send + Sync {
+    /// Writes what the hub has for the client, without waiting. Returns false if work is left for the
+    /// client's task.
+    fn try_write(&self) -> bool;
+
+    /// Wakes the client's task.
+    fn wake(&self);
+}
+
+/// Has the new messages of these clients written.
+pub(super) fn write_to(clients: Vec<Weak<dyn Writable>>, tasks: &Tasks) {
+    let mut waiting = Unwritten(clients);
+    while waiting.0.len() >= MIN_CLIENTS {
+        let first = waiting.0.len().saturating_sub(CLIENTS_PER_LOOP);
+        let share = Unwritten(waiting.0.split_off(first));
+        // The runtime's budget for one task would make sockets look full.
+        tasks.spawn(Span::none(), unconstrained(async move { share.write() }));
+    }
+}
+
+/// Clients that have new messages. Dropping this wakes their tasks, so none is forgotten after a panic.
+struct Unwritten(Vec<Weak<dyn Writable>>);
+
+impl Unwritten {
+    fn write(mut self) {
+        self.0.retain(|client| client.upgrade().is_some_and(|client| !client.try_write()));
+    }
+}
+
+impl Drop for Unwritten {
+    fn drop(&mut self) {
+        self.0.iter().filter_map(Weak::upgrade).for_each(|client| client.wake());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    /// A client whose socket is "free", "full" or "broken", and what was done with it.
+    struct Client(&'static str, Mutex<String>);
+
+    impl Writable for Client {
+        fn try_write(&self) -> bool {
+            assert_ne!(self.0, "broken");
+            self.1.lock().push_str("written");
+            self.0 == "free"
+        }
+
+        fn wake(&self) {
+            self.1.lock().push_str("+woken");
+        }
+    }
+
+    async fn outcomes(sockets: &[&'static str]) -> Vec<String> {
+        let clients = sockets.iter().map(|socket| Arc::new(Client(socket, Mutex::default())));
+        let clients: Vec<_> = clients.collect();
+        let tasks = Tasks::default();
+        write_to(clients.iter().map(|client| Arc::downgrade(client) as _).collect(), &tasks);
+        tasks.shutdown(Duration::from_secs(60)).await;
+        clients.iter().map(|client| client.1.lock().clone()).collect()
+    }
+
+    #[tokio::test]
+    async fn only_the_task_of_a_full_socket_is_woken() {
+        let mut sockets = ["free"; 300];
+        sockets[200] = "full";
+        let mut expected = ["written"; 300];
+        expected[200] = "written+woken";
+        assert_eq!(outcomes(&sockets).await, expected);
+    }
+
+    #[tokio::test]
+    async fn a_few_clients_are_served_by_their_own_tasks() {
+        assert_eq!(outcomes(&["free"; 2]).await, ["+woken"; 2]);
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_loop_leaves_no_client_waiting() {
+        let mut sockets = ["free"; 10];
+        sockets[4] = "broken";
+        assert_eq!(outcomes(&sockets).await[4..], ["+woken"; 6]);
+    }
+}
