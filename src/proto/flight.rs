@@ -324,11 +324,6 @@ impl Delivery {
 pub(super) enum Happened {
     /// An event that means the same for every message.
     Step(What),
-    /// This node has claimed the session, because its owner is dead.
-    Adopted {
-        /// The dead node.
-        from: NodeId,
-    },
     /// The session joined a topic.
     Joined {
         topic: TopicName,

@@ -66,7 +66,7 @@ impl Feed {
         cx: &Context<'_>,
     ) -> Poll<Result<(PooledBatch, Instant), Close>> {
         let mut batch = PooledBatch(Some(SPARE_BATCH.take().unwrap_or_default()));
-        let turn = ready!(self.hub.poll_marked_turn(self.key(), budget, mark, &mut batch, cx));
+        let turn = ready!(self.hub.poll_turn(self.key(), budget, mark, &mut batch, cx));
         for gap in &batch.gaps {
             self.mailbox.post(Call::Gap(gap.clone()));
         }

@@ -27,7 +27,7 @@ impl Hub {
     ///
     /// It may put a mark behind the messages. If filters
     /// withhold messages, there is none, and the caller may [ask](Self::mark) for it.
-    pub(crate) fn poll_marked_turn(
+    pub(crate) fn poll_turn(
         &self,
         key: AttachmentKey,
         budget: Budget,
@@ -56,7 +56,7 @@ impl Hub {
         turn
     }
 
-    /// Does the same as [`poll_marked_turn`](Self::poll_marked_turn), but includes messages that filters will withhold.
+    /// Does the same as [`poll_turn`](Self::poll_turn), but includes messages that filters will withhold.
     fn poll_unfiltered(
         &self,
         key: AttachmentKey,

@@ -306,7 +306,6 @@ impl Core {
 fn what(happened: &Happened, Query { message, topic: wanted, .. }: Query<'_>) -> Option<What> {
     match happened {
         Happened::Step(what) => Some(*what),
-        Happened::Adopted { from } => Some(What::Adopted { from: *from }),
         Happened::Joined { topic, from } if Some(topic) == wanted => {
             Some(What::Joined { behind: from.as_ref().map(|from| from.covers(message)) })
         }

@@ -11,6 +11,7 @@ use crate::{
     id::{NodeId, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Position, Presence, Session, SlowConsumers, TopicKey,
+        What,
     },
 };
 
@@ -150,7 +151,7 @@ impl Core {
                     away => away,
                 };
                 self.claim(state, presence, now);
-                self.flight.record(session, Happened::Adopted { from: last_owner });
+                self.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
                 self.set_deadline(session, now + self.limits.session_kept);
                 self.take_over(session, last_owner, now);
             }
