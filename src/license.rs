@@ -4,7 +4,7 @@
 //! payload is JSON. The signature (Ed25519, RFC 8032) is of everything before the last dot, byte for byte:
 //! nothing is encoded again to be checked. So a token of which one bit was changed is not signed.
 
-mod day;
+pub(crate) mod day;
 mod grant;
 mod licenses;
 mod signing_key;

@@ -1,4 +1,4 @@
-//! A day of the calendar.
+//! Days and times of the calendar, as text.
 
 use std::fmt;
 
@@ -7,20 +7,31 @@ use std::fmt;
 pub(super) struct Day(pub(super) u64);
 
 impl fmt::Display for Day {
-    /// Counts years from March on, so that a leap day is the last day of its year.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const DAYS_OF_400_YEARS: u64 = 146_097;
-        // Days since the first of March of the year 0.
-        let days = self.0 / 86_400 + 719_468;
-        let (era, day) = (days / DAYS_OF_400_YEARS, days % DAYS_OF_400_YEARS);
-        let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-        let day = day - (365 * year + year / 4 - year / 100);
-        let month = (5 * day + 2) / 153;
-        let day_of_month = day - (153 * month + 2) / 5 + 1;
-        let (month, later) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-        let year = era * 400 + year + later;
-        write!(f, "{year:04}-{month:02}-{day_of_month:02}")
+        f.write_str(&date((self.0 / 86_400).cast_signed()))
     }
+}
+
+/// Formats a time since 1970 as RFC 3339, in UTC.
+#[allow(dead_code, reason = "only some features need it")]
+pub(crate) fn rfc_3339(seconds: i64, millis: u32) -> String {
+    let date = date(seconds.div_euclid(86_400));
+    let second = seconds.rem_euclid(86_400);
+    format!("{date}T{:02}:{:02}:{:02}.{millis:03}Z", second / 3_600, second / 60 % 60, second % 60)
+}
+
+/// Formats a day since 1970. Years count from March on here, so that a leap day is the last day of its year.
+fn date(days: i64) -> String {
+    const DAYS_OF_400_YEARS: i64 = 146_097;
+    let days = days + 719_468; // Since the first of March of the year 0.
+    let day = days.rem_euclid(DAYS_OF_400_YEARS);
+    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let day_of_month = day - (153 * month + 2) / 5 + 1;
+    let (month, later) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
+    let year = days.div_euclid(DAYS_OF_400_YEARS) * 400 + year + later;
+    format!("{year:04}-{month:02}-{day_of_month:02}")
 }
 
 #[cfg(test)]

@@ -197,19 +197,7 @@ fn event(kind: &str, at_ms: u64, mut details: Value) -> Value {
 
 /// Formats a time as RFC 3339, in UTC.
 fn rfc_3339(at_ms: u64) -> String {
-    let (days, rest) = (at_ms / 86_400_000, at_ms % 86_400_000);
-    // The year begins in March here, so that a leap day is the last day of its year.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute) = (rest / 3_600_000, rest / 60_000 % 60);
-    let (second, millis) = (rest / 1_000 % 60, rest % 1_000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
+    crate::license::day::rfc_3339((at_ms / 1_000).cast_signed(), (at_ms % 1_000) as u32)
 }
 
 #[cfg(test)]
