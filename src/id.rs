@@ -281,9 +281,10 @@ impl FromStr for MessageId {
 
 impl<'de> Deserialize<'de> for MessageId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let written = match deserializer.is_human_readable() {
-            true => ReadableId::deserialize(deserializer)?,
-            false => ReadableId::Bare(MessageParts::deserialize(deserializer)?),
+        let written = if deserializer.is_human_readable() {
+            ReadableId::deserialize(deserializer)?
+        } else {
+            ReadableId::Bare(MessageParts::deserialize(deserializer)?)
         };
         match written {
             ReadableId::Bare(MessageParts { origin, seq }) => Ok(Self { origin, seq }),

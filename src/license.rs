@@ -116,7 +116,8 @@ impl License {
         let Grant { not_before, expires, grace_days, .. } = *self.grant;
         let customer = || self.grant.customer.clone();
         if let Some(licensed) = self.grant.cluster.as_ref().filter(|it| *it != cluster) {
-            let (licensed, cluster) = (licensed.clone(), cluster.to_owned());
+            let licensed = licensed.clone();
+            let cluster = cluster.to_owned();
             return Err(NotInForce::OtherCluster { customer: customer(), licensed, cluster });
         }
         match (self.validity(now), expires) {
@@ -168,9 +169,10 @@ impl<'a> Token<'a> {
         }
         let (signed, signature) = text.rsplit_once('.').ok_or(InvalidLicense::NotAToken)?;
         let (version, payload) = signed.split_once('.').ok_or(InvalidLicense::NotAToken)?;
-        match version == VERSION {
-            true => Ok(Self { signed, payload, signature }),
-            false => Err(InvalidLicense::OtherVersion),
+        if version == VERSION {
+            Ok(Self { signed, payload, signature })
+        } else {
+            Err(InvalidLicense::OtherVersion)
         }
     }
 }

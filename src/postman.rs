@@ -186,10 +186,7 @@ impl FromClient {
             (None, None, None, Some(number)) => return Ok(Self::Confirm(number)),
             _ => return Err(InvalidFrame::Incomplete),
         };
-        Ok(match fleeting {
-            true => Self::Fleeting { key, message },
-            false => Self::Push { key, message },
-        })
+        Ok(if fleeting { Self::Fleeting { key, message } } else { Self::Push { key, message } })
     }
 
     /// Returns the frame as JSON text.
@@ -339,7 +336,8 @@ impl FromNode {
             }
         } else if fields.id.is_some() {
             let message = required(message_of(fields.message, fields.binary)?)?;
-            let (topic, ask) = (required(fields.topic)?, fields.ask);
+            let topic = required(fields.topic)?;
+            let ask = fields.ask;
             Self::Message { id: parse(fields.id)?, topic, cause: fields.cause, message, ask }
         } else if let Some(to) = fields.answer {
             let said = message_of(fields.message, fields.binary)?;

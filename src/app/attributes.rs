@@ -77,9 +77,10 @@ impl Session {
         self.hub().with(|core, now| {
             let known = core.replica().attributes(self.id());
             let bytes = known.map_or(0, |known| known.bytes_with(name, value));
-            match bytes > Attributes::MAX_BYTES && value.is_some() {
-                true => Err(AttributeError::TooLarge { bytes }),
-                false => Ok(core.set_attribute(self.id(), name, value, now)?),
+            if bytes > Attributes::MAX_BYTES && value.is_some() {
+                Err(AttributeError::TooLarge { bytes })
+            } else {
+                Ok(core.set_attribute(self.id(), name, value, now)?)
             }
         })
     }

@@ -71,7 +71,8 @@ impl Topic {
     /// # }
     /// ```
     pub fn history(&self, before: Option<&Position>, at_most: usize) -> HistoryPage {
-        let (reader, at_most) = (HistoryReader::Application, at_most.min(MAX_MESSAGES));
+        let reader = HistoryReader::Application;
+        let at_most = at_most.min(MAX_MESSAGES);
         self.hub.with(|core, _| core.history(self.name(), reader, before, at_most)).into()
     }
 }

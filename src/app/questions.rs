@@ -74,7 +74,8 @@ impl Session {
     /// an answer.
     #[cfg(feature = "socketio")]
     pub(crate) fn answering(&self) -> Option<crate::hub::Acknowledge> {
-        let (session, question) = (self.clone(), current_question(self.id())?);
+        let session = self.clone();
+        let question = current_question(self.id())?;
         Some(Box::new(move |payload| {
             // If the node is shutting down, the next node calls its handler, and answers.
             let _ = session.answer_to(question, Answer::Message, payload.to_answer());

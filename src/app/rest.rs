@@ -127,9 +127,10 @@ where
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = path;
-        let kind = match message.is_text() {
-            true => self.text_type.clone(),
-            false => HeaderValue::from_static(BYTES),
+        let kind = if message.is_text() {
+            self.text_type.clone()
+        } else {
+            HeaderValue::from_static(BYTES)
         };
         request.headers_mut().insert(header::CONTENT_TYPE, kind);
         let mut response = self.call(session, request).await;

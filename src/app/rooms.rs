@@ -305,7 +305,8 @@ impl<'a> Room<'a> {
     /// Lets the session read the room's messages: those that are kept after number `since`, and new ones.
     /// Harmless if it reads them already.
     fn join_messages(&self, dialect: Dialect, since: Option<u64>) -> Result<(), Close> {
-        let (topic, session) = (self.topic(dialect, MESSAGES).name(), self.session.id());
+        let topic = self.topic(dialect, MESSAGES).name();
+        let session = self.session.id();
         let joined = self.session.hub().with(|core, now| {
             let topics = core.replica().topics();
             let known = topics.find(topic).map(|topic| topics.get(topic));
@@ -329,7 +330,8 @@ impl<'a> Room<'a> {
 
 /// Returns the position from which a client reads that has the messages up to number `since`.
 fn replay_start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
-    let (replica, mut first) = (core.replica(), BTreeMap::new());
+    let replica = core.replica();
+    let mut first = BTreeMap::new();
     if let Some(topic) = replica.topics().find(topic) {
         let log = &replica.topics().get(topic).log;
         let is_wanted = |message: &Message| match since {

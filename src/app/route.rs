@@ -187,7 +187,8 @@ impl Front for Routes {
             let handler = route.handler();
             let answer = async { handler.request(&session, request).await };
             AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
-                let (route, panic) = (&*route.template, message_of(&*panic));
+                let route = &*route.template;
+                let panic = message_of(&*panic);
                 quietly(|| error!(route, panic, "handler panicked, request answered with 500"));
                 Some(internal_error("the handler failed"))
             })
@@ -215,8 +216,10 @@ impl Front for Routes {
     fn bare(&self, path: &str, principal: Option<Principal>) -> Option<Bare> {
         let found = self.table().at(path)?;
         let Route::WebSockets(handler) = found.value else { return None };
-        let (name, line) = (TopicName::parse(path).ok()?, Arc::new(Line::new()));
-        let (hub, params) = (Arc::clone(&self.directory.hub), Params::new(&found.params));
+        let name = TopicName::parse(path).ok()?;
+        let line = Arc::new(Line::new());
+        let hub = Arc::clone(&self.directory.hub);
+        let params = Params::new(&found.params);
         let socket = WebSocket::new(name, params, principal, Arc::clone(&line), hub);
         let bound = BoundSocket { socket, handler: Arc::clone(handler), line: Arc::clone(&line) };
         let mailbox = Arc::new(Mailbox::new(bound, self.clients.clone()));
@@ -263,10 +266,7 @@ struct BoundSession {
 impl BoundSession {
     /// Does the same as [`ready`](Self::ready), before each message.
     async fn ready_for_message(&self) -> Result<(), Close> {
-        match self.was_ready.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => self.ready().await,
-        }
+        if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { self.ready().await }
     }
 
     /// Calls the handler's `ready` for the session, unless that was done before.
@@ -280,8 +280,8 @@ impl BoundSession {
             ready.map_err(|close| Close { failure: None, ..close })?;
             let has_topics = hub.with(|core, now| {
                 core.set_ready(id, now);
-                let (topics, mut joined) =
-                    (core.replica().topics(), core.replica().topics_of(id).iter());
+                let topics = core.replica().topics();
+                let mut joined = core.replica().topics_of(id).iter();
                 joined.any(|&topic| topics.get(topic).name.private_session().is_none())
             });
             if !has_topics {
@@ -358,7 +358,8 @@ impl Callee for BoundSession {
     }
 
     fn log(&self, fault: Fault<'_>) {
-        let (route, session) = (&*self.route.template, self.session.id().to_string());
+        let route = &*self.route.template;
+        let session = self.session.id().to_string();
         let session = &session[..8];
         match fault {
             Fault::Error(Close { code, reason, .. }) => {

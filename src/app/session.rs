@@ -159,7 +159,8 @@ impl Session {
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
-        let (hub, session) = (self.hub(), self.inner.id);
+        let hub = self.hub();
+        let session = self.inner.id;
         let id = traced(&TopicName::private(session), message, |message| {
             hub.with(|core, now| core.send(session, message, cause(), now))
         })?;
@@ -236,7 +237,8 @@ impl Session {
     #[cfg(feature = "socketio")]
     pub(crate) fn topics(&self) -> Vec<TopicName> {
         self.hub().with(|core, _| {
-            let (replica, topics) = (core.replica(), core.replica().topics());
+            let replica = core.replica();
+            let topics = core.replica().topics();
             let read = replica.topics_of(self.inner.id).iter().map(|&key| topics.get(key));
             let is_open = |topic: &&crate::proto::Topic| {
                 topic.members.get(&self.inner.id).is_some_and(|it| it.until.is_none())

@@ -96,7 +96,9 @@ pub struct PublishedMessage {
 
 impl PublishedMessage {
     pub(super) fn new(entry: &Entry, position: Position) -> Self {
-        let (id, topic, message) = (entry.id(), entry.topic().clone(), entry.message().clone());
+        let id = entry.id();
+        let topic = entry.topic().clone();
+        let message = entry.message().clone();
         Self { id, topic, message, position }
     }
 }

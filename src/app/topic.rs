@@ -324,7 +324,8 @@ impl Topics {
     ///
     /// Dropping the future before it is ready means that nothing was published.
     pub async fn publish(&self, message: impl Into<Message>) -> Result<Vec<Receipt>, PublishError> {
-        let (message, mut receipts) = (message.into(), Vec::new());
+        let message = message.into();
+        let mut receipts = Vec::new();
         for name in self.names() {
             let topic = Topic::new(name, Arc::clone(&self.hub));
             receipts.push(topic.publish(message.clone()).await?);

@@ -84,7 +84,9 @@ impl BridgeTask {
     /// The first of the remaining messages cannot be published now, and it helps to try again.
     pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
         let mut receipts = Vec::with_capacity(messages.len());
-        let (mut done, mut result, mut gap) = (0, Ok(()), None);
+        let mut done = 0;
+        let mut result = Ok(());
+        let mut gap = None;
         let mut are_all_told = false;
         for incoming in &*messages {
             if incoming.lost > 0 && !are_all_told {

@@ -221,7 +221,8 @@ async fn send(task: &BridgeTask, context: &Context, batch: &Batch) -> Result<usi
         let publish = publish.expected_stream(task.stream());
         answers.push((message, context.send_publish(subject, publish).await));
     }
-    let (mut accepted, mut misplaced) = (0, Vec::new());
+    let mut accepted = 0;
+    let mut misplaced = Vec::new();
     for (message, answer) in answers {
         let answer = match answer {
             Ok(answer) => answer.await,

@@ -39,7 +39,8 @@ async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
         client.flush().await?;
         task.handle_connected();
         while let Some(message) = messages.next().await {
-            let (bytes, lost) = (message.length, dropped.swap(0, Ordering::Relaxed));
+            let bytes = message.length;
+            let lost = dropped.swap(0, Ordering::Relaxed);
             waiting.push(message, bytes, lost);
         }
         Err::<Infallible, Failure>("the subscription has ended".into())
@@ -101,7 +102,8 @@ async fn send(task: &BridgeTask, client: &Client, batch: &Batch) -> Result<usize
     let mut count = 0;
     for message in &batch.messages {
         let subject = subject_of(task.stream(), &message.topic);
-        let (headers, payload) = (headers(task, message), message.message.as_bytes().clone());
+        let headers = headers(task, message);
+        let payload = message.message.as_bytes().clone();
         match client.publish_with_headers(subject, headers, payload).await {
             Ok(()) => count += 1,
             Err(error) if error.kind() == PublishErrorKind::Send => return Err(error.into()),
@@ -171,7 +173,8 @@ pub(super) fn subject_of(template: &str, topic: &TopicName) -> String {
 
 /// Returns whether a stream with the subject `pattern`, which may have wildcards, has `subject`.
 pub(super) fn has_subject(pattern: &str, subject: &str) -> bool {
-    let (mut patterns, mut tokens) = (pattern.split('.'), subject.split('.'));
+    let mut patterns = pattern.split('.');
+    let mut tokens = subject.split('.');
     loop {
         match (patterns.next(), tokens.next()) {
             (None, None) | (Some(">"), Some(_)) => return true,

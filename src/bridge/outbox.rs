@@ -83,7 +83,8 @@ impl Batch {
                 Reading::Message { entry, position } => {
                     self.position = position;
                     if !came_through_a_bridge(&entry) {
-                        let (id, topic) = (entry.id(), entry.topic().clone());
+                        let id = entry.id();
+                        let topic = entry.topic().clone();
                         let message = entry.message().clone();
                         self.bytes += message.len();
                         self.messages.push(Outgoing { id, topic, message });

@@ -167,9 +167,10 @@ pub(super) fn topic_of(
 /// Parses a pattern. A name is one topic, whose position is more exact than that of several.
 fn selection(pattern: &str) -> Result<Selection, InvalidBridge> {
     let invalid = |error: Failure| InvalidBridge::Topic(error);
-    match pattern.contains(['*', '{']) {
-        true => pattern.parse().map(Selection::Pattern).map_err(|error| invalid(Box::new(error))),
-        false => TopicName::parse(pattern).map(Selection::Topic).map_err(|it| invalid(it.into())),
+    if pattern.contains(['*', '{']) {
+        pattern.parse().map(Selection::Pattern).map_err(|error| invalid(Box::new(error)))
+    } else {
+        TopicName::parse(pattern).map(Selection::Topic).map_err(|it| invalid(it.into()))
     }
 }
 

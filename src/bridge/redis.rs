@@ -181,7 +181,8 @@ impl Cursor {
     /// them.
     fn advance(&mut self, ids: &[String], info: &StreamInfo) -> u64 {
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else { return 0 };
-        let (removed, lost) = (info.removed_before(first), self.lost_before(first, info));
+        let removed = info.removed_before(first);
+        let lost = self.lost_before(first, info);
         self.count = removed.or(self.count).map(|count| count + ids.len() as u64);
         self.id.clone_from(last);
         lost
@@ -244,9 +245,11 @@ impl StreamInfo {
 }
 
 async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
-    let (stream, mut cursor) = (task.stream(), Cursor::load(task, redis).await?);
+    let stream = task.stream();
+    let mut cursor = Cursor::load(task, redis).await?;
     task.handle_connected();
-    let (mut count, mut silence) = (1, 0);
+    let mut count = 1;
+    let mut silence = 0;
     loop {
         let mut wait = cmd("XREAD");
         wait.arg("BLOCK").arg(WAIT.as_millis() as u64).arg("COUNT").arg(1);
@@ -271,7 +274,8 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
         commands.cmd("XREAD").arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&cursor.id);
         let since = clock::now();
         let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
-        let (info, entries) = (StreamInfo::new(info)?, entries_of(read));
+        let info = StreamInfo::new(info)?;
+        let entries = entries_of(read);
         count = next_count(count, bytes_of(&entries), clock::now() - since);
         let ids: Vec<_> = entries.iter().map(|(id, _)| id.clone()).collect();
         let messages =
@@ -305,9 +309,10 @@ fn bytes_of(entries: &Entries) -> usize {
 
 /// Returns how many entries to read next, after `count` entries with this size came within this time.
 fn next_count(count: usize, bytes: usize, took: Duration) -> usize {
-    match bytes > MAX_READ_BYTES || took > SLOW {
-        true => (count / 2).max(1),
-        false => (count * 2).min(MAX_READ),
+    if bytes > MAX_READ_BYTES || took > SLOW {
+        (count / 2).max(1)
+    } else {
+        (count * 2).min(MAX_READ)
     }
 }
 

@@ -65,7 +65,8 @@ impl BridgeTask {
     pub(crate) fn new(plan: Plan, cluster: &str, hub: &Arc<Hub>, clients: Clients) -> Self {
         let begin = hub.with(|core, _| core.replica().applied().clone());
         let status = Status { report: plan.report(), ..Status::default() };
-        let (cluster, hub) = (cluster.to_owned(), Arc::clone(hub));
+        let cluster = cluster.to_owned();
+        let hub = Arc::clone(hub);
         Self {
             plan,
             cluster,
@@ -270,11 +271,10 @@ impl BridgeTask {
         };
         let is_news = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
         drop(status);
-        match has_worked || is_news {
-            true => {
-                warn!(bridge = self.plan.name, error = text, "bridge interrupted; trying again")
-            }
-            false => debug!(bridge = self.plan.name, error = text, "bridge still interrupted"),
+        if has_worked || is_news {
+            warn!(bridge = self.plan.name, error = text, "bridge interrupted; trying again")
+        } else {
+            debug!(bridge = self.plan.name, error = text, "bridge still interrupted")
         }
         has_moved
     }
@@ -321,7 +321,8 @@ impl BridgeTask {
 
 /// Returns an error with its causes.
 fn chain(error: &Failure) -> String {
-    let (mut text, mut source) = (error.to_string(), error.source());
+    let mut text = error.to_string();
+    let mut source = error.source();
     while let Some(cause) = source {
         let cause_text = cause.to_string();
         if !text.contains(&cause_text) {

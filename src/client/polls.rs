@@ -128,7 +128,8 @@ impl<'a> Polls<'a> {
     /// Posts all that the machine has to send, whenever there is something.
     pub(super) async fn write(&self) -> Lost {
         let mut requests = Requests::new(self.connector, self.address);
-        let (mut unconfirmed, mut pause) = (None, FIRST_PAUSE);
+        let mut unconfirmed = None;
+        let mut pause = FIRST_PAUSE;
         loop {
             let Some(Post { body, pushes, series }) = self.take(&mut unconfirmed) else {
                 self.shared.transmit.notified().await;
@@ -229,7 +230,8 @@ impl<'a> Polls<'a> {
 
     /// Takes what the machine has to send, as far as it fits into one post. The machine sends the rest again.
     fn take(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
-        let (mut post, mut is_ping) = (Post::default(), false);
+        let mut post = Post::default();
+        let mut is_ping = false;
         while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
             let Transmit::Frame(said) = transmit else {
                 is_ping = true;

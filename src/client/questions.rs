@@ -112,9 +112,10 @@ impl Questions {
 
     /// Handles a question of the application.
     pub(super) fn handle_question(&mut self, id: String, message: Message) {
-        match self.incoming.len() < Self::MAX_INCOMING {
-            true => self.incoming.push_back((id, message)),
-            false => self.answer(&id, Err("the client has too many questions".to_owned())),
+        if self.incoming.len() < Self::MAX_INCOMING {
+            self.incoming.push_back((id, message))
+        } else {
+            self.answer(&id, Err("the client has too many questions".to_owned()))
         }
     }
 

@@ -237,9 +237,10 @@ pub(super) fn check_length(message: &Message) -> Result<(), PushError> {
     }
     let key = PushKey::Counted { epoch: u64::MAX, number: u64::MAX };
     let bytes = FromClient::Push { key, message: message.clone() }.encode().len();
-    match bytes <= MAX_MESSAGE_BYTES {
-        true => Ok(()),
-        false => Err(PushError::TooLarge { bytes, limit: MAX_MESSAGE_BYTES }),
+    if bytes <= MAX_MESSAGE_BYTES {
+        Ok(())
+    } else {
+        Err(PushError::TooLarge { bytes, limit: MAX_MESSAGE_BYTES })
     }
 }
 

@@ -91,10 +91,8 @@ impl Backplane {
     fn is_local(&self) -> bool {
         let Broker::Url(url) = &self.0 else { return false };
         // Only NATS has several servers. A password of Redis can have a comma.
-        let servers: Vec<_> = match url.starts_with("redis") {
-            true => vec![url.as_str()],
-            false => url.split(',').collect(),
-        };
+        let servers: Vec<_> =
+            if url.starts_with("redis") { vec![url.as_str()] } else { url.split(',').collect() };
         servers.into_iter().all(|server| {
             let server = host_and_port(server.rsplit_once('@').map_or(server, |(_, rest)| rest));
             let with_port = server.rsplit_once(':').filter(|_| !server.ends_with(']'));

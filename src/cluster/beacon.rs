@@ -140,10 +140,7 @@ fn read_head(keys: &Keys, mut head: &[u8]) -> Result<Kind, BeaconError> {
     let code = head.get_u8();
     let kind = [Kind::Query, Kind::Announce, Kind::Bye].into_iter().find(|&it| it as u8 == code);
     let kind = kind.ok_or(BeaconError::UnknownKind(code))?;
-    match head == keys.tag() {
-        true => Ok(kind),
-        false => Err(BeaconError::OtherCluster),
-    }
+    if head == keys.tag() { Ok(kind) } else { Err(BeaconError::OtherCluster) }
 }
 
 /// Why a datagram is not a beacon of this cluster. The node drops it, and sends no answer.

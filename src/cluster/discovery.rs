@@ -185,7 +185,8 @@ impl Scout {
     -> (Self, mpsc::Receiver<Sighting>, watch::Sender<BTreeMap<NodeId, SocketAddr>>) {
         let (sightings, heard) = mpsc::channel(64);
         let members = watch::Sender::default();
-        let (warnings, tasks) = (Arc::default(), Tasks::default());
+        let warnings = Arc::default();
+        let tasks = Tasks::default();
         let members_seen = members.subscribe();
         let scout = Self { sightings, members: members_seen, warnings, tasks, network: None };
         (scout, heard, members)

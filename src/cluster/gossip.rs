@@ -277,7 +277,8 @@ fn send_if_changed<T: Clone + PartialEq>(sender: &watch::Sender<T>, value: &T) {
 
 /// Returns the members that chitchat believes to be alive, and what they announce about themselves.
 fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, SocketAddr>, News) {
-    let (mut alive, mut news) = (BTreeMap::new(), News::default());
+    let mut alive = BTreeMap::new();
+    let mut news = News::default();
     for (id, entries) in live {
         // chitchat knows only members that passed the check, so every id can be read.
         let Some((node, addr)) = read_member(id) else { continue };

@@ -89,7 +89,8 @@ impl Identity {
     ) -> Result<Self, IdentityError> {
         let identity = Self { authorities, chain, key, clock: Arc::new(DefaultTimeProvider) };
         let (leaf, others) = identity.chain.split_first().ok_or(IdentityError::Empty)?;
-        let (roots, provider) = (identity.roots()?, provider());
+        let roots = identity.roots()?;
+        let provider = provider();
         let server = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
         let name = ServerName::try_from(SERVER_NAME).expect("the server name is valid");
         server.build()?.verify_server_cert(leaf, others, &name, &[], UnixTime::now())?;
@@ -187,9 +188,10 @@ fn check_role(leaf: &[u8], cluster: &str) -> Result<(), PeerIdentityError> {
     });
     let wanted = role(cluster);
     let first = roles.next().ok_or(PeerIdentityError::Nameless)?;
-    match first == wanted || roles.any(|role| role == wanted) {
-        true => Ok(()),
-        false => Err(PeerIdentityError::OtherRole),
+    if first == wanted || roles.any(|role| role == wanted) {
+        Ok(())
+    } else {
+        Err(PeerIdentityError::OtherRole)
     }
 }
 

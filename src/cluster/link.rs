@@ -133,7 +133,9 @@ pub(super) async fn run(
         if should_send && !is_sending {
             for lane in Lane::ALL {
                 let stream = if lane == Lane::Control { control_out.take() } else { None };
-                let (hub, connection, chosen) = (hub.clone(), connection.clone(), sending.clone());
+                let hub = hub.clone();
+                let connection = connection.clone();
+                let chosen = sending.clone();
                 let send = lanes::send(hub, peer, connection, lane, stream, chosen, *protocol);
                 writers.spawn(send.with_current_subscriber());
             }

@@ -89,7 +89,8 @@ impl MeshConfig {
 
     /// Returns the interfaces for beacons, and the sources to look up.
     fn discovery(&self) -> Result<(Vec<Interfaces>, Vec<Source>), MeshError> {
-        let (mut interfaces, mut sources) = (Vec::new(), Vec::new());
+        let mut interfaces = Vec::new();
+        let mut sources = Vec::new();
         for seed in &self.seeds {
             sources.push(Source::Seed(parse_seed(seed)?));
         }
@@ -192,7 +193,8 @@ impl MeshConfig {
             // Virtual time does not wait for other threads.
             return Ok(self.security.load(&self.cluster)?);
         }
-        let (security, cluster) = (self.security.clone(), self.cluster.clone());
+        let security = self.security.clone();
+        let cluster = self.cluster.clone();
         // Reading files takes time, and so does a passphrase.
         let loading = tokio::task::spawn_blocking(move || security.load(&cluster));
         Ok(loading.await.map_err(transport)??)
@@ -307,7 +309,8 @@ impl Mesh {
         let running = run::run(local.clone(), sighted, gossip_out, shown, member_events, warden);
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
-        let (announcement, plane) = (Mutex::new(announcement), Mutex::new(plane));
+        let announcement = Mutex::new(announcement);
+        let plane = Mutex::new(plane);
         Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
     }
 

@@ -268,9 +268,11 @@ impl Credentials {
     /// one.
     fn of_secrets(secrets: &[Vec<Secret>], cluster: &str) -> Result<Self, SecurityError> {
         let (first, others) = secrets.split_first().expect("a node has at least one secret");
-        let (forms, others) = (derive(first, cluster), derive(others.iter().flatten(), cluster));
+        let forms = derive(first, cluster);
+        let others = derive(others.iter().flatten(), cluster);
         let identity = Identity::derive(&forms, &others).map_err(PkiError::Made)?;
-        let (own, shared) = (forms[0].clone(), [forms, others].concat());
+        let own = forms[0].clone();
+        let shared = [forms, others].concat();
         Ok(Self { identity, shared, own, files: None })
     }
 

@@ -56,7 +56,8 @@ pub(super) fn system(host: String) -> Addresses {
 }
 
 async fn run(source: Source, resolver: Resolver, scout: Scout) {
-    let (tasks, mut members) = (scout.tasks.clone(), scout.members.clone());
+    let tasks = scout.tasks.clone();
+    let mut members = scout.members.clone();
     let mut pace = Pace::new(clock::now());
     loop {
         tokio::select! {

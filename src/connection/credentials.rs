@@ -92,7 +92,8 @@ pub(super) fn names_credential(name: &str) -> bool {
         return true;
     }
     let segments = name.split(|c: char| !c.is_alphabetic()).filter(|it| !it.is_empty());
-    let (mut words, mut wholes) = (Vec::new(), Vec::new());
+    let mut words = Vec::new();
+    let mut wholes = Vec::new();
     for segment in segments {
         words.extend(split_at_capitals(segment));
         wholes.push(segment.to_lowercase());

@@ -118,9 +118,10 @@ fn redact_query(query: &str) -> String {
 
 /// Returns a header's value, without the query if it is a URL.
 fn without_query<'a>(name: &str, value: &'a str) -> &'a str {
-    match URLS.iter().any(|url| name.contains(url)) {
-        true => value.split(['?', '#']).next().unwrap_or_default(),
-        false => value,
+    if URLS.iter().any(|url| name.contains(url)) {
+        value.split(['?', '#']).next().unwrap_or_default()
+    } else {
+        value
     }
 }
 

@@ -75,7 +75,8 @@ impl Events {
     /// start, or from another node, receives all recent events that are kept, even those from before
     /// anybody followed.
     pub(super) fn new(node: &Node, hosts: Hosts) -> (Self, NodeService) {
-        let (tasks, feed) = (node.client_tasks(), Arc::new(Feed::new(node.clone())));
+        let tasks = node.client_tasks();
+        let feed = Arc::new(Feed::new(node.clone()));
         let routes: [(_, Arc<dyn AnyHandler>); 2] =
             [(PATH, Arc::new(Followers)), (ATMOSPHERE_PATH, feed.clone())];
         let mut table = Table::default();
@@ -86,8 +87,10 @@ impl Events {
         let log = LogLimits { messages: MAX_KEPT, floor: KEPT_FOR, ..LogLimits::default() };
         let limits =
             Limits { log, session_kept: KEPT_FOR, sessions: MAX_FOLLOWERS, ..Limits::default() };
-        let (hub, span) = (Arc::new(Hub::new(node.id(), limits, tasks.clone())), Span::current());
-        let (clients, members) = (tasks.clone(), node.members());
+        let hub = Arc::new(Hub::new(node.id(), limits, tasks.clone()));
+        let span = Span::current();
+        let clients = tasks.clone();
+        let members = node.members();
         let routes = Routes::new(table, Arc::clone(&hub), clients, members, span.clone());
         let swept = Arc::clone(&hub);
         tasks.spawn(span, async move { swept.sweep().await });

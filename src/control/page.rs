@@ -45,13 +45,14 @@ impl File {
     /// Returns the file, or `304 Not Modified` if the client has this version. Browsers may cache the file,
     /// but must check it each time, because a restarted node may serve another version.
     fn answer(&self, headers: &HeaderMap) -> Response {
-        let mut response = match responses::is_known(headers, &self.tag) {
-            true => StatusCode::NOT_MODIFIED.into_response(),
-            false => Body::from(match &self.text {
+        let mut response = if responses::is_known(headers, &self.tag) {
+            StatusCode::NOT_MODIFIED.into_response()
+        } else {
+            Body::from(match &self.text {
                 Cow::Borrowed(text) => Bytes::from_static(text.as_bytes()),
                 Cow::Owned(text) => Bytes::copy_from_slice(text.as_bytes()),
             })
-            .into_response(),
+            .into_response()
         };
         let answer = response.headers_mut();
         answer.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));

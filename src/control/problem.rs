@@ -64,7 +64,8 @@ impl Problem {
 /// example because the body is not JSON.
 pub(super) async fn explain(request: Request, next: Next) -> Response {
     let response = next.run(request).await;
-    let (status, headers) = (response.status(), response.headers());
+    let status = response.status();
+    let headers = response.headers();
     let is_plain = |kind: &HeaderValue| kind.as_bytes().starts_with(b"text/plain");
     let is_refusal = status.is_client_error() || status.is_server_error();
     if !is_refusal || !headers.get(header::CONTENT_TYPE).is_some_and(is_plain) {

@@ -69,9 +69,10 @@ impl Base {
         let mut parts = base.split('/');
         let is_valid = parts.next() == Some("")
             && parts.all(|part| !part.is_empty() && part != ".." && part.bytes().all(is_plain));
-        match is_valid {
-            true => Ok(Self(base.into())),
-            false => Err(ControlError::InvalidPath { path: path.to_owned() }),
+        if is_valid {
+            Ok(Self(base.into()))
+        } else {
+            Err(ControlError::InvalidPath { path: path.to_owned() })
         }
     }
 

@@ -135,9 +135,10 @@ async fn current_state(
 ) -> Option<SessionDetails> {
     let (_, now) = node.look_at_session(session).await?;
     let now = with_known_connection(now, before);
-    match now.session.detached.is_some() || now.session.connection.is_some() {
-        true => Some(now),
-        false => node.session_details(session).await,
+    if now.session.detached.is_some() || now.session.connection.is_some() {
+        Some(now)
+    } else {
+        node.session_details(session).await
     }
 }
 
@@ -177,7 +178,8 @@ fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<S
         let memberships = details.memberships.iter().filter(|it| !it.left);
         memberships.map(|it| (it.topic.clone(), (it.position.clone(), it.pending))).collect()
     };
-    let (had, has) = (topics(before), topics(now));
+    let had = topics(before);
+    let has = topics(now);
     steps.extend(has.keys().filter(|it| !had.contains_key(*it)).map(|it| format!("joined {it}")));
     steps.extend(had.keys().filter(|it| !has.contains_key(*it)).map(|it| format!("left {it}")));
     for (topic, (position, pending)) in &has {

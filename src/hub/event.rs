@@ -204,8 +204,8 @@ impl Emitted {
         // The second argument may be meant as something else, such as a name. Different messages are never one.
         let mut key = format!("{} {}", message.get(), self.key()?);
         self.payload.attachments.iter().for_each(|bytes| STANDARD.encode_string(bytes, &mut key));
-        let (json, attachments) =
-            (format!("[{}]", message.get()), self.payload.attachments.clone());
+        let json = format!("[{}]", message.get());
+        let attachments = self.payload.attachments.clone();
         let message = Payload { json, attachments }.into_message()?;
         Some((key, message)).filter(|_| self.name == MESSAGE)
     }

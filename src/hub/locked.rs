@@ -142,7 +142,8 @@ struct Slot {
 impl Hub {
     /// Creates the hub of node `id`.
     pub(crate) fn new(id: NodeId, limits: Limits, tasks: Tasks) -> Self {
-        let (core, now) = (Core::new(id, limits), clock::now());
+        let core = Core::new(id, limits);
+        let now = clock::now();
         Self {
             id,
             tasks,

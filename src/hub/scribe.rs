@@ -66,7 +66,8 @@ impl Scribe {
             is_closing: AtomicBool::new(false),
             has_ended: watch::Sender::new(false),
         });
-        let (weak, own_status) = (Arc::downgrade(hub), Arc::clone(&status));
+        let weak = Arc::downgrade(hub);
+        let own_status = Arc::clone(&status);
         let thread = thread::Builder::new()
             .name("exosphere-store".into())
             .spawn(move || span.in_scope(|| write(&weak, &own_status, store)))?;
@@ -131,7 +132,8 @@ fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: impl Store) {
 
 /// Reports that the disk has failed. Warns only if the reason is not that of the last failure.
 fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duration) {
-    let (reason, before) = (error.to_string(), status.state());
+    let reason = error.to_string();
+    let before = status.state();
     match before {
         StoreState::Failed { reason: before } if before == reason => {
             debug!(%error, ?pause, "the store still fails");

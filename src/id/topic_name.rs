@@ -63,9 +63,10 @@ impl TopicName {
             return Err(InvalidTopicName::ControlCharacter);
         }
         let segments = name.strip_prefix('/').unwrap_or(name);
-        match segments.split('/').any(str::is_empty) {
-            true => Err(InvalidTopicName::EmptySegment),
-            false => Ok(()),
+        if segments.split('/').any(str::is_empty) {
+            Err(InvalidTopicName::EmptySegment)
+        } else {
+            Ok(())
         }
     }
 }

@@ -35,7 +35,9 @@ impl Licenses {
         let Terms { license, mut vendors, unlicensed, .. } = terms;
         vendors.extend(license.iter().flat_map(|license| &*license.vendors));
         let unlicensed = unlicensed.unwrap_or(NonZeroU32::MIN);
-        let (best, staying, shown) = (license, unlicensed, BTreeMap::new());
+        let best = license;
+        let staying = unlicensed;
+        let shown = BTreeMap::new();
         let mut licenses = Self { cluster, vendors, unlicensed, best, staying, shown };
         licenses.settle(now);
         licenses
@@ -83,7 +85,8 @@ impl Licenses {
                 "{reason}: running nodes continue, but no further node can start"
             ));
         }
-        let (customer, end) = (&best.grant.customer, best.grant.end()?);
+        let customer = &best.grant.customer;
+        let end = best.grant.end()?;
         match best.validity(now) {
             Validity::Grace => Some(format!(
                 "the licence of {customer} ended on {end}: nodes can start for {} days after that",

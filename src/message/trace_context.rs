@@ -67,7 +67,8 @@ impl FromStr for TraceContext {
     fn from_str(text: &str) -> Result<Self, InvalidTraceContext> {
         let mut fields = text.split('-');
         let version = number(fields.next(), 2)?;
-        let (trace, span) = (number(fields.next(), 32)?, number(fields.next(), 16)?);
+        let trace = number(fields.next(), 32)?;
+        let span = number(fields.next(), 16)?;
         let flags = number(fields.next(), 2)?;
         // A later version may add fields, but 255 is not a version.
         let is_longer = fields.next().is_some();

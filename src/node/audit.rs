@@ -55,10 +55,8 @@ impl AuditLog {
         let mut kept = self.kept.lock();
         entry.number = kept.written;
         kept.written += 1;
-        let (entries, most) = match entry.done {
-            true => (&mut kept.done, MAX_DONE),
-            false => (&mut kept.refused, MAX_REFUSED),
-        };
+        let (entries, most) =
+            if entry.done { (&mut kept.done, MAX_DONE) } else { (&mut kept.refused, MAX_REFUSED) };
         if entries.len() == most {
             entries.pop_front();
         }

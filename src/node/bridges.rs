@@ -66,7 +66,8 @@ impl Node {
     ///
     /// Waits until this node knows how far others have sent: they may be stopped as soon as it has started.
     pub(super) async fn start_bridges(&self) {
-        let (bridges, hub) = (&self.inner.hooks.bridges, &self.inner.hub);
+        let bridges = &self.inner.hooks.bridges;
+        let hub = &self.inner.hub;
         let plans = std::mem::take(&mut *bridges.plans.lock()).into_iter();
         let clients = Clients {
             #[cfg(all(feature = "redis", feature = "socketio"))]

@@ -66,7 +66,8 @@ impl Builder {
     pub(super) fn new(cluster: String) -> Self {
         let mistake = check_cluster(&cluster).err();
         let mesh = MeshConfig::new(cluster);
-        let (routes, limits) = (Table::default(), Limits::default());
+        let routes = Table::default();
+        let limits = Limits::default();
         let admission = Admission {
             origins: Vec::new(),
             hosts: Hosts::default(),
@@ -453,7 +454,8 @@ impl Builder {
         let key = NodeKey::generate();
         let id = key.id();
         let span = info_span!("node", id = %id.short());
-        let (tasks, clients) = (Tasks::guarded(), Tasks::default());
+        let tasks = Tasks::guarded();
+        let clients = Tasks::default();
         let stop = StopOnDrop::new(tasks.clone());
         let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
         hub.filters().set(self.filters);
@@ -467,7 +469,8 @@ impl Builder {
             store.begin(&hub, &span)?;
         }
         let members = Members::new(mesh.roster());
-        let (own, of_clients) = (Arc::clone(&hub), clients.clone());
+        let own = Arc::clone(&hub);
+        let of_clients = clients.clone();
         let routes = Routes::new(self.routes, own, of_clients, members, span.clone());
         let reception = reception(&mesh, self.authenticate, self.gives_cookies, &self.admission)?;
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
@@ -476,11 +479,13 @@ impl Builder {
         #[cfg(feature = "grpc")]
         let grpc = {
             let routes: Arc<Routes> = Arc::clone(&routes);
-            let (hub, reception) = (Arc::clone(&hub), Arc::clone(&reception));
+            let hub = Arc::clone(&hub);
+            let reception = Arc::clone(&reception);
             Arc::new(crate::server::Grpc::new(hub, routes, clients.clone(), reception))
         };
         let front = Arc::clone(&routes) as Arc<dyn Front>;
-        let (own_span, shared) = (span.clone(), Arc::clone(&hub));
+        let own_span = span.clone();
+        let shared = Arc::clone(&hub);
         let server =
             Server::new(shared, front, clients.clone(), self.admission, reception, own_span);
         let inner = Inner {
@@ -538,14 +543,16 @@ fn reception(
 }
 
 fn log_started(node: &Node) {
-    let (cluster, version) = (node.inner.mesh.cluster(), env!("CARGO_PKG_VERSION"));
+    let cluster = node.inner.mesh.cluster();
+    let version = env!("CARGO_PKG_VERSION");
     info!(id = %node.id(), cluster, peers = %node.addr(), version, "node started");
 }
 
 fn check_cluster(name: &str) -> Result<(), StartError> {
     let is_valid = (1..=MAX_CLUSTER_BYTES).contains(&name.len());
-    match is_valid && !name.chars().any(char::is_control) {
-        true => Ok(()),
-        false => Err(StartError::InvalidCluster { name: name.to_owned() }),
+    if is_valid && !name.chars().any(char::is_control) {
+        Ok(())
+    } else {
+        Err(StartError::InvalidCluster { name: name.to_owned() })
     }
 }

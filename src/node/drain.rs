@@ -65,7 +65,8 @@ impl Node {
         if roster.borrow().members().len() == 1 {
             warn!("no other node is available for the clients of this node");
         }
-        let (clients, began) = (hub.attachments(), clock::now());
+        let clients = hub.attachments();
+        let began = clock::now();
         let total = clients.len();
         info!(clients = total, "draining");
         for (number, client) in clients.into_iter().enumerate() {
@@ -99,9 +100,10 @@ fn farewell(roster: &Roster, number: usize) -> Close {
     let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
     let hosts = roster.members().iter().filter(is_host).filter_map(|member| member.url());
     let hosts: Vec<_> = hosts.collect();
-    match hosts.is_empty() {
-        true => Close::new(CloseCode::GoingAway, "this node is draining: connect to another node"),
-        false => Close::go_to(hosts[number % hosts.len()]),
+    if hosts.is_empty() {
+        Close::new(CloseCode::GoingAway, "this node is draining: connect to another node")
+    } else {
+        Close::go_to(hosts[number % hosts.len()])
     }
 }
 

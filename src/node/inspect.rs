@@ -272,7 +272,8 @@ fn millis(duration: Duration) -> u64 {
 /// Returns a function that converts an instant to milliseconds since the Unix epoch, by the current time of
 /// the clock.
 pub(super) fn calendar() -> impl Fn(Instant) -> u64 {
-    let (now, now_ms) = (clock::now(), now_ms());
+    let now = clock::now();
+    let now_ms = now_ms();
     move |at| now_ms.saturating_sub(millis(now.saturating_duration_since(at)))
 }
 

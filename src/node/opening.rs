@@ -36,8 +36,10 @@ impl LoadedStore {
         hub: &Arc<Hub>,
         span: &Span,
     ) -> Result<Self, StartError> {
-        let (hub, cluster, span, dir) =
-            (Arc::clone(hub), cluster.to_owned(), span.clone(), path.clone());
+        let hub = Arc::clone(hub);
+        let cluster = cluster.to_owned();
+        let span = span.clone();
+        let dir = path.clone();
         let opening = tokio::task::spawn_blocking(move || {
             let _span = span.enter();
             let directory = Directory::open(&dir, &cluster)?;

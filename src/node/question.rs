@@ -153,7 +153,8 @@ impl Node {
 
 /// Returns the answers, and the ids of the nodes that did not answer.
 pub(super) fn split<T, E>(answers: Vec<(NodeId, Result<T, E>)>) -> (Vec<T>, Vec<NodeId>) {
-    let (mut values, mut unanswered) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut unanswered = Vec::new();
     for (node, answer) in answers {
         match answer {
             Ok(it) => values.push(it),

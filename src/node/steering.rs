@@ -191,9 +191,10 @@ impl Node {
         for session in members {
             self.inner.hub.with(|core, now| {
                 let known = core.replica().session(session);
-                match known.is_some_and(|known| known.claim.node == self.id()) {
-                    true => core.leave(session, topic, now),
-                    false => Ok(()),
+                if known.is_some_and(|known| known.claim.node == self.id()) {
+                    core.leave(session, topic, now)
+                } else {
+                    Ok(())
                 }
             })?;
         }

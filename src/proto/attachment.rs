@@ -381,9 +381,10 @@ impl Attachment {
     /// given, and the messages that were passed over since are not for it. The list is empty if
     /// something is still to be confirmed.
     pub(super) fn skip(&mut self) -> Vec<(TopicKey, Position)> {
-        match self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
-            true => self.sent(),
-            false => Vec::new(),
+        if self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
+            self.sent()
+        } else {
+            Vec::new()
         }
     }
 
@@ -415,7 +416,8 @@ impl Reader {
         left: &mut Budget,
         batch: &mut Batch,
     ) -> bool {
-        let (mut skipped, given) = (false, batch.entries.len());
+        let mut skipped = false;
+        let given = batch.entries.len();
         if self.cursor == topic.log.end() && self.sent.includes(topic.log.lost()) {
             return skipped;
         }

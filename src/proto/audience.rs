@@ -270,7 +270,8 @@ impl Audiences {
         let SeenSession { session, identity, .. } = seen;
         match (audience.people.entry(identity.clone()), is_member && seen.is_attached) {
             (Entry::Vacant(none), true) => {
-                let (sessions, attributes) = (vec![*session], seen.attributes.clone());
+                let sessions = vec![*session];
+                let attributes = seen.attributes.clone();
                 none.insert(Attendance { sessions, leaves_at: None, attributes });
                 self.report(key, identity);
             }

@@ -220,9 +220,10 @@ impl Evidence<'_> {
 
     /// Decides the outcome for a session that has ended.
     fn over(&self) -> Decision {
-        match self.remembers_given() {
-            true => self.certain(Outcome::Closed),
-            false => self.unknown(sentence::HAD_OR_OVER),
+        if self.remembers_given() {
+            self.certain(Outcome::Closed)
+        } else {
+            self.unknown(sentence::HAD_OR_OVER)
         }
     }
 

@@ -34,7 +34,8 @@ impl Fleeting {
 
     /// Returns whether an earlier message is out of date because of this one.
     fn replaces(&self, earlier: &Self) -> bool {
-        let (new, old) = (&self.entry, &earlier.entry);
+        let new = &self.entry;
+        let old = &earlier.entry;
         self.from.is_some()
             && self.from == earlier.from
             && new.topic() == old.topic()

@@ -59,7 +59,9 @@ impl Topics {
         end: Position,
         (at_most, bytes): (usize, usize),
     ) -> Page {
-        let (mut entries, mut start, mut left) = (Vec::new(), end.clone(), bytes);
+        let mut entries = Vec::new();
+        let mut start = end.clone();
+        let mut left = bytes;
         let log = self.by_name(topic).map(|topic| &topic.log);
         let kept = log.into_iter().flat_map(|log| log.iter().rev());
         let mut before = kept.filter(|it| end.covers(it.id()) && reader.includes(it.to()));

@@ -300,7 +300,8 @@ impl Run {
     }
 
     fn merge(&mut self, other: &Self) {
-        let (here, there) = (self.next, other.next);
+        let here = self.next;
+        let there = other.next;
         let is_missing = |number: &u64| {
             (*number >= here || self.missing.contains(number))
                 && (*number >= there || other.missing.contains(number))

@@ -88,7 +88,8 @@ impl Tail {
 
     /// Returns how many operations of the present average size fit into the tail.
     pub(super) fn room(&self) -> usize {
-        let (ops, bytes) = (self.limits.ops.get(), self.limits.bytes.get());
+        let ops = self.limits.ops.get();
+        let bytes = self.limits.bytes.get();
         match self.ops.len().checked_mul(bytes) {
             Some(room) if self.bytes > 0 => ops.min(room / self.bytes),
             _ => ops,

@@ -82,7 +82,10 @@ impl Ledger {
     /// Adds a message that was stored.
     pub(super) fn open(&mut self, topic: &TopicName, id: MessageId, now: Instant) {
         self.set_now(now);
-        let (topic, ending, ended, to) = (topic.clone(), None, None, None);
+        let topic = topic.clone();
+        let ending = None;
+        let ended = None;
+        let to = None;
         self.lines.insert(id, LedgerLine { topic, ending, stored: now, ended, to });
     }
 

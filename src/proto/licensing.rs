@@ -168,7 +168,8 @@ impl Licensing {
         has_left: impl Fn(NodeId) -> bool,
         now: Instant,
     ) {
-        let (own, knew_nobody) = (self.own, self.others.is_empty());
+        let own = self.own;
+        let knew_nobody = self.others.is_empty();
         for (&node, claim) in live.iter().filter(|&(&node, _)| node != own) {
             self.hear(node, claim);
         }
@@ -195,10 +196,13 @@ impl Licensing {
         match self.standing {
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
             // Not earlier: a node that ranked before this one may just have given up.
-            Standing::Joining if now >= self.since + PROBATION => match may_join {
-                true => self.standing = Standing::Active,
-                false => self.give_up(active),
-            },
+            Standing::Joining if now >= self.since + PROBATION => {
+                if may_join {
+                    self.standing = Standing::Active
+                } else {
+                    self.give_up(active)
+                }
+            }
             Standing::Standby { .. } if may_join => self.join(now),
             Standing::Standby { .. } => self.standing = Standing::Standby { active },
             Standing::Active => self.stay(active, now),
@@ -250,10 +254,8 @@ impl Licensing {
     /// Drops the node's claim, because no place is free.
     fn give_up(&mut self, active: u32) {
         self.claim.seq = 0;
-        self.standing = match self.waits {
-            true => Standing::Standby { active },
-            false => Standing::Refused { active },
-        };
+        self.standing =
+            if self.waits { Standing::Standby { active } } else { Standing::Refused { active } };
     }
 
     fn stay(&mut self, active: u32, now: Instant) {

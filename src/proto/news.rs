@@ -40,10 +40,7 @@ impl EventQueue {
         if !self.is_followed {
             return;
         }
-        match self.waiting.len() < MAX_WAITING {
-            true => self.waiting.push(event()),
-            false => self.missed += 1,
-        }
+        if self.waiting.len() < MAX_WAITING { self.waiting.push(event()) } else { self.missed += 1 }
     }
 
     /// Counts a message that was dropped before all sessions had it.

@@ -90,7 +90,8 @@ impl Offsets {
     /// Creates the offsets of a client that has everything before `had`.
     pub(crate) fn new(had: Position) -> Self {
         let nothing = Position::new();
-        let (earlier, ahead) = (nothing.clone(), nothing);
+        let earlier = nothing.clone();
+        let ahead = nothing;
         Self { whole: had.clone(), recent: had, earlier, ahead, faded: None, head_start: None }
     }
 

@@ -46,7 +46,8 @@ impl FromStr for Pattern {
 
     fn from_str(pattern: &str) -> Result<Self, InvalidPattern> {
         let invalid = |why| InvalidPattern { pattern: pattern.to_owned(), why };
-        let (mut pieces, mut rest) = (Vec::new(), pattern);
+        let mut pieces = Vec::new();
+        let mut rest = pattern;
         while !rest.is_empty() {
             let (text, special) = rest.split_at(rest.find(['*', '{']).unwrap_or(rest.len()));
             if !text.is_empty() {
@@ -86,7 +87,8 @@ impl fmt::Display for Pattern {
 /// Returns whether `pieces` match the whole of `text`. Each further `*` begins a search that replaces the one
 /// before it, because text that an earlier `*` has passed over need not be searched again.
 fn matches(pieces: &[Piece], text: &str) -> bool {
-    let (mut at, mut rest) = (pieces, text);
+    let mut at = pieces;
+    let mut rest = text;
     let mut again: Option<(&[Piece], &str)> = None;
     loop {
         match take(at, rest) {

@@ -154,9 +154,10 @@ fn at_most_max_behind<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<(SessionId, Position)>, D::Error> {
     let behind = Vec::deserialize(deserializer)?;
-    match behind.len() <= Report::MAX_BEHIND {
-        true => Ok(behind),
-        false => Err(de::Error::custom("too many sessions are listed as behind")),
+    if behind.len() <= Report::MAX_BEHIND {
+        Ok(behind)
+    } else {
+        Err(de::Error::custom("too many sessions are listed as behind"))
     }
 }
 

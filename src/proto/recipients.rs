@@ -90,10 +90,7 @@ impl Recipients {
     }
 
     fn all_but(sessions: Vec<SessionId>) -> Self {
-        match sessions.is_empty() {
-            true => Self::Everyone,
-            false => Self::except(sessions),
-        }
+        if sessions.is_empty() { Self::Everyone } else { Self::except(sessions) }
     }
 }
 

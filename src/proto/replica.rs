@@ -155,8 +155,10 @@ pub(super) struct KnownSession {
 
 impl KnownSession {
     fn new(session: Session) -> Self {
-        let (topics, departed) = (Vec::new(), VecDeque::new());
-        let (inbox, attributes) = (Inbox::default(), Attributes::default());
+        let topics = Vec::new();
+        let departed = VecDeque::new();
+        let inbox = Inbox::default();
+        let attributes = Attributes::default();
         Self { session, topics, departed, inbox, attributes }
     }
 

@@ -51,7 +51,8 @@ pub(crate) fn repair_pem(bytes: &[u8]) -> String {
     let text = decode_or_latin_1(bytes).replace("\\r", "\n").replace("\\n", "\n");
     let visible = text.chars().filter(|&c| c.is_whitespace() || !is_blank(c));
     let text: String = visible.map(|c| if c.is_whitespace() { ' ' } else { c }).collect();
-    let (mut repaired, mut rest) = (String::new(), &*text);
+    let mut repaired = String::new();
+    let mut rest = &*text;
     while let Some((_, begun)) = rest.split_once(BEGIN) {
         rest = begun;
         let Some((label, body)) = begun.split_once(DASHES) else { continue };
@@ -110,10 +111,7 @@ impl Contents {
                 let is_it = text.starts_with(begin) || is_pem && text.contains(begin);
                 is_it.then_some(*contents)
             };
-            match text.is_empty() {
-                true => Some(Self::Empty),
-                false => BEGINNINGS.iter().find_map(begins),
-            }
+            if text.is_empty() { Some(Self::Empty) } else { BEGINNINGS.iter().find_map(begins) }
         };
         binary.or_else(text)
     }

@@ -75,7 +75,9 @@ impl Snapshot {
         have: &Position,
         now: Option<Instant>,
     ) -> Self {
-        let (mut members, mut logs, mut messages) = (Vec::new(), Vec::new(), 0);
+        let mut members = Vec::new();
+        let mut logs = Vec::new();
+        let mut messages = 0;
         for (key, topic) in replica.topics().iter() {
             if members.len() <= key.0 {
                 members.resize_with(key.0 + 1, || None);
@@ -109,7 +111,8 @@ impl Snapshot {
     /// Returns how many parts are still to come. The count may be too low: a session that was not
     /// begun counts as one.
     pub(super) fn left(&self) -> usize {
-        let (sessions, logs) = (self.next.len() + self.sessions.len(), self.logs.len());
+        let sessions = self.next.len() + self.sessions.len();
+        let logs = self.logs.len();
         sessions + self.closed.len() + logs + self.messages + self.rest.len()
     }
 

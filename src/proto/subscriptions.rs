@@ -175,7 +175,8 @@ impl Subscription {
         for (key, topic) in topics.selected(&this.topics) {
             let mut given = this.given.clone();
             given.merge(&topic.log.gone.passed());
-            let (cursor, end) = (Cursor::default(), topic.log.end());
+            let cursor = Cursor::default();
+            let end = topic.log.end();
             this.round.insert(key, RoundReader { cursor, end, given });
         }
         if let (Selection::Topic(_), Some(reader)) = (&this.topics, this.round.values().next()) {
@@ -205,7 +206,8 @@ impl Subscription {
 
     fn read_on(&mut self, topics: &Topics, applied: &Position, mut left: Budget) -> Vec<Reading> {
         for (topic, before) in std::mem::take(&mut self.missing) {
-            let (from, mut to) = (self.given.clone(), self.given.clone());
+            let from = self.given.clone();
+            let mut to = self.given.clone();
             if to.merge(&before) {
                 if let Selection::Topic(_) = self.topics {
                     self.given = to.clone();
@@ -240,7 +242,8 @@ impl Subscription {
         for key in std::mem::take(&mut self.grown) {
             if let Some(topic) = topics.try_get(key) {
                 let cursor = self.cursors.get(&key).copied().unwrap_or_default();
-                let (end, given) = (topic.log.end(), self.given.clone());
+                let end = topic.log.end();
+                let given = self.given.clone();
                 self.round.insert(key, RoundReader { cursor, end, given });
             }
         }
@@ -292,9 +295,10 @@ impl Subscription {
             }
         }
         let is_over = reader.cursor >= reader.end || topic.log.read(reader.cursor).is_none();
-        match is_over {
-            true => drop(self.cursors.insert(key, reader.cursor.max(reader.end))),
-            false => drop(self.round.insert(key, reader)),
+        if is_over {
+            drop(self.cursors.insert(key, reader.cursor.max(reader.end)))
+        } else {
+            drop(self.round.insert(key, reader))
         }
     }
 

@@ -117,10 +117,8 @@ impl TopicLog {
         if has_key && entry.to.are_none() && from != Recipients::Everyone {
             return false; // The second message with one key is for nobody, but not withdrawn from all.
         }
-        let message = match to.are_none() {
-            true => Message::binary(Bytes::new()),
-            false => entry.message.clone(),
-        };
+        let message =
+            if to.are_none() { Message::binary(Bytes::new()) } else { entry.message.clone() };
         let narrowed = Entry::new(id, entry.topic.clone(), to, message);
         let narrowed = narrowed.caused_by(entry.cause.clone());
         self.bytes = self.bytes - entry.cost() + narrowed.cost();
@@ -135,7 +133,8 @@ impl TopicLog {
     pub(super) fn withdrawal(&self, id: MessageId, from: &Recipients) -> Option<Withdrawal> {
         let entry = self.find(id)?;
         let before = self.withdrawn.get(&id).cloned().unwrap_or_else(|| Recipients::only([]));
-        let (to, from) = (entry.to.without(from), before.with(from));
+        let to = entry.to.without(from);
+        let from = before.with(from);
         let named = to.named().max(from.named());
         let is_news = from != before && named <= Recipients::MAX_NAMED;
         Some(Withdrawal { to, from, named, is_news })
@@ -233,9 +232,10 @@ impl TopicLog {
         for _ in 0..last.map_or(0, |last| last + 1) {
             let oldest = self.entries.front().map(|(_, entry)| entry.id);
             let lacks = |id| settled.is_some_and(|settled| !settled.covers(id));
-            match oldest.is_some_and(lacks) {
-                true => self.lose(Ending::Expired, ledger),
-                false => self.settle_oldest(ledger),
+            if oldest.is_some_and(lacks) {
+                self.lose(Ending::Expired, ledger)
+            } else {
+                self.settle_oldest(ledger)
             }
         }
     }

@@ -134,9 +134,8 @@ impl Topics {
         let mut entries = key.into_iter().flat_map(|key| self.get(key).log.iter().rev());
         let latest = entries.find(|entry| entry.to().include_application());
         let Some(latest) = latest.map(|entry| entry.id()) else { return applied.clone() };
-        let start = applied.iter().map(|(origin, next)| match origin == latest.origin {
-            true => (origin, latest.seq),
-            false => (origin, next),
+        let start = applied.iter().map(|(origin, next)| {
+            if origin == latest.origin { (origin, latest.seq) } else { (origin, next) }
         });
         start.filter(|(_, next)| *next > Seq::FIRST).collect()
     }
@@ -538,9 +537,10 @@ impl Topic {
             }
             btree_map::Entry::Vacant(none) => none.insert(Arc::new(member)).until.is_some(),
         };
-        match has_left {
-            true => self.leaving.insert(session),
-            false => self.leaving.remove(&session),
+        if has_left {
+            self.leaving.insert(session)
+        } else {
+            self.leaving.remove(&session)
         };
     }
 

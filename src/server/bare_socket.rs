@@ -194,7 +194,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
                     return Poll::Ready(WebSocketEnd::Client { code, reason });
                 }
                 Incoming::Failed(SocketError::Violation(violation)) => {
-                    let (code, reason) = (violation.code(), violation.to_string());
+                    let code = violation.code();
+                    let reason = violation.to_string();
                     return Poll::Ready(WebSocketEnd::Violation { code, reason });
                 }
                 Incoming::Failed(error) => {
@@ -213,7 +214,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
 
     /// Handles a heartbeat that is due. Returns the end if the client counts as lost.
     fn beat(&mut self) -> Option<WebSocketEnd> {
-        let (heartbeat, queue) = (&mut self.heartbeat, self.socket.queue());
+        let heartbeat = &mut self.heartbeat;
+        let queue = self.socket.queue();
         let is_stuck = !queue.is_empty() && queue.written_bytes() == heartbeat.written_bytes;
         heartbeat.written_bytes = queue.written_bytes();
         heartbeat.stuck = if is_stuck { heartbeat.stuck + 1 } else { 0 };

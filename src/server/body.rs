@@ -66,10 +66,7 @@ impl From<Stream> for Body {
 
 impl From<Bytes> for Body {
     fn from(bytes: Bytes) -> Self {
-        match bytes.is_empty() {
-            true => Self(Content::Empty),
-            false => Self(Content::Whole(bytes)),
-        }
+        if bytes.is_empty() { Self(Content::Empty) } else { Self(Content::Whole(bytes)) }
     }
 }
 

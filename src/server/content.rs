@@ -130,10 +130,8 @@ fn read_utf_16(label: &str, body: &[u8]) -> Result<String, ContentError> {
         _ => (label == "utf-16be", body),
     };
     let (units, rest) = units.as_chunks::<2>();
-    let unit = |pair: &[u8; 2]| match is_big {
-        true => u16::from_be_bytes(*pair),
-        false => u16::from_le_bytes(*pair),
-    };
+    let unit =
+        |pair: &[u8; 2]| if is_big { u16::from_be_bytes(*pair) } else { u16::from_le_bytes(*pair) };
     let text = char::decode_utf16(units.iter().map(unit)).collect::<Result<String, _>>();
     text.ok().filter(|_| rest.is_empty()).ok_or(ContentError::Damaged("UTF-16"))
 }

@@ -65,9 +65,10 @@ impl Dialect {
     pub(super) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
         let is_socket = negotiation.transport == Transport::WebSocket;
         // A poll of a client that speaks postman gets pieces of an event stream.
-        let (envelope, framing) = match negotiation.postman && !is_socket {
-            true => (Envelope::Event, Framing::Bare),
-            false => (Envelope::of(negotiation.transport), negotiation.framing),
+        let (envelope, framing) = if negotiation.postman && !is_socket {
+            (Envelope::Event, Framing::Bare)
+        } else {
+            (Envelope::of(negotiation.transport), negotiation.framing)
         };
         Self {
             envelope,
@@ -143,7 +144,9 @@ impl Dialect {
 
     /// Returns the notice of messages that the client will not get, if the client can read it.
     fn gap(&self, gap: &Gap) -> Option<Bytes> {
-        let (topic, from, to) = (gap.topic.clone(), gap.from.token(), gap.to.token());
+        let topic = gap.topic.clone();
+        let from = gap.from.token();
+        let to = gap.to.token();
         self.notice("gap", &FromNode::Gap { topic, from, to }.encode())
     }
 
@@ -177,7 +180,8 @@ impl Dialect {
             let stops = self.envelope == Envelope::Event && is_final(close.code);
             return stops.then(|| Bytes::from(format!("id:{FINAL_ID}\r\n\r\n")));
         }
-        let (code, reason) = (close.code.get(), close.reason.to_string());
+        let code = close.code.get();
+        let reason = close.reason.to_string();
         Some(self.frame(&FromNode::Closed { code, reason }))
     }
 
@@ -224,7 +228,8 @@ impl Dialect {
     fn encode(&self, entry: &Entry) -> Bytes {
         let message = entry.message();
         if self.postman.is_some() && entry.is_fleeting() {
-            let (topic, message) = (entry.topic().clone(), message.clone());
+            let topic = entry.topic().clone();
+            let message = message.clone();
             return self.frame(&FromNode::Fleeting { topic, message });
         }
         if self.postman.is_some() {
@@ -245,7 +250,8 @@ impl Dialect {
 
 /// Returns the frame of a message, for a client that speaks postman.
 pub(super) fn postman_frame(entry: &Entry) -> FromNode {
-    let (cause, message) = (entry.cause(), entry.message().clone());
+    let cause = entry.cause();
+    let message = entry.message().clone();
     if let Some(cause) = cause
         && let Some(answer) = cause.as_answer()
     {

@@ -66,7 +66,8 @@ impl Server {
         span: Span,
     ) -> Self {
         let polls = Arc::<Polls>::default();
-        let (swept, ending) = (Arc::clone(&polls), tasks.clone());
+        let swept = Arc::clone(&polls);
+        let ending = tasks.clone();
         let essential = hub.tasks().essential("polls");
         essential.spawn(span.clone(), async move { swept.sweep(&ending).await });
         #[cfg(feature = "socketio")]
@@ -123,9 +124,10 @@ impl Server {
             }
             _ => false,
         };
-        is_asked.then(|| match self.tasks.is_cancelled() || self.hub.turned_away().is_some() {
-            true => responses::elsewhere("this node accepts no new clients"),
-            false => {
+        is_asked.then(|| {
+            if self.tasks.is_cancelled() || self.hub.turned_away().is_some() {
+                responses::elsewhere("this node accepts no new clients")
+            } else {
                 responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")))
             }
         })
@@ -208,7 +210,8 @@ impl Server {
         {
             let session = self.find_session(negotiation, path).await;
             let before = negotiation.position.as_ref();
-            let (hub, tasks) = (&self.hub, &self.tasks);
+            let hub = &self.hub;
+            let tasks = &self.tasks;
             return Ok(history::answer(hub, tasks, session, path, before, at_most).await);
         }
         let bodies = &self.admission.bodies;
@@ -217,13 +220,12 @@ impl Server {
         if content::is_compressed(&parts.headers) {
             held.add(MAX_MESSAGE_BYTES).map_err(|err| Response::from(&err))?;
         }
-        let answer = match negotiation.postman && parts.method == Method::POST {
-            true => {
-                let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
-                let session = self.find_session(negotiation, path).await;
-                answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await
-            }
-            false => self.request(negotiation, path, parts, body).await,
+        let answer = if negotiation.postman && parts.method == Method::POST {
+            let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
+            let session = self.find_session(negotiation, path).await;
+            answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await
+        } else {
+            self.request(negotiation, path, parts, body).await
         };
         drop(held); // The handler has returned, so the memory is free.
         answer
@@ -264,7 +266,8 @@ impl Server {
 
     /// Returns the session that a request names, if it belongs to this path and to the client.
     fn session_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
-        let (path, holder) = (path.as_str(), &negotiation.holder);
+        let path = path.as_str();
+        let holder = &negotiation.holder;
         negotiation.asked.session().filter(|&session| {
             self.hub.look(|core| core.replica().session_of(session, path, holder).is_some())
         })
@@ -286,7 +289,8 @@ impl Server {
         if let Some(close) = self.hub.turned_away() {
             return Err(responses::elsewhere(&close.reason));
         }
-        let (asked, holder) = (negotiation.asked.session(), &negotiation.holder);
+        let asked = negotiation.asked.session();
+        let holder = &negotiation.holder;
         let has_room = |core: &Core| core.has_room_for_session(asked, path.as_str(), holder);
         let has_room = self.hub.with(|core, now| {
             if self.admission.gone_give_way && !has_room(core) {
@@ -407,7 +411,8 @@ impl Server {
         self.check_room(&negotiation, &path)?;
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         self.count_client(parts);
-        let (asked, slot) = ((&negotiation, request_of(parts)), parts.extensions.get().cloned());
+        let asked = (&negotiation, request_of(parts));
+        let slot = parts.extensions.get().cloned();
         let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &path).await;
         let session = feed.session().to_string();
         let span = debug_span!(parent: &self.span, "session", id = &session[..8]);
@@ -437,7 +442,8 @@ impl Server {
         if let Some(subprotocol) = selected {
             request.extensions_mut().insert(subprotocol);
         }
-        let (tasks, slot) = (self.tasks.clone(), parts.extensions.get().cloned());
+        let tasks = self.tasks.clone();
+        let slot = parts.extensions.get().cloned();
         let span = debug_span!(parent: &self.span, "websocket", path = parts.uri.path());
         let heartbeat = self.hub.heartbeat();
         let converse = Converse { bare, request, tasks, slot, heartbeat, time_left };

@@ -52,9 +52,10 @@ impl Greeting {
     /// Returns what a polling client waits for, given whether it has lost a connection before.
     pub(crate) fn of_poll(negotiation: &Negotiation, is_back: bool) -> Self {
         let modern = negotiation.client == ClientVersion::Modern;
-        match negotiation.protocol && modern && is_back {
-            true => Self::Handshake,
-            false => Self::of(negotiation),
+        if negotiation.protocol && modern && is_back {
+            Self::Handshake
+        } else {
+            Self::of(negotiation)
         }
     }
 }

@@ -112,12 +112,13 @@ impl Grpc {
         if let Err((status, sentence)) = check(&request) {
             return responses::error(status, sentence);
         }
-        let answer = match self.dispatcher.tasks.is_cancelled() {
-            true => dispatcher::shutting_down().into_http(),
-            false => match self.route(request.map(GrpcBody::new)).await {
+        let answer = if self.dispatcher.tasks.is_cancelled() {
+            dispatcher::shutting_down().into_http()
+        } else {
+            match self.route(request.map(GrpcBody::new)).await {
                 Ok(answer) => answer,
                 Err(refused) => return refused.map(Body::from),
-            },
+            }
         };
         answer.map(|body| Body::from(Answer::new(body, self.dispatcher.tasks.clone())))
     }
@@ -222,7 +223,8 @@ impl UnaryService<AtmosphereMessage> for Calls {
 
     /// Answers a call of `Send`.
     fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<Bytes> {
-        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
         Box::pin(async move {
             let answer = dispatcher.send(request.into_inner(), &caller.holder).await?;
             Ok(tonic::Response::new(answer.encode_to_vec().into()))
@@ -237,7 +239,8 @@ impl ServerStreamingService<AtmosphereMessage> for Calls {
 
     /// Answers a call of `Subscribe`.
     fn call(&mut self, request: tonic::Request<AtmosphereMessage>) -> Answered<SubscribeCall> {
-        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
         Box::pin(async move {
             let message = request.into_inner();
             if message.kind()? != MessageType::Subscribe {

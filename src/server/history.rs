@@ -83,7 +83,8 @@ pub(super) fn page_for(
 ) -> Option<Page> {
     let mut page = hub.with(|core, _| {
         acknowledged_by(core, session, topic)?;
-        let (reader, before) = (HistoryReader::Session(session), before(core));
+        let reader = HistoryReader::Session(session);
+        let before = before(core);
         Some(core.history(topic, reader, before.as_ref(), at_most))
     })?;
     // Outside the lock, because filters are application code.
@@ -106,7 +107,9 @@ fn acknowledged_by<'a>(
 
 fn encode(page: &Page) -> String {
     let messages: Vec<_> = page.entries.iter().map(|entry| postman_frame(entry).encode()).collect();
-    let (messages, older) = (messages.join(","), name_of(page.older));
-    let (start, end) = (&page.start, &page.end);
+    let messages = messages.join(",");
+    let older = name_of(page.older);
+    let start = &page.start;
+    let end = &page.end;
     format!(r#"{{"messages":[{messages}],"start":"{start}","end":"{end}","older":"{older}"}}"#)
 }

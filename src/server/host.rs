@@ -56,9 +56,10 @@ impl Hosts {
         };
         let named = named.ok_or_else(|| "?".to_owned())?;
         let host = named.host().to_ascii_lowercase();
-        match is_safe(&host) || self.0.iter().any(|allowed| is_meant(allowed, &host)) {
-            true => Ok(()),
-            false => Err(host),
+        if is_safe(&host) || self.0.iter().any(|allowed| is_meant(allowed, &host)) {
+            Ok(())
+        } else {
+            Err(host)
         }
     }
 }

@@ -187,7 +187,8 @@ fn admit<S, B>(
         debug!(%error, "cannot configure the connection");
     }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
-    let (idle, leaving) = (slots.idle(), slots.leaving().clone());
+    let idle = slots.idle();
+    let leaving = slots.leaving().clone();
     let context = Context { tasks: tasks.clone(), limits, idle, leaving };
     if let Some(slot) = slots.take(&stream, tls.is_some()) {
         // Each request carries the slot with the connection's addresses. An upgrade takes the slot
@@ -283,9 +284,10 @@ where
     S::Future: Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let served = match is_http2 {
-        true => serve_http2(stream, service, &context).await,
-        false => version1::serve(stream, service, &context).await,
+    let served = if is_http2 {
+        serve_http2(stream, service, &context).await
+    } else {
+        version1::serve(stream, service, &context).await
     };
     match served {
         Some(Ok(())) => {}

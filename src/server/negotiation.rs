@@ -60,13 +60,14 @@ impl Negotiation {
             asked: TrackingId::read(&parameters),
             client: value(name::FRAMEWORK)
                 .map_or(ClientVersion::Unknown, |text| ClientVersion::read(&text)),
-            transport: match websocket::is_upgrade(headers) {
-                true => Transport::WebSocket,
-                false => match value(name::TRANSPORT) {
+            transport: if websocket::is_upgrade(headers) {
+                Transport::WebSocket
+            } else {
+                match value(name::TRANSPORT) {
                     Some(text) => Transport::read(&text),
                     None if accepts_events(headers) => Transport::Sse,
                     None => Transport::Undefined,
-                },
+                }
             },
             framing: match value(name::TRACK_MESSAGE_SIZE) {
                 Some(text) if text.eq_ignore_ascii_case("true") => Framing::Length,

@@ -55,7 +55,8 @@ impl Feed {
                 catch_up_with(hub, tasks, position).await;
             }
         }
-        let (holder, connection) = (&negotiation.holder, negotiation.connection());
+        let holder = &negotiation.holder;
+        let connection = negotiation.connection();
         let path_text = path.as_str();
         let fresh = negotiation.fresh.unwrap_or_else(fresh_id);
         let attached = hub.attach(asked, fresh, path_text, holder, connection, Some(request));

@@ -39,10 +39,7 @@ impl Origin {
         let Some(host) = host.or_else(|| uri.authority().cloned()) else {
             return Self::Foreign;
         };
-        match is_same(scheme, page, &host) {
-            true => Self::Same,
-            false => Self::Foreign,
-        }
+        if is_same(scheme, page, &host) { Self::Same } else { Self::Foreign }
     }
 
     /// Returns true if the page that made a request was loaded over TLS. The request then came over

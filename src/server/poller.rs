@@ -194,7 +194,8 @@ impl Poller {
         state.newest += 1;
         state.away_since = None;
         self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
-        let (ticket, older) = (Ticket(state.newest), state.parked.take());
+        let ticket = Ticket(state.newest);
+        let older = state.parked.take();
         drop(state);
         let is_back = older.is_some();
         older.into_iter().for_each(Waker::wake);

@@ -80,7 +80,8 @@ pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &
     if asked.presence == Viewed::Nobody || !can_read {
         return;
     }
-    let (hub, key) = (feed.hub(), feed.key());
+    let hub = feed.hub();
+    let key = feed.key();
     let Some(attributes) = front.shared_presence(topic.as_str()) else {
         hub.show_alone(key, encode(topic, Err(NOT_SHARED.to_owned())));
         return;

@@ -176,7 +176,9 @@ fn read(
     body: &Bytes,
 ) -> Result<(Post, Vec<Message>), InvalidFrame> {
     let text = str::from_utf8(body).map_err(|_| InvalidFrame::Incomplete)?;
-    let (mut confirmed, mut pushes, mut fleeting) = (None, Vec::new(), Vec::new());
+    let mut confirmed = None;
+    let mut pushes = Vec::new();
+    let mut fleeting = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         match FromClient::decode(line)? {
             FromClient::Push { key, message } => pushes.push((key, message)),

@@ -42,9 +42,8 @@ impl ResumePoint {
             let tags = tags.flat_map(|value| value.to_str().unwrap_or("?").split(','));
             return Self::of_tags(tags);
         }
-        let name = EVENT_IDS.into_iter().find(|name| match is_event_source {
-            true => parameters.has(name),
-            false => headers.contains_key(*name),
+        let name = EVENT_IDS.into_iter().find(|name| {
+            if is_event_source { parameters.has(name) } else { headers.contains_key(*name) }
         });
         let Some(name) = name else { return Self::Missing };
         match parameters.get(name, MAX_ID_BYTES).as_deref().map(str::trim) {

@@ -308,7 +308,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         if self.blocked.is_some() || !self.signals.take_reading() {
             return Poll::Pending;
         }
-        let (mut reader, mut read) = (Context::from_waker(reading), 0);
+        let mut reader = Context::from_waker(reading);
+        let mut read = 0;
         while self.may_read()
             && let Poll::Ready(incoming) = self.socket.poll_next(&mut reader)
         {

@@ -104,7 +104,8 @@ impl Mount {
         span: &Span,
     ) {
         if let Some(settings) = self.settings.clone() {
-            let (hub, front) = (Arc::clone(hub), Arc::clone(front));
+            let hub = Arc::clone(hub);
+            let front = Arc::clone(front);
             let endpoint = Endpoint::start(settings, hub, front, tasks.clone(), span.clone());
             let _ = self.endpoint.set(endpoint); // Only a node's start calls this.
         }
@@ -382,9 +383,10 @@ impl Endpoint {
         while !self.tasks.is_cancelled() {
             let is_idle = self.conns.lock().is_empty();
             let due = async {
-                match is_idle {
-                    true => self.begun.notified().await,
-                    false => tokio::time::sleep(SWEEP_EVERY).await,
+                if is_idle {
+                    self.begun.notified().await
+                } else {
+                    tokio::time::sleep(SWEEP_EVERY).await
                 }
             };
             tokio::select! {

@@ -70,10 +70,7 @@ impl Stream {
         let is_events = negotiation.transport == Transport::Sse;
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
         let hello = dialect.hello(&feed, &negotiation.holder);
-        let mut first = match is_events {
-            true => BytesMut::from(RETRY),
-            false => padding(negotiation),
-        };
+        let mut first = if is_events { BytesMut::from(RETRY) } else { padding(negotiation) };
         greeting.into_iter().chain(hello).for_each(|said| first.extend_from_slice(&said));
         let has_heartbeats =
             dialect.has_heartbeats() && negotiation.heartbeat != AskedHeartbeat::Off;

@@ -39,11 +39,10 @@ impl Subprotocols {
     /// name, or otherwise the first.
     fn select(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let offered = || list(headers, header::SEC_WEBSOCKET_PROTOCOL);
-        let selected = match self.0.is_empty() {
-            true => {
-                offered().find(|name| name.len() <= MAX_NAME_BYTES).or_else(|| offered().next())
-            }
-            false => offered().find(|name| self.0.iter().any(|spoken| spoken == name)),
+        let selected = if self.0.is_empty() {
+            offered().find(|name| name.len() <= MAX_NAME_BYTES).or_else(|| offered().next())
+        } else {
+            offered().find(|name| self.0.iter().any(|spoken| spoken == name))
         };
         selected.and_then(|name| HeaderValue::from_str(name).ok())
     }

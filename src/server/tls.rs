@@ -101,7 +101,8 @@ impl Tls {
         let stamps = files.stamps();
         let config = Mutex::new(Arc::new(files.load()?));
         let tls = Arc::new(Self { files, config });
-        let (watched, ending) = (Arc::downgrade(&tls), tasks.clone());
+        let watched = Arc::downgrade(&tls);
+        let ending = tasks.clone();
         tasks.spawn(tracing::Span::current(), async move {
             let mut stamps = stamps;
             loop {

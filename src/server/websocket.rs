@@ -91,7 +91,8 @@ pub(crate) fn feed(
     chunk_bytes: usize,
     limit_bytes: usize,
 ) -> (Vec<Incoming>, Option<Violation>) {
-    let (mut reader, mut frames) = (Reader::new(limit_bytes), Vec::new());
+    let mut reader = Reader::new(limit_bytes);
+    let mut frames = Vec::new();
     for mut chunk in bytes.chunks(chunk_bytes.max(1)) {
         loop {
             match reader.read(&mut chunk) {

@@ -161,7 +161,8 @@ impl WriteQueue {
         io: &mut IO,
     ) -> Poll<io::Result<(usize, usize)>> {
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-        let (mut count, mut offered) = (0, 0);
+        let mut count = 0;
+        let mut offered = 0;
         for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
             *slice = IoSlice::new(piece);
             count += 1;

@@ -141,7 +141,8 @@ async fn connect(
     if let Some(asked) = asked {
         catch_up(&machine.hub, asked).await;
     }
-    let (fresh, path) = (network.fresh_session(), path.as_str());
+    let fresh = network.fresh_session();
+    let path = path.as_str();
     let attached = machine.hub.attach(asked, fresh, path, holder, CONNECTED, None);
     let mailbox = machine.routes.mailbox(attached.session, path, holder.principal.as_ref());
     let mailbox = mailbox.expect("there is a route for the path");

@@ -94,7 +94,8 @@ pub(super) struct Machine {
 impl Machine {
     /// Starts the node `id`, which the others reach at `addr`.
     pub(super) fn start(id: NodeId, addr: SocketAddr, settings: &NodeSettings) -> Self {
-        let (tasks, dead) = (Tasks::default(), CancellationToken::new());
+        let tasks = Tasks::default();
+        let dead = CancellationToken::new();
         let app = settings.application(&dead).expect("the builder has checked the routes");
         let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()));
         hub.with(|core, now| settings.retention.clone().apply(core, now));

@@ -194,7 +194,8 @@ impl Network {
 
     fn tend_links(self: &Arc<Self>, now: Instant) {
         let mut state = self.state.lock();
-        let (mut lost, mut made) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut made = Vec::new();
         let pairs: Vec<_> = state.links.keys().copied().collect();
         for pair in pairs {
             let wanted = state.reach_each_other(pair);
@@ -282,7 +283,8 @@ impl State {
     /// Returns the nodes at two places, if each reaches the other.
     fn reach_each_other(&self, (a, b): (usize, usize)) -> Option<(NodeId, NodeId)> {
         let is_cut = self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a));
-        let (one, other) = (self.machines[a].as_ref()?, self.machines[b].as_ref()?);
+        let one = self.machines[a].as_ref()?;
+        let other = self.machines[b].as_ref()?;
         (!is_cut).then(|| (one.id(), other.id()))
     }
 
@@ -346,7 +348,8 @@ fn make_links(
 /// Sends the frames that a node has for another.
 async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<Parcel>) {
     let Wire { network, way, generation, lane } = wire;
-    let (lanes, mut arrives) = (hub.lanes(to), clock::now());
+    let lanes = hub.lanes(to);
+    let mut arrives = clock::now();
     // A crash cancels the tasks. Frames that are under way still arrive.
     while !hub.tasks().is_cancelled() {
         let due = lanes.due(lane);

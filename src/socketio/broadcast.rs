@@ -42,7 +42,8 @@ impl Broadcast {
     const MAX_NAMED: usize = 1_000;
 
     pub(crate) fn new(namespace: Topic, cluster: ClusterHandle, started: Started) -> Self {
-        let (rooms, except) = (Vec::new(), Vec::new());
+        let rooms = Vec::new();
+        let except = Vec::new();
         Self { namespace, cluster, started, rooms, except, without: None }
     }
 

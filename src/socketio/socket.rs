@@ -147,7 +147,8 @@ impl Socket {
 
     /// Returns all other clients of the namespace.
     pub fn broadcast(&self) -> Broadcast {
-        let (topic, cluster) = (self.session.topic(), self.session.cluster());
+        let topic = self.session.topic();
+        let cluster = self.session.cluster();
         Broadcast::new(topic, cluster, Started::clone(&self.started)).without(self.session.id())
     }
 
@@ -164,10 +165,7 @@ pub(super) fn message(event: &str, arguments: impl IntoArguments) -> Result<Mess
 }
 
 fn check(event: &str) -> Result<(), EmitError> {
-    match is_reserved(event) {
-        true => Err(EmitError::Reserved { event: event.to_owned() }),
-        false => Ok(()),
-    }
+    if is_reserved(event) { Err(EmitError::Reserved { event: event.to_owned() }) } else { Ok(()) }
 }
 
 /// What the name of a topic cannot contain, or what separates its parts.
@@ -175,11 +173,10 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 /// Returns the topic of a room.
 pub(super) fn topic_of(path: &TopicName, room: &str) -> Result<TopicName, InvalidTopicName> {
-    match room.starts_with('/') {
-        true => TopicName::parse(room),
-        false => {
-            TopicName::parse(&format!("socket.io{path}#{}", utf8_percent_encode(room, ESCAPED)))
-        }
+    if room.starts_with('/') {
+        TopicName::parse(room)
+    } else {
+        TopicName::parse(&format!("socket.io{path}#{}", utf8_percent_encode(room, ESCAPED)))
     }
 }
 

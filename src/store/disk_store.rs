@@ -57,7 +57,9 @@ impl<F: Files> DiskStore<F> {
         let checkpoints = numbers.clone().filter(|&(kind, _)| kind == FileKind::Checkpoint);
         let newest = checkpoints.map(|(_, number)| number).max();
         let next = numbers.map(|(_, number)| number).max().map_or(1, |last| last + 1);
-        let (journal, checkpoint, is_restarting) = (None, None, false);
+        let journal = None;
+        let checkpoint = None;
+        let is_restarting = false;
         Ok(Self { files, node, next, journal, checkpoint, newest, is_restarting })
     }
 
@@ -66,7 +68,8 @@ impl<F: Files> DiskStore<F> {
     /// continues the one before it, and stays.
     fn remove_attempt(&self, number: u64) -> io::Result<()> {
         let names = self.files.list()?;
-        let (journal, unfinished) = (name_of(FileKind::Journal, number), unfinished(number));
+        let journal = name_of(FileKind::Journal, number);
+        let unfinished = unfinished(number);
         let is_left =
             |name: &&String| **name == unfinished || (self.is_restarting && **name == journal);
         names.iter().filter(is_left).try_for_each(|name| self.files.remove(name))
@@ -75,7 +78,8 @@ impl<F: Files> DiskStore<F> {
     fn output(&self, name: &str, kind: FileKind, number: u64) -> io::Result<Output<F::File>> {
         let head = Head { kind, number, node: self.node };
         let file = self.files.create(name)?;
-        let (seed, buffer) = (head.seed(), head.encode().to_vec());
+        let seed = head.seed();
+        let buffer = head.encode().to_vec();
         Ok(Output { file, seed, buffer, written_bytes: 0 })
     }
 
@@ -150,7 +154,8 @@ impl<F: Files> Store for DiskStore<F> {
         if !is_whole {
             return Ok(None);
         }
-        let (number, bytes) = (*number, output.written_bytes);
+        let number = *number;
+        let bytes = output.written_bytes;
         self.checkpoint = None;
         self.is_restarting = false;
         self.files.rename(&unfinished(number), &name_of(FileKind::Checkpoint, number))?;

@@ -120,10 +120,7 @@ pub(crate) fn recover(
     for &(_, number) in journals {
         let mut reader = FileReader::open(files, FileKind::Journal, number)?;
         while let Some(frame) = reader.next()? {
-            match load(Loaded::Record(frame)) {
-                true => recovered.records += 1,
-                false => recovered.unfit += 1,
-            }
+            if load(Loaded::Record(frame)) { recovered.records += 1 } else { recovered.unfit += 1 }
         }
         recovered.cuts.extend(reader.cut()?);
     }

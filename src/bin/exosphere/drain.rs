@@ -40,7 +40,8 @@ pub(crate) fn drain(
     if json {
         writeln!(out, "{}", serde_json::to_string_pretty(&begun)?)?;
     }
-    let (mut silent, mut said) = (0, String::new());
+    let mut silent = 0;
+    let mut said = String::new();
     loop {
         match self::nodes(api) {
             Ok(nodes) => {

@@ -68,7 +68,8 @@ fn is_loopback(host: &str) -> bool {
 fn is_exempt(host: &str, port: Option<u16>, entry: &str) -> bool {
     let entry = entry.trim_matches(['[', ']']);
     if let Some((network, bits)) = entry.split_once('/') {
-        let (network, bits) = (network.parse::<IpAddr>(), bits.parse::<u32>());
+        let network = network.parse::<IpAddr>();
+        let bits = bits.parse::<u32>();
         return match (network, host.parse::<IpAddr>(), bits) {
             (Ok(IpAddr::V4(network)), Ok(IpAddr::V4(host)), Ok(bits @ 0..=32)) => {
                 let differs = network.to_bits() ^ host.to_bits();

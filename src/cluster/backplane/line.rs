@@ -154,7 +154,8 @@ impl BrokerSocket {
     /// Announces the node again and again: often at first, then seldom but for ever, so that nodes that have
     /// lost each other meet again. Returns once the announcements have not come back for too long.
     async fn announce(&self, health: &Health, tasks: &Tasks) {
-        let (began, mut pauses) = (clock::now(), EAGER.into_iter());
+        let began = clock::now();
+        let mut pauses = EAGER.into_iter();
         while !tasks.is_cancelled() {
             let announcement = self.message(format!("{}.all", self.prefix), &[]);
             // It waits for its turn, so that a busy node does not seem to be silent.
@@ -269,8 +270,10 @@ impl Plane {
 
 /// Runs the carrier again and again.
 async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagrams: Datagrams) {
-    let (tasks, health) = (datagrams.scout.tasks.clone(), Arc::clone(&datagrams.health));
-    let (mut pause, mut is_first) = (FIRST_PAUSE, true);
+    let tasks = datagrams.scout.tasks.clone();
+    let health = Arc::clone(&datagrams.health);
+    let mut pause = FIRST_PAUSE;
+    let mut is_first = true;
     loop {
         while datagrams.try_next().is_some() {} // Those of a lost connection are too old.
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();

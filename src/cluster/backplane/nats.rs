@@ -58,7 +58,8 @@ impl Nats {
         limit: impl FnOnce(ConnectOptions) -> ConnectOptions,
     ) -> Result<Connection, Failure> {
         let (events, ended) = mpsc::channel(1);
-        let (servers, dropped) = (self.0.len(), Arc::<AtomicU64>::default());
+        let servers = self.0.len();
+        let dropped = Arc::<AtomicU64>::default();
         let counted = Arc::clone(&dropped);
         let options = self
             .credentials()
@@ -66,10 +67,9 @@ impl Nats {
             .connection_timeout(PATIENCE)
             .ping_interval(PING_EVERY)
             // A client that has lost its connection cannot be told to end: it ends once it has connected again.
-            .reconnect_delay_callback(move |attempts| match attempts <= servers {
-                true => Duration::ZERO,
-                false => ABANDONED,
-            })
+            .reconnect_delay_callback(
+                move |attempts| if attempts <= servers { Duration::ZERO } else { ABANDONED },
+            )
             .event_callback(move |event| {
                 match event {
                     Event::Connected => {}

@@ -39,7 +39,8 @@ impl Redis {
         let ConnectionAddr::Tcp(host, port) = info.addr() else {
             return Err(invalid("it names no host".into()));
         };
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), *port);
+        let host = host.trim_matches(['[', ']']).to_owned();
+        let port = *port;
         Ok(Self { info, host, port, has_tls })
     }
 
@@ -59,7 +60,8 @@ impl Redis {
     ) -> Result<(MultiplexedConnection, impl Future<Output = ()>), Failure> {
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(PATIENCE));
         let connecting = async {
-            let (info, socket) = (self.info.redis_settings(), self.connect().await?);
+            let info = self.info.redis_settings();
+            let socket = self.connect().await?;
             Ok(MultiplexedConnection::new_with_config(info, socket, config).await?)
         };
         in_time(connecting).await
@@ -79,7 +81,8 @@ impl Carrier for Redis {
             Ok((subscriber, self.client().await?))
         };
         let (subscriber, (publisher, driver)) = in_time(connecting).await?;
-        let (mut received, mut sent) = (subscriber.into_on_message(), FuturesUnordered::new());
+        let mut received = subscriber.into_on_message();
+        let mut sent = FuturesUnordered::new();
         let mut driver = std::pin::pin!(driver);
         loop {
             tokio::select! {

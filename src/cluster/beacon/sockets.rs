@@ -51,13 +51,15 @@ impl Sockets {
     pub(super) fn open(interfaces: Interfaces, network: Option<&dyn Network>) -> io::Result<Self> {
         if let Some(network) = network {
             let any = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
-            let (group, own) = (network.bind(to_group())?, network.bind(any)?);
+            let group = network.bind(to_group())?;
+            let own = network.bind(any)?;
             return Ok(Self { group, own, system: None });
         }
         // The group's first: the system then never gives its port to the other socket.
         let group = Arc::new(open_group()?);
         let own = Arc::new(open_own(interfaces == Interfaces::Loopback)?);
-        let (heard, spoken) = (Arc::clone(&group), Arc::clone(&own));
+        let heard = Arc::clone(&group);
+        let spoken = Arc::clone(&own);
         let mut system = System { interfaces, group, own, joined: BTreeSet::new() };
         system.rescan()?;
         Ok(Self { group: heard, own: spoken, system: Some(system) })
@@ -176,10 +178,7 @@ fn open_group() -> io::Result<UdpSocket> {
 fn open_own(is_local: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     // With a TTL of 0 no beacon leaves the machine, and with 1 none leaves the network.
-    let (at, ttl) = match is_local {
-        true => (Ipv4Addr::LOCALHOST, 0),
-        false => (Ipv4Addr::UNSPECIFIED, 1),
-    };
+    let (at, ttl) = if is_local { (Ipv4Addr::LOCALHOST, 0) } else { (Ipv4Addr::UNSPECIFIED, 1) };
     socket.bind(&SocketAddr::new(at.into(), 0).into())?;
     socket.set_multicast_loop_v4(true)?;
     socket.set_multicast_ttl_v4(ttl)?;

@@ -100,14 +100,17 @@ impl Beacons {
         scout: Scout,
         sockets: Sockets,
     ) -> Self {
-        let (now, answers) = (clock::now(), Answers::default());
-        let (schedule, rescan_at) = (Schedule::new(now), now + RESCAN_EVERY);
+        let now = clock::now();
+        let answers = Answers::default();
+        let schedule = Schedule::new(now);
+        let rescan_at = now + RESCAN_EVERY;
         Self { node, addr, keys, scout, sockets, rescan_at, schedule, answers, has_warned: false }
     }
 
     async fn run(mut self) {
         let tasks = self.scout.tasks.clone();
-        let (mut group_buffer, mut own_buffer) = ([0; BUFFER_BYTES], [0; BUFFER_BYTES]);
+        let mut group_buffer = [0; BUFFER_BYTES];
+        let mut own_buffer = [0; BUFFER_BYTES];
         loop {
             self.send_what_is_due(clock::now());
             let due = self.poll_timeout().into();

@@ -83,10 +83,7 @@ impl Precheck {
             kind::ACK => self.check_delta(&mut reader, &mut named)?,
             unknown => return Err(Refusal::UnknownKind(unknown)),
         }
-        match reader.0.is_empty() {
-            true => Ok(named),
-            false => Err(Refusal::Malformed),
-        }
+        if reader.0.is_empty() { Ok(named) } else { Err(Refusal::Malformed) }
     }
 
     /// Checks a digest. It lists how much the sender knows about each member, including itself.
@@ -109,10 +106,7 @@ impl Precheck {
                 return Err(Refusal::Malformed);
             }
         }
-        match named.contains(&from) {
-            true => Ok(()),
-            false => Err(Refusal::Anonymous),
-        }
+        if named.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
     }
 
     fn check_delta(
@@ -122,7 +116,8 @@ impl Precheck {
     ) -> Result<(), Refusal> {
         let operations = inflate(reader)?;
         let mut reader = Reader(&operations);
-        let (mut last, mut seen) = (Last::None, BTreeSet::new());
+        let mut last = Last::None;
+        let mut seen = BTreeSet::new();
         while !reader.0.is_empty() {
             last = match (reader.u8()?, last) {
                 (operation::MEMBER, _) => {
@@ -170,24 +165,19 @@ fn read_member(reader: &mut Reader<'_>) -> Result<Member, Refusal> {
     let addr = SocketAddr::new(ip, reader.u16()?);
     // An id must be in its usual spelling, since chitchat compares the text.
     let sound = name == node.to_string() && generation == GENERATION;
-    match sound && is_dialable(addr) {
-        true => Ok((node, addr)),
-        false => Err(Refusal::Malformed),
-    }
+    if sound && is_dialable(addr) { Ok((node, addr)) } else { Err(Refusal::Malformed) }
 }
 
 /// Reads an entry, and returns its version, which must be above `version`.
 fn read_entry(reader: &mut Reader<'_>, version: u64) -> Result<u64, Refusal> {
-    let (key, value) = (reader.text()?, reader.text()?);
+    let key = reader.text()?;
+    let value = reader.text()?;
     if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
         return Err(Refusal::Oversized);
     }
     let next = reader.counter()?;
     let status = reader.u8()?;
-    match next > version && status <= 2 {
-        true => Ok(next),
-        false => Err(Refusal::Malformed),
-    }
+    if next > version && status <= 2 { Ok(next) } else { Err(Refusal::Malformed) }
 }
 
 /// Reads the blocks of a delta. A block is inflated only once it is known to stay small.

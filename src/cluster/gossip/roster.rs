@@ -36,8 +36,10 @@ impl Roster {
     /// Returns a roster with only `own`. While it [shows others](Self::is_alone), it must have an input at least
     /// every `longest_gap`.
     pub(super) fn new(own: (NodeId, SocketAddr), longest_gap: Duration, now: Instant) -> Self {
-        let (alive, own) = (BTreeMap::from([own]), own.0);
-        let (left, shown) = (BTreeSet::new(), alive.clone());
+        let alive = BTreeMap::from([own]);
+        let own = own.0;
+        let left = BTreeSet::new();
+        let shown = alive.clone();
         Self { own, alive, left, shown, awake: now, hold_until: now, longest_gap }
     }
 

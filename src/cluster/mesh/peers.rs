@@ -71,10 +71,7 @@ impl<C> Peers<C> {
             peer.connections.push(established);
         }
         peer.connections.truncate(MAX_CONNECTIONS);
-        match peer.connections[0].stable_id == new {
-            true => Next::SendOn(new),
-            false => Next::Same,
-        }
+        if peer.connections[0].stable_id == new { Next::SendOn(new) } else { Next::Same }
     }
 
     /// Removes a connection that is gone.

@@ -91,7 +91,8 @@ pub(super) async fn run(
 ) {
     let tasks = local.hub.tasks().clone();
     let endpoint = local.endpoint.clone();
-    let (mut live, mut news) = (local.gossip.members(), local.gossip.news());
+    let mut live = local.gossip.members();
+    let mut news = local.gossip.news();
     let (events, mut happened) = mpsc::channel(MAX_WAITING);
     let mut mesh = MeshTask {
         local,
@@ -181,7 +182,8 @@ impl MeshTask {
 
     /// Starts to serve a connection on which both nodes have said hello.
     fn handle_greeted(&mut self, greeted: Greeted) {
-        let (peer, addr) = (greeted.hello.node, greeted.hello.addr);
+        let peer = greeted.hello.node;
+        let addr = greeted.hello.addr;
         let own = self.local.hub.id();
         let initiator = if greeted.dialed { own } else { peer };
         let connection = greeted.connection.clone();
@@ -200,8 +202,9 @@ impl MeshTask {
         }
         let next = self.peers.add(peer, addr, established, own);
         let sending = self.sending.entry(peer).or_insert_with(|| watch::channel(0).0);
-        let (local, events, is_sending) =
-            (Arc::clone(&self.local), self.events.clone(), sending.subscribe());
+        let local = Arc::clone(&self.local);
+        let events = self.events.clone();
+        let is_sending = sending.subscribe();
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
         self.follow(peer, next); // Before anything is read: the core drops frames of a peer without a link.
@@ -270,7 +273,8 @@ impl MeshTask {
 
     /// Updates the members that gossip believes to be alive.
     fn handle_members(&mut self, mut members: BTreeMap<NodeId, SocketAddr>) {
-        let (own, own_addr) = (self.local.hub.id(), self.local.addr);
+        let own = self.local.hub.id();
+        let own_addr = self.local.addr;
         // Any node that had this address before is gone, though the others may not have noticed.
         let former = members.iter().filter(|&(&node, &addr)| node != own && addr == own_addr);
         for node in former.map(|(&node, _)| node).collect::<Vec<_>>() {
@@ -344,7 +348,8 @@ impl MeshTask {
             }
         }
         self.handshakes += 1;
-        let (local, events) = (Arc::clone(&self.local), self.events.clone());
+        let local = Arc::clone(&self.local);
+        let events = self.events.clone();
         let accept = async move {
             let addr = incoming.remote_address();
             establish(&local, addr, incoming.into_future(), false, &events).await;
@@ -372,7 +377,8 @@ impl MeshTask {
             Some(node) if own > node => YIELD_TO_LOWER,
             _ => Duration::ZERO,
         };
-        let (local, events) = (Arc::clone(&self.local), self.events.clone());
+        let local = Arc::clone(&self.local);
+        let events = self.events.clone();
         let dial = async move {
             tokio::time::sleep(wait).await;
             let is_linked = node.is_some_and(|node| local.hub.with(|core, _| core.is_linked(node)));

@@ -46,7 +46,9 @@ impl Figures {
 
     /// Returns each figure with the name of Atmosphere's meter, its kind and its description.
     fn meters(&self) -> [(&'static str, &'static str, &'static str, u64); 9] {
-        let (messages, gauge, counter) = (&self.messages, "GAUGE", "COUNTER");
+        let messages = &self.messages;
+        let gauge = "GAUGE";
+        let counter = "COUNTER";
         [
             ("atmosphere.connections.active", gauge, "Connected clients", self.active),
             ("atmosphere.connections.total", counter, "Connections since the start", self.total),

@@ -43,7 +43,8 @@ async fn sessions(
     Query(filter): Query<SessionFilter>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<SessionReport>>, Problem> {
-    let (after, limit) = (paging.after()?, paging.limit()?);
+    let after = paging.after()?;
+    let limit = paging.limit()?;
     let page = node.session_reports(&filter, after, limit).await;
     page.map(Json).map_err(Problem::invalid)
 }

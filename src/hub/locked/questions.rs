@@ -83,7 +83,8 @@ impl Hub {
             let is_ending = state.core.is_ending(session);
             (!is_ending).then(|| state.questions.open(self.id, session, sender))
         });
-        let (id, topic) = (id.ok_or(AnswerError::SessionOver)?, TopicName::private(session));
+        let id = id.ok_or(AnswerError::SessionOver)?;
+        let topic = TopicName::private(session);
         let mut question = Question { hub: self, id, session, topic, message: None };
         let cause = Cause::question(session, &question.id);
         let send = |message| self.with(|core, now| core.send(session, message, Some(cause), now));

@@ -55,7 +55,8 @@ impl State {
 
     /// Ends the attachments whose time has come. Returns the tasks to wake.
     fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
-        let (mut wakers, kept) = (Vec::new(), self.core.limits().session_kept);
+        let mut wakers = Vec::new();
+        let kept = self.core.limits().session_kept;
         while let Some(&(end, key)) = self.expiries.first()
             && end <= now
         {

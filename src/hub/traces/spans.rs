@@ -62,9 +62,10 @@ impl Publish {
         let records_none = matches!(context, Some(None));
         LOOK_AGAIN.set(records_none.then(|| clock::now() + LOOK_AGAIN_AFTER));
         let context = context.flatten().unwrap_or_default().span().span_context().clone();
-        let message = match context.is_sampled() && context.is_valid() {
-            true => message.traced(trace_context(&context)),
-            false => message,
+        let message = if context.is_sampled() && context.is_valid() {
+            message.traced(trace_context(&context))
+        } else {
+            message
         };
         (Self(span), message)
     }
@@ -101,15 +102,18 @@ pub(super) fn deliver(node: NodeId, session: SessionId, entry: &Entry) {
 /// Adds a span that has just begun to a trace.
 fn continue_trace(span: &Span, trace: TraceContext) {
     let flags = TraceFlags::new(trace.flags());
-    let (id, parent) = (trace.trace().into(), trace.span().into());
+    let id = trace.trace().into();
+    let parent = trace.span().into();
     let parent = SpanContext::new(id, parent, flags, true, TraceState::default());
     // This fails if no spans are recorded, and then there is no trace to join.
     let _ = span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent));
 }
 
 fn trace_context(context: &SpanContext) -> TraceContext {
-    let (trace, span) = (context.trace_id().to_bytes(), context.span_id().to_bytes());
-    let (trace, span) = (u128::from_be_bytes(trace), u64::from_be_bytes(span));
+    let trace = context.trace_id().to_bytes();
+    let span = context.span_id().to_bytes();
+    let trace = u128::from_be_bytes(trace);
+    let span = u64::from_be_bytes(span);
     TraceContext::new(trace, span, context.trace_flags().to_u8())
 }
 

@@ -34,8 +34,10 @@ struct Election {
 /// Chooses again whenever the members of the cluster change, until the node ends. Tells `informed` when this node
 /// knows how far the others are, or has given up.
 pub(super) async fn run(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sender<()>) {
-    let (mut members, ending) = (node.members(), node.inner.hub.tasks().clone());
-    let (others, chosen) = (BTreeMap::new(), BTreeSet::new());
+    let mut members = node.members();
+    let ending = node.inner.hub.tasks().clone();
+    let others = BTreeMap::new();
+    let chosen = BTreeSet::new();
     let mut election = Election { node, tasks, others, chosen, waiting: None };
     let choosing = async {
         // Nobody is chosen before the others have answered, or failed to.

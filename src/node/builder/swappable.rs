@@ -51,11 +51,13 @@ impl Builder {
         pattern: impl Into<String>,
         filter: impl Filter,
     ) -> Self {
-        let (name, pattern) = (name.into(), pattern.into());
+        let name = name.into();
+        let pattern = pattern.into();
         let deliveries = filter.filters_deliveries();
         match self.check_filter(&name, &pattern) {
             Ok(parsed) => {
-                let (info, filter) = (FilterInfo { name, pattern, deliveries }, Arc::new(filter));
+                let info = FilterInfo { name, pattern, deliveries };
+                let filter = Arc::new(filter);
                 self.filters.push(Named { info, pattern: parsed, filter });
             }
             Err(why) => {

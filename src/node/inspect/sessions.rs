@@ -49,7 +49,8 @@ impl Node {
     ) -> Result<Page<SessionReport>, InvalidSessionFilter> {
         let mut search = Search::new(filter, after)?;
         let limit = limit.get().min(MAX_ASKED_SESSIONS);
-        let (mut items, mut unanswered) = (Vec::new(), BTreeSet::new());
+        let mut items = Vec::new();
+        let mut unanswered = BTreeSet::new();
         while items.len() < limit && search.goes_on() {
             let found = self.find_sessions(&mut search, limit).await;
             let (found, silent) = self.with_connections(found).await;

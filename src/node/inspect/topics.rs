@@ -42,10 +42,12 @@ impl Node {
             Some(after) => Bound::Excluded(after.to_owned()),
             None => Bound::Included(prefix.to_owned()),
         };
-        let (mut items, mut is_over) = (Vec::new(), false);
+        let mut items = Vec::new();
+        let mut is_over = false;
         while items.len() < limit.get() && !is_over {
             let look = |core: &Core| {
-                let (first, mut seen) = (from.clone(), 0);
+                let first = from.clone();
+                let mut seen = 0;
                 for (name, key) in core.topics_from(first.as_ref().map(String::as_str)).take(SLICE)
                 {
                     seen += 1;
@@ -225,7 +227,8 @@ fn closed(name: &TopicName) -> TopicReport {
 }
 
 fn message_entry(entry: &Entry, shown_bytes: usize) -> MessageEntry {
-    let (message, id) = (entry.message(), entry.id());
+    let message = entry.message();
+    let id = entry.id();
     let bytes = message.as_bytes();
     let text = message.as_text().map(|it| it[..it.floor_char_boundary(shown_bytes)].to_owned());
     let shown = text.as_ref().map_or(bytes.len(), String::len).min(shown_bytes);

@@ -69,7 +69,8 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
 fn sentence(near: &NearLimit) -> String {
     let NearLimit { kind, used, limit, .. } = *near;
     let peer = near.peer.map_or_else(String::new, |peer| peer.short());
-    let (mib, of_mib) = (used >> 20, limit >> 20);
+    let mib = used >> 20;
+    let of_mib = limit >> 20;
     match kind {
         LimitKind::Origins => format!(
             "{used} of at most {limit} other nodes are remembered, those that ended within the last \

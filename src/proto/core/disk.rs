@@ -74,7 +74,8 @@ impl Core {
             return None; // This node's state is incomplete.
         }
         let recorder = self.recorder.as_mut()?;
-        let (replica, made) = (&self.replica, &mut self.snapshots_made);
+        let replica = &self.replica;
+        let made = &mut self.snapshots_made;
         let now = self.flight.now();
         recorder.poll(replica.applied().get(self.id), || {
             *made += 1;
@@ -214,7 +215,8 @@ impl Core {
         // Loading does not drop the messages that the earlier node had dropped in its time. So drop those
         // that all sessions have, before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
-            let (settled, all) = (self.replica.settled(key), self.replica.applied().clone());
+            let settled = self.replica.settled(key);
+            let all = self.replica.applied().clone();
             let later = now + self.limits.log.floor;
             self.replica.topics_mut().trim(key, settled.as_ref(), &all, later);
         }

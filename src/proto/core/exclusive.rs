@@ -246,7 +246,8 @@ impl Core {
             self.replica.strip(&mut from);
             from
         });
-        let (topics, applied) = (self.replica.topics(), self.replica.applied());
+        let topics = self.replica.topics();
+        let applied = self.replica.applied();
         self.subscriptions.resume(key, from, topics, applied)
     }
 

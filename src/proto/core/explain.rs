@@ -137,7 +137,9 @@ impl Core {
 
     /// Answers the same from the remembered joins and leaves.
     fn in_topic_by_events(&self, query: Query<'_>, is_complete: bool) -> InTopic {
-        let (mut in_topic, mut is_in, mut is_new) = (InTopic::Unknown, None, false);
+        let mut in_topic = InTopic::Unknown;
+        let mut is_in = None;
+        let mut is_new = false;
         for event in self.flight.of(query.session) {
             match &event.happened {
                 Happened::Step(What::Attached { resumed: false, .. }) => is_new = true,
@@ -268,7 +270,8 @@ impl Core {
                 self.note_lost(*session, node);
                 let claim = self.replica.session(*session).map(|known| known.claim);
                 if claim.is_some_and(|claim| (claim.epoch, claim.node) == (*epoch, node)) {
-                    let (session, why) = (*session, *why);
+                    let session = *session;
+                    let why = *why;
                     self.tell(|| NodeEvent::SessionDetached { session, node, why });
                 }
             }
@@ -365,10 +368,7 @@ impl Core {
     /// Returns the fate of a message.
     pub fn fate(&self, id: MessageId) -> Fate {
         let Some(line) = self.replica.topics().ledger.line(id) else {
-            return match self.replica.known().covers(id) {
-                true => Fate::Forgotten,
-                false => Fate::Unheard,
-            };
+            return if self.replica.known().covers(id) { Fate::Forgotten } else { Fate::Unheard };
         };
         let topic = line.topic.clone();
         if let Some(ending) = line.ending {

@@ -42,7 +42,8 @@ impl Core {
 
     /// Passes a fleeting message to its recipients whose clients are connected to this node.
     pub(super) fn give_fleeting(&mut self, message: &Fleeting) {
-        let (name, topics) = (message.entry.topic(), self.replica.topics());
+        let name = message.entry.topic();
+        let topics = self.replica.topics();
         let topic = topics.find(name).filter(|_| name.private_session().is_none());
         let readers: Vec<AttachmentKey> = match name.private_session() {
             Some(session) => self.attachment_of(session).into_iter().collect(),

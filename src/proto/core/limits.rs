@@ -200,10 +200,7 @@ impl Core {
 
     /// Returns an error if this node is about to leave.
     pub(super) fn check_staying(&self) -> Result<(), Refused> {
-        match self.leaving {
-            true => Err(Refused::Leaving),
-            false => Ok(()),
-        }
+        if self.leaving { Err(Refused::Leaving) } else { Ok(()) }
     }
 
     /// Returns whether there is room for a client that asks for this session, or for a new one: see
@@ -233,10 +230,7 @@ impl Core {
         }
         let topics = self.replica.topics();
         let is_open = || topics.find(topic).is_some() || topic.private_session().is_some();
-        match topics.named() < self.limits.topics || is_open() {
-            true => Ok(()),
-            false => Err(Refused::NoRoom),
-        }
+        if topics.named() < self.limits.topics || is_open() { Ok(()) } else { Err(Refused::NoRoom) }
     }
 }
 

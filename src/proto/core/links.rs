@@ -307,10 +307,7 @@ impl Core {
         // What comes from a linked node is usually on its way.
         let applied = self.replica.applied();
         let is_lacked = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
-        match have.iter().any(is_lacked) {
-            true => self.schedule_sweep(now),
-            false => self.schedule_trim(now),
-        }
+        if have.iter().any(is_lacked) { self.schedule_sweep(now) } else { self.schedule_trim(now) }
     }
 
     fn handle_pull(&mut self, peer: NodeId, origin: NodeId, from: Seq) {
@@ -342,7 +339,8 @@ impl Core {
     fn transmit_journal(&mut self, peer: NodeId, limit_bytes: usize, now: Instant) -> Vec<Encoded> {
         let state = self.peers.get_mut(&peer).expect("the peer is linked");
         let sending = state.sending.clone();
-        let (mut frames, mut bytes) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut bytes = 0;
         for (origin, next) in sending {
             let mut next = next.max(self.peers[&peer].have.get(origin));
             let end = self.replica.applied().get(origin);
@@ -414,7 +412,8 @@ impl Core {
 
 /// Returns the next frames, about `limit_bytes` of them.
 pub(super) fn up_to(limit_bytes: usize, mut next: impl FnMut() -> Option<Encoded>) -> Vec<Encoded> {
-    let (mut frames, mut bytes) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut bytes = 0;
     while bytes < limit_bytes
         && let Some(frame) = next()
     {

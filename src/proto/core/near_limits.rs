@@ -90,7 +90,8 @@ impl Core {
     pub fn near_limits(&self) -> Vec<NearLimit> {
         let applied = self.replica.applied().iter();
         let origins = applied.filter(|&(node, _)| node != self.id).count();
-        let (topics, limits) = (self.replica.topics().named(), &self.limits);
+        let topics = self.replica.topics().named();
+        let limits = &self.limits;
         let sessions = self.replica.session_count();
         let own = [
             NearLimit::new(LimitKind::Origins, origins, Position::MAX_ORIGINS - 1),

@@ -141,9 +141,10 @@ impl Core {
     /// Handles a post that a peer received and forwarded, because it considers this node the session's owner.
     pub(super) fn handle_post(&mut self, peer: NodeId, number: u64, post: Post, now: Instant) {
         let owner = self.replica.owner(post.session);
-        match owner == Some(self.id) {
-            true => self.take_post(Poster::Peer(peer, number), post, now),
-            false => self.answer_post(Poster::Peer(peer, number), Posted::Later),
+        if owner == Some(self.id) {
+            self.take_post(Poster::Peer(peer, number), post, now)
+        } else {
+            self.answer_post(Poster::Peer(peer, number), Posted::Later)
         }
     }
 
@@ -198,12 +199,11 @@ impl Core {
             }
             is_taken = true;
         }
-        match is_taken {
-            true => self.finish_one(key),
-            false => {
-                self.posts.taken.remove(&key);
-                self.answer_post(poster, Posted::Later);
-            }
+        if is_taken {
+            self.finish_one(key)
+        } else {
+            self.posts.taken.remove(&key);
+            self.answer_post(poster, Posted::Later);
         }
     }
 

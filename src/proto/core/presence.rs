@@ -93,7 +93,8 @@ impl Core {
         self.replica.session(session).ok_or(Refused::NoSession)?;
         let known = self.replica.attributes(session).ok_or(Refused::NoSession)?;
         if known.get(name).map(|known| &**known) != value {
-            let (name, value) = (name.into(), value.map(Into::into));
+            let name = name.into();
+            let value = value.map(Into::into);
             let number = self.replica.next_attribute();
             self.commit(Op::AttributeSet { session, name, number, value }, now);
         }

@@ -138,7 +138,8 @@ impl Core {
                 self.pushes.waiting.insert(session, attachment);
                 return Push::Later;
             }
-            let (key, message) = (key.clone(), message.clone());
+            let key = key.clone();
+            let message = message.clone();
             self.commit(Op::Accepted { session, key, message }, now);
         } else {
             self.follow_acceptance(session, key, now);

@@ -39,7 +39,8 @@ impl Core {
             batch.is_partial = is_asking;
             attachment.read(topic, budget, is_asking, batch);
             attachment.waiting = !batch.more;
-            let (session, skipped) = (attachment.session, attachment.skip());
+            let session = attachment.session;
+            let skipped = attachment.skip();
             let given = batch.entries.iter().map(|entry| entry.id());
             let mark = (key.number(), attachment.last_mark().get());
             self.flight.give(session, mark, given);
@@ -59,7 +60,8 @@ impl Core {
     /// client. It counts as received once the client has everything that was written before.
     pub fn forgo(&mut self, key: AttachmentKey) {
         if let Some(attachment) = self.attachments.get_mut(key) {
-            let (session, skipped) = (attachment.session, attachment.forgo());
+            let session = attachment.session;
+            let skipped = attachment.forgo();
             self.handle_acknowledged(session, skipped);
         }
     }
@@ -300,7 +302,8 @@ impl Core {
             departed: Vec::new(),
             attributes: Attributes::default(),
         });
-        let (session, ready_due) = (state.session.id, !state.session.ready);
+        let session = state.session.id;
+        let ready_due = !state.session.ready;
         let last_owner = state.session.claim.node;
         let is_dead = last_owner != self.id && !self.live.contains(&last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);

@@ -249,7 +249,8 @@ impl Core {
     ) {
         let key = format!("{SCHEDULE}{} {}", plan.accepted, plan.turn);
         let cause = Cause::published(PushKey::Named(key.into()));
-        let (to, body) = (Recipients::Everyone, message.as_bytes().clone());
+        let to = Recipients::Everyone;
+        let body = message.as_bytes().clone();
         let published = self.publish_because(&plan.topic, to, message, Some(cause), now);
         if published == Err(Refused::NoRoom) {
             self.schedules.set(name, Some(now + TURN));
@@ -281,10 +282,8 @@ impl Plan {
         let plan: Self = rmp_serde::from_slice(&value[4..end]).ok()?;
         let is_valid = plan.delay <= LONGEST && plan.period.is_none_or(|it| it <= LONGEST);
         let body = value.slice(end..);
-        let message = match plan.is_text {
-            true => Message::from_utf8(body).ok()?,
-            false => Message::binary(body),
-        };
+        let message =
+            if plan.is_text { Message::from_utf8(body).ok()? } else { Message::binary(body) };
         is_valid.then_some((plan, message))
     }
 }

@@ -22,7 +22,8 @@ impl Core {
     ///
     /// Returns also the position at which the subscription begins.
     pub fn subscribe(&mut self, topics: Selection, start: &StartAt) -> (SubscriptionKey, Position) {
-        let (here, applied) = (self.replica.topics(), self.replica.applied());
+        let here = self.replica.topics();
+        let applied = self.replica.applied();
         self.subscriptions.insert(topics, start, here, applied)
     }
 
@@ -49,7 +50,8 @@ impl Core {
         {
             return Some(nothing); // Another node continues behind what was handled.
         }
-        let (topics, applied) = (self.replica.topics(), self.replica.applied());
+        let topics = self.replica.topics();
+        let applied = self.replica.applied();
         self.subscriptions.read(key, topics, applied, budget)
     }
 

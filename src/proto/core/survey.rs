@@ -120,7 +120,8 @@ impl Core {
     /// Returns how much this node holds.
     pub fn usage(&self) -> Usage {
         let topics = self.replica.topics();
-        let (messages, log_bytes) = (topics.messages(), topics.bytes());
+        let messages = topics.messages();
+        let log_bytes = topics.bytes();
         let mut usage = Usage { messages, log_bytes, ..Usage::default() };
         (usage.remembered, usage.remembered_deliveries) = self.flight.lengths();
         usage.ended = topics.ledger.ended();

@@ -265,7 +265,8 @@ impl Core {
         while left > self.limits.logs_bytes
             && let Some((before, key)) = largest.pop()
         {
-            let (settled, wanted) = (self.had_by_all(key), before - before / 8);
+            let settled = self.had_by_all(key);
+            let wanted = before - before / 8;
             let topics = self.replica.topics_mut();
             topics.release(key, (settled.as_ref(), stable), wanted, now);
             topics.shrink(key, wanted);

@@ -247,7 +247,8 @@ impl Core {
         let seq = self.replica.applied().get(self.id);
         state.session.claim = Stamp::new(state.session.claim.epoch.next(), self.id, seq);
         state.session.presence = presence;
-        let (session, epoch) = (state.session.id, state.session.claim.epoch);
+        let session = state.session.id;
+        let epoch = state.session.claim.epoch;
         self.commit(Op::SessionClaimed(state), now);
         if let Some(attachment) = self.attachment_mut(session) {
             attachment.epoch = epoch;

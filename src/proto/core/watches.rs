@@ -233,7 +233,8 @@ impl Core {
         let Some(Settling { topic, to, laggard }) = self.watches.settling.get(&key) else {
             return;
         };
-        let (topic, before) = (*topic, *laggard);
+        let topic = *topic;
+        let before = *laggard;
         // If there is none behind it, the search starts again, as sessions may have joined meanwhile.
         let first_from = |from| self.lacking(topic, to, key.id, from).next();
         let next = first_from(before).or_else(|| first_from(FIRST_SESSION));

@@ -81,9 +81,10 @@ pub(super) fn died(message: MessageId) -> String {
 /// Returns the sentence for an unknown outcome: what is missing, and which nodes did not answer.
 pub(super) fn unknown(missing: &str, unanswered: &[NodeId]) -> String {
     let silent: Vec<_> = unanswered.iter().map(NodeId::to_string).collect();
-    match silent.is_empty() {
-        true => format!("it is not known {missing}"),
-        false => format!("it is not known {missing}; no answer from {}", silent.join(", ")),
+    if silent.is_empty() {
+        format!("it is not known {missing}")
+    } else {
+        format!("it is not known {missing}; no answer from {}", silent.join(", "))
     }
 }
 

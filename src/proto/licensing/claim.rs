@@ -61,7 +61,9 @@ impl Claim {
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split(',');
         let mut number = || parts.next()?.parse::<u64>().ok();
-        let (lineage, seq, highest) = (number()?, number()?, number()?);
+        let lineage = number()?;
+        let seq = number()?;
+        let highest = number()?;
         let held: Result<_, _> = parts.take(Self::MAX_HELD + 1).map(str::parse).collect();
         let claim = Self { lineage, seq, highest, held: held.ok()? };
         let is_sound = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;

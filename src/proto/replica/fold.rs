@@ -165,7 +165,8 @@ impl Replica {
         let known = self.sessions.entry(id);
         let known = known.or_insert_with(|| Arc::new(KnownSession::new(session.clone())));
         let known = Arc::make_mut(known);
-        let (ready, before) = (known.session.ready || session.ready, known.session.claim);
+        let ready = known.session.ready || session.ready;
+        let before = known.session.claim;
         if session.claim == before && session.presence != Presence::Attached {
             known.session.presence = session.presence;
             self.changes.push_back(Change::Detached(id));
@@ -248,9 +249,10 @@ impl Replica {
     fn fold_early(&mut self, session: SessionId, now: Instant) {
         let early = std::mem::take(&mut self.early_ops);
         for (concerned, id, op) in early {
-            match concerned == session {
-                true => self.fold(id, op, now),
-                false => self.early_ops.push_back((concerned, id, op)),
+            if concerned == session {
+                self.fold(id, op, now)
+            } else {
+                self.early_ops.push_back((concerned, id, op))
             }
         }
     }

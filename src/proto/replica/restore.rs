@@ -62,7 +62,9 @@ impl Replica {
         self.strip(&mut news);
         self.told.merge(&news);
         let parts = parts.into_values().peekable();
-        let (named, inbox, records) = (Vec::new(), None, BTreeSet::new());
+        let named = Vec::new();
+        let inbox = None;
+        let records = BTreeSet::new();
         Some(Restoring { view, news, parts, named, inbox, records })
     }
 
@@ -242,16 +244,14 @@ impl Replica {
     /// sessions, the sender knew no pushes.
     fn drop_absent(&mut self, named: &[SessionId], view: &Position, now: Instant) {
         let mut named = named.iter().peekable();
-        let (mut gone, mut others) = (Vec::new(), Vec::new());
+        let mut gone = Vec::new();
+        let mut others = Vec::new();
         for (id, known) in &self.sessions {
             while named.next_if(|named| *named < id).is_some() {}
             if named.peek() == Some(&id) {
                 continue;
             }
-            match known.session.claim.is_known_at(view) {
-                true => gone.push(*id),
-                false => others.push(*id),
-            }
+            if known.session.claim.is_known_at(view) { gone.push(*id) } else { others.push(*id) }
         }
         for session in gone {
             self.remove_session(session, None, CloseReason::Other);

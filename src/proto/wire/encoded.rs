@@ -162,11 +162,13 @@ impl Encoded {
                 frame(kind::SNAPSHOT_LOST, header)
             }
             SnapshotPart::Passed { topic, before } => {
-                let (nothing, no_keys) = (array(&(topic, Position::new())), array(&[(); 0]));
+                let nothing = array(&(topic, Position::new()));
+                let no_keys = array(&[(); 0]);
                 frame(kind::SNAPSHOT_LOST, [nothing, no_keys, array(&(before,))].concat())
             }
             SnapshotPart::Record { name, number, by, age, value } => {
-                let (nothing, no_keys) = (array(&(NO_TOPIC, Position::new())), array(&[(); 0]));
+                let nothing = array(&(NO_TOPIC, Position::new()));
+                let no_keys = array(&[(); 0]);
                 let record = array(&(name, number, by, age, value.is_some()));
                 let none = array(&(Position::new(),));
                 let header = [place, nothing, no_keys, none, record].concat();

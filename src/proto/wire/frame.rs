@@ -83,7 +83,9 @@ impl Frame {
     /// [`WireError`] if the bytes are not a frame.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let mut prefix = bytes.get(..PREFIX_BYTES).ok_or(WireError::Malformed)?;
-        let (length, kind, flags) = (prefix.get_u32() as usize, prefix.get_u8(), prefix.get_u8());
+        let length = prefix.get_u32() as usize;
+        let kind = prefix.get_u8();
+        let flags = prefix.get_u8();
         let payload_start = (PREFIX_BYTES)
             .checked_add(prefix.get_u32() as usize)
             .filter(|&start| start <= bytes.len() && length == bytes.len() - 4)
@@ -91,14 +93,13 @@ impl Frame {
         let mut header = Header::new(&bytes[PREFIX_BYTES..payload_start]);
         let payload = bytes.slice(payload_start..);
         let text = flags & flag::TEXT != 0;
-        match flags & flag::OPERATION != 0 {
-            true => {
-                let (origin, seq) = header.read()?;
-                let encoded = Encoded::from_bytes(bytes, payload.len());
-                let op = read_op(kind, &mut header, payload, text)?;
-                Ok(Self::Operation { id: MessageId::new(origin, seq), op, encoded })
-            }
-            false => Self::read_plain(kind, &mut header, payload, text),
+        if flags & flag::OPERATION != 0 {
+            let (origin, seq) = header.read()?;
+            let encoded = Encoded::from_bytes(bytes, payload.len());
+            let op = read_op(kind, &mut header, payload, text)?;
+            Ok(Self::Operation { id: MessageId::new(origin, seq), op, encoded })
+        } else {
+            Self::read_plain(kind, &mut header, payload, text)
         }
     }
 
@@ -285,9 +286,10 @@ fn read_last(header: &mut Header<'_>, payload: Bytes, text: bool) -> Result<Mess
 }
 
 fn read_message(payload: Bytes, text: bool) -> Result<Message, WireError> {
-    match text {
-        true => Message::from_utf8(payload).map_err(|_| WireError::Malformed),
-        false => Ok(Message::binary(payload)),
+    if text {
+        Message::from_utf8(payload).map_err(|_| WireError::Malformed)
+    } else {
+        Ok(Message::binary(payload))
     }
 }
 

@@ -40,9 +40,10 @@ impl ProtocolRange {
     /// [`Refusal::Version`] if there is none.
     pub fn agree(self, other: Self) -> Result<u16, Refusal> {
         let version = self.max.min(other.max);
-        match version >= self.min.max(other.min) {
-            true => Ok(version),
-            false => Err(Refusal::Version { ours: self, theirs: other }),
+        if version >= self.min.max(other.min) {
+            Ok(version)
+        } else {
+            Err(Refusal::Version { ours: self, theirs: other })
         }
     }
 }

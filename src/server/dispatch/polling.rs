@@ -40,10 +40,7 @@ impl Server {
                 }
                 let feed = self.open(negotiation, path, parts).await?;
                 self.count_client(parts);
-                let parting = match waits && lost.is_none() {
-                    true => feed.parting().await,
-                    false => None,
-                };
+                let parting = if waits && lost.is_none() { feed.parting().await } else { None };
                 is_certain |= parting == Some(Parting::Whole);
                 let session = feed.session();
                 let watches = !matches!(lost, Some(Lost::Attachment { watches: false }));
@@ -94,9 +91,10 @@ impl Server {
 /// Answers a poll of a client that speaks postman with a piece of an event stream.
 async fn answer_series(mut poll: LongPoll) -> Answer {
     let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
-    Ok(match answer.is_empty() {
-        true => responses::nothing_new(),
-        false => responses::text(responses::EVENTS, Body::from(answer)),
+    Ok(if answer.is_empty() {
+        responses::nothing_new()
+    } else {
+        responses::text(responses::EVENTS, Body::from(answer))
     })
 }
 

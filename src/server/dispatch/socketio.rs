@@ -120,8 +120,8 @@ impl Server {
             (&Method::GET, named) if is_socket => {
                 let mut response = websocket::accept(parts)?;
                 self.admission.subprotocols.answer(&mut response, &parts.headers);
-                let (upgrade, slot) =
-                    (upgrade.ok_or(Fault::BadRequest)?, parts.extensions.get().cloned());
+                let upgrade = upgrade.ok_or(Fault::BadRequest)?;
+                let slot = parts.extensions.get().cloned();
                 let opening = endpoint.open(named, client, slot).ok_or(Fault::UnknownSession)?;
                 let span = debug_span!(parent: &self.span, "socket.io");
                 upgraded::upgrade(upgrade, opening, &self.tasks, self.span.clone(), span);

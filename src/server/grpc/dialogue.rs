@@ -61,7 +61,8 @@ impl Dialogue {
         caller: Caller,
         incoming: Streaming<AtmosphereMessage>,
     ) -> Self {
-        let (subscriptions, out) = (BTreeMap::new(), VecDeque::new());
+        let subscriptions = BTreeMap::new();
+        let out = VecDeque::new();
         Self { dispatcher, caller, incoming, subscriptions, work: None, out, is_over: false }
     }
 
@@ -130,7 +131,8 @@ impl Dialogue {
             return Err(Status::resource_exhausted(why));
         }
         let history = message.read_history()?;
-        let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
         self.work = Some(Box::pin(async move {
             match dispatcher.subscribe(&message, caller).await {
                 Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
@@ -155,7 +157,8 @@ impl Dialogue {
         let topic = message.topic.clone();
         let call = Call::Message(message.into_message()?);
         let Some(subscription) = self.subscriptions.get(&topic) else {
-            let (dispatcher, caller) = (Arc::clone(&self.dispatcher), self.caller.clone());
+            let dispatcher = Arc::clone(&self.dispatcher);
+            let caller = self.caller.clone();
             self.work = Some(Box::pin(async move {
                 match dispatcher.tell(&topic, None, &caller.holder, call).await {
                     Ok(()) => Done::Delivered,

@@ -54,10 +54,12 @@ impl Dispatcher {
         }
         let topic = self.topic(&message.topic)?;
         let position = message.read_position()?;
-        let (grpc, asked) = (Transport::Grpc, &message.tracking_id);
+        let grpc = Transport::Grpc;
+        let asked = &message.tracking_id;
         let mut negotiation = Negotiation::of_stream(grpc, asked, position, holder);
         negotiation.presence = message.viewed();
-        let (asked, holder) = (negotiation.asked.session(), &negotiation.holder);
+        let asked = negotiation.asked.session();
+        let holder = &negotiation.holder;
         if !self.hub.with(|core, _| core.has_room_for_session(asked, topic.as_str(), holder)) {
             let why = "the limit of sessions is reached; try again later";
             return Err(Status::resource_exhausted(why));
@@ -155,9 +157,10 @@ impl Dispatcher {
     fn topic(&self, name: &str) -> Result<TopicName, Status> {
         let topic = TopicName::parse(name);
         let topic = topic.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        match self.front.has_route(topic.as_str()) {
-            true => Ok(topic),
-            false => Err(Status::not_found("no handler serves this topic")),
+        if self.front.has_route(topic.as_str()) {
+            Ok(topic)
+        } else {
+            Err(Status::not_found("no handler serves this topic"))
         }
     }
 }

@@ -156,7 +156,8 @@ impl AtmosphereMessage {
     ///
     /// The payload is too long, or the message has both a text and bytes.
     pub(super) fn into_message(self) -> Result<Message, Status> {
-        let (text, bytes) = (self.payload, self.binary_payload);
+        let text = self.payload;
+        let bytes = self.binary_payload;
         if text.len().max(bytes.len()) > MAX_MESSAGE_BYTES {
             let why = format!("the message is longer than {MAX_MESSAGE_BYTES} bytes");
             return Err(Status::resource_exhausted(why));

@@ -67,7 +67,8 @@ where
 {
     let handover = Arc::new(Handover::new(context.clone()));
     let mut service = lending(service, Arc::clone(&handover));
-    let (mut stream, mut unread) = (stream, Bytes::new());
+    let mut stream = stream;
+    let mut unread = Bytes::new();
     loop {
         if unread.is_empty() {
             let coming = poll_fn(|cx| poll_some(&mut stream, cx));
@@ -146,9 +147,11 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
     service_fn(move |request: Request<Incoming>| {
-        let (may_ask, is_kept_by_client) = (can_lend_to(&request), is_kept(request.headers()));
+        let may_ask = can_lend_to(&request);
+        let is_kept_by_client = is_kept(request.headers());
         handover.activity.begin_answer();
-        let (answer, handover) = (service.call(request), Arc::clone(&handover));
+        let answer = service.call(request);
+        let handover = Arc::clone(&handover);
         async move {
             let mut response = answer.await?;
             if handover.is_closing() {

@@ -154,9 +154,10 @@ impl Channel {
         }
         let entries = std::mem::take(&mut batch.entries);
 
-        let unread = match batch.more || batch.is_partial {
-            true => self.feed.hub().with(|core, _| core.unread(self.feed.key())),
-            false => Vec::new(),
+        let unread = if batch.more || batch.is_partial {
+            self.feed.hub().with(|core, _| core.unread(self.feed.key()))
+        } else {
+            Vec::new()
         };
         let entries = match &mut self.offsets {
             Some(offsets) => offsets.number(entries, &unread),
@@ -164,9 +165,10 @@ impl Channel {
         };
         for (entry, offset) in entries {
             self.write_direct(Some(entry.id()), sink);
-            match self.take_answer(&entry) {
-                true => self.write_answers(sink),
-                false => self.write_entry(&entry, offset.as_deref(), sink),
+            if self.take_answer(&entry) {
+                self.write_answers(sink)
+            } else {
+                self.write_entry(&entry, offset.as_deref(), sink)
             }
         }
         Ok(())

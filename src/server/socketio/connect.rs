@@ -80,7 +80,8 @@ pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
     const ID_CHARS: usize = (SID_OPEN_BYTES + SID_DIGEST_BYTES) * 4 / 3;
     let bytes = Some(id).filter(|id| id.len() == ID_CHARS)?;
     let bytes = URL_SAFE_NO_PAD.decode(bytes).ok()?;
-    let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
+    let mut first = [0; 16];
+    let mut last = [u8::MAX; 16];
     for end in [&mut first, &mut last] {
         end[..SID_OPEN_BYTES].copy_from_slice(&bytes[..SID_OPEN_BYTES]);
     }
@@ -124,7 +125,8 @@ impl Conn {
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let (principal, request) = (self.holder.principal.clone(), self.request.clone());
+        let principal = self.holder.principal.clone();
+        let request = self.request.clone();
         let handshake = Handshake { path: path.clone(), auth: auth.clone(), principal, request };
         endpoint.front.admit(handshake).await?;
         let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
@@ -172,7 +174,8 @@ impl Conn {
 
     /// Attaches a new session.
     async fn begin(&self, path: &TopicName) -> Result<Feed, Denied> {
-        let (hub, holder) = (&self.endpoint.hub, &self.holder);
+        let hub = &self.endpoint.hub;
+        let holder = &self.holder;
         let has_room = |core: &Core| core.has_room_for_session(None, path.as_str(), holder);
         if hub.turned_away().is_some() || !hub.with(|core, _| has_room(core)) {
             return Err(Denied::Elsewhere);

@@ -256,9 +256,10 @@ impl Endpoint {
             PeerQuestion::Push { sid, namespace, packet } => {
                 // The client may have moved here just now.
                 let conn = self.conns.lock().get(&sid).cloned();
-                return match conn.is_some_and(|conn| conn.push(&namespace, packet.into())) {
-                    true => PeerAnswer::Done,
-                    false => PeerAnswer::Busy,
+                return if conn.is_some_and(|conn| conn.push(&namespace, packet.into())) {
+                    PeerAnswer::Done
+                } else {
+                    PeerAnswer::Busy
                 };
             }
             PeerQuestion::Ask { session, payload, from, ticket, patience } => {

@@ -131,7 +131,8 @@ impl Conn {
 
 impl Channel {
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
-        let (session, attachment) = (self.feed.session(), self.feed.key());
+        let session = self.feed.session();
+        let attachment = self.feed.key();
         let key = self.feed.hub().with(|core, now| push_key(core, session, key, now));
         if let Some(id) = id {
             self.retried.expect(&key, id, false);

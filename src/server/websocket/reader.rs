@@ -187,9 +187,10 @@ impl Fragments {
         }
         bytes.shrink_to_fit();
         let bytes = Bytes::from(bytes);
-        match self.is_text {
-            true => Message::from_utf8(bytes).map_err(|_| Violation::NotText),
-            false => Ok(Message::binary(bytes)),
+        if self.is_text {
+            Message::from_utf8(bytes).map_err(|_| Violation::NotText)
+        } else {
+            Ok(Message::binary(bytes))
         }
     }
 }
