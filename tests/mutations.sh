@@ -76,7 +76,7 @@ mutate 'a report is applied before what it speaks of' core/reports.rs \
 mutate 'a report speaks of sessions its sender did not know' progress.rs \
   's/\s+&& session\.claim\.is_known_at\(&self\.as_of\)\s+&& membership\.is_known_at\(&self\.as_of\)//'
 mutate 'a report speaks of what its sender applied only' core/reports.rs \
-  's/Report::of\(self\.replica\.known\(\)/Report::of(self.replica.applied()/'
+  's/let as_of = self\.replica\.known\(\)/let as_of = self.replica.applied()/'
 mutate 'operations are applied out of order' replica.rs \
   's/if id\.seq != self\.applied\.get/if id.seq < self.applied.get/'
 mutate 'what a snapshot no longer names stays' replica/restore.rs \
@@ -185,5 +185,7 @@ mutate 'a session waits for ever for what another node handled' core/sweep.rs \
   's/self\.close_idle\(now\);/let _ = Self::close_idle;/'
 mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if is_own && !is_idle \{/if is_own \&\& !is_idle \&\& false {/'
+mutate 'the index of a large topic misses a session that moves' core.rs \
+  's/self\.index_session\(session, topic\);/let _ = topic;/'
 
 exit "$((missed > 0))"
