@@ -255,13 +255,16 @@ impl Attachment {
                 }
                 reader.sent.merge(&member.acknowledged);
             }
-            None => self.readers.push(Reader {
-                topic,
-                cursor: Cursor::default(),
-                sent: member.acknowledged.clone(),
-                until: member.until.clone(),
-                is_told: false,
-            }),
+            None => {
+                self.readers.reserve_exact(1); // Most clients read one topic, and `push` reserves four.
+                self.readers.push(Reader {
+                    topic,
+                    cursor: Cursor::default(),
+                    sent: member.acknowledged.clone(),
+                    until: member.until.clone(),
+                    is_told: false,
+                });
+            }
         }
     }
 
