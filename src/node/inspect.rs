@@ -79,7 +79,9 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn report_of(&self, node: NodeId) -> Result<NodeReport, crate::AskError> {
-        self.ask(node, &Question::Node).await
+        let mut report: NodeReport = self.ask(node, &Question::Node).await?;
+        report.member.this = node == self.id();
+        Ok(report)
     }
 
     /// Returns a report on the whole cluster, from what this node knows and the others answer within a

@@ -239,6 +239,7 @@ async fn each_node_reports_the_whole_cluster() {
     atmosphere_tools_work(&towers, &mut clients).await;
     let [asked, other, gone] = towers;
     let of_other = asked.get(&format!("/api/v1/nodes/{}", other.node.id())).await;
+    assert_eq!(of_other["member"]["self"], false);
     assert_eq!(of_other["member"]["id"], other.node.id().to_string());
     gone.node.shutdown().await;
     sees(&asked.node, 2).await;
