@@ -38,7 +38,7 @@ pub(crate) use event::{
     Acknowledge, Emitted, Handshake, Outline, Payload, Rejection, is_reserved, split,
 };
 #[cfg(feature = "node")]
-pub(crate) use fan_out::Writable;
+pub(crate) use fan_out::FanOutTarget;
 #[cfg(feature = "node")]
 pub use filters::{Filter, FilterError, FilterInfo, Refusal};
 #[cfg(feature = "node")]
@@ -49,7 +49,7 @@ pub use line::WebSocketEnd;
 pub(crate) use line::{Happening, Line, Over, Saying, Subprotocol};
 #[cfg(feature = "node")]
 pub(crate) use locked::{
-    Counted, EXPIRED, Following, HEARTBEAT, Hub, LISTED, Presence, Turn, WantedMark, Watching,
+    CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, Presence, Turn, WantedMark, Watching,
 };
 #[cfg(feature = "node")]
 pub use locked::{OnlineChange, PresenceChange};

@@ -16,7 +16,7 @@ use std::{
     time::SystemTime,
 };
 
-use self::protocol::{Action, ClientFrame, Dialect, Member, ServerFrame};
+use self::protocol::{Action, ClientFrame, Member, RoomsDialect, ServerFrame};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
     hub::clock,
@@ -117,7 +117,7 @@ impl Rooms {
     async fn act(&self, session: &Session, room: &str, action: Action) -> Result<(), Close> {
         let here = Room::new(session, room)?;
         let Some(member) = rooms_of(session).remove(room) else {
-            return here.refuse(Dialect::Members, "join the room first").await;
+            return here.refuse(RoomsDialect::Members, "join the room first").await;
         };
         match action {
             Action::Leave => here.leave(&member).await,
@@ -192,7 +192,7 @@ impl Handler for Rooms {
             && close.failure.is_some()
         {
             session
-                .send(Dialect::Members.encode(&room, &ServerFrame::Error(&close.reason)))
+                .send(RoomsDialect::Members.encode(&room, &ServerFrame::Error(&close.reason)))
                 .await?;
         }
         done
@@ -223,13 +223,13 @@ struct Room<'a> {
     session: &'a Session,
     name: &'a str,
     /// The topics with messages and those with events, for each dialect.
-    topics: BTreeMap<(Dialect, &'static str), Topic>,
+    topics: BTreeMap<(RoomsDialect, &'static str), Topic>,
 }
 
 impl<'a> Room<'a> {
     fn new(session: &'a Session, name: &'a str) -> Result<Self, Close> {
         let mut topics = BTreeMap::new();
-        for dialect in Dialect::ALL {
+        for dialect in RoomsDialect::ALL {
             for part in [MESSAGES, EVENTS] {
                 let topic = format!("{}/{part}/{}/{name}", session.path(), dialect.name());
                 let topic = session.cluster().topic(&topic).map_err(crate::PublishError::from)?;
@@ -239,7 +239,7 @@ impl<'a> Room<'a> {
         Ok(Self { session, name, topics })
     }
 
-    fn topic(&self, dialect: Dialect, part: &'static str) -> &Topic {
+    fn topic(&self, dialect: RoomsDialect, part: &'static str) -> &Topic {
         &self.topics[&(dialect, part)]
     }
 
@@ -251,7 +251,7 @@ impl<'a> Room<'a> {
         let at_most = if named.is_some() { usize::MAX } else { MAX_SCANNED };
         let members: Vec<_> = self.session.hub().look(|core| {
             let replica = core.replica();
-            let names = Dialect::ALL.map(|dialect| self.topic(dialect, EVENTS).name());
+            let names = RoomsDialect::ALL.map(|dialect| self.topic(dialect, EVENTS).name());
             let topics = names.into_iter().filter_map(|name| replica.topics().find(name));
             let sessions = topics.flat_map(|topic| replica.topics().get(topic).members.keys());
             let found = sessions.filter_map(|&id| {
@@ -270,14 +270,14 @@ impl<'a> Room<'a> {
 
     /// Sends a frame to everybody in the room except this session.
     async fn broadcast(&self, part: &'static str, frame: &ServerFrame<'_>) -> Result<(), Close> {
-        for dialect in Dialect::ALL {
+        for dialect in RoomsDialect::ALL {
             let text = dialect.encode(self.name, frame);
             self.topic(dialect, part).publish_except([self.session.id()], text).await?;
         }
         Ok(())
     }
 
-    async fn refuse(&self, dialect: Dialect, error: &str) -> Result<(), Close> {
+    async fn refuse(&self, dialect: RoomsDialect, error: &str) -> Result<(), Close> {
         self.session.send(dialect.encode(self.name, &ServerFrame::Error(error))).await?;
         Ok(())
     }
@@ -304,7 +304,7 @@ impl<'a> Room<'a> {
 
     /// Lets the session read the room's messages: those that are kept after number `since`, and new ones.
     /// Harmless if it reads them already.
-    fn join_messages(&self, dialect: Dialect, since: Option<u64>) -> Result<(), Close> {
+    fn join_messages(&self, dialect: RoomsDialect, since: Option<u64>) -> Result<(), Close> {
         let topic = self.topic(dialect, MESSAGES).name();
         let session = self.session.id();
         let joined = self.session.hub().with(|core, now| {
@@ -321,7 +321,7 @@ impl<'a> Room<'a> {
 
     /// Returns the highest number among the room's last messages on this node.
     fn last_number(&self) -> u64 {
-        self.topic(Dialect::Members, MESSAGES).look(|topic| {
+        self.topic(RoomsDialect::Members, MESSAGES).look(|topic| {
             let last = topic.log.iter().rev().take(REPLAYED);
             last.filter_map(|entry| protocol::number_of(entry.message())).max().unwrap_or_default()
         })

@@ -25,8 +25,8 @@ use crate::{
         websocket::{AnyWebSocketHandler, WebSocket},
     },
     hub::{
-        Bare, Call, Callee, Counted, Fault, Front, Happening, Hub, Line, Mailbox, Tasks, because,
-        clock, logging::quietly, message_of,
+        Bare, Call, Callee, CountedSocket, Fault, Front, Happening, Hub, Line, Mailbox, Tasks,
+        because, clock, logging::quietly, message_of,
     },
     id::{Principal, SessionId, TopicName},
     proto::Close,
@@ -223,7 +223,7 @@ impl Front for Routes {
         let socket = WebSocket::new(name, params, principal, Arc::clone(&line), hub);
         let bound = BoundSocket { socket, handler: Arc::clone(handler), line: Arc::clone(&line) };
         let mailbox = Arc::new(Mailbox::new(bound, self.clients.clone()));
-        let counted = Counted::new(Arc::clone(&self.directory.hub));
+        let counted = CountedSocket::new(Arc::clone(&self.directory.hub));
         Some(Bare { mailbox, line, whole_bytes: handler.whole_bytes(), counted })
     }
 }

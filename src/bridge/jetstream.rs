@@ -31,7 +31,7 @@ use super::{
     BridgeTask, Failure,
     intake::Incoming,
     nats::{MAX_READ, consumer, has_subject, headers, incoming, subject_of},
-    outbox::{Batch, Outgoing},
+    outbox::{BrokerBatch, Outgoing},
     plan::Direction,
 };
 use crate::{
@@ -212,7 +212,7 @@ async fn write(
 }
 
 /// Sends messages, and waits until the stream has them. Returns how many were accepted.
-async fn send(task: &BridgeTask, context: &Context, batch: &Batch) -> Result<usize, Failure> {
+async fn send(task: &BridgeTask, context: &Context, batch: &BrokerBatch) -> Result<usize, Failure> {
     let mut answers = Vec::with_capacity(batch.messages.len());
     for message in &batch.messages {
         let subject = subject_of(&task.plan.bridge.subject, &message.topic);

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{
     BridgeTask, Failure,
     intake::{Incoming, Origin, message_from},
-    outbox::{Batch, Outgoing},
+    outbox::{BrokerBatch, Outgoing},
     plan::{Direction, TOPIC},
     waiting::{Arrived, Waiting},
 };
@@ -98,7 +98,7 @@ async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Inf
 }
 
 /// Sends messages. Returns how many there were without those that are too large.
-async fn send(task: &BridgeTask, client: &Client, batch: &Batch) -> Result<usize, Failure> {
+async fn send(task: &BridgeTask, client: &Client, batch: &BrokerBatch) -> Result<usize, Failure> {
     let mut count = 0;
     for message in &batch.messages {
         let subject = subject_of(task.stream(), &message.topic);

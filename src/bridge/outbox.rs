@@ -27,8 +27,8 @@ impl Outbox {
 
     /// Waits for the next messages that did not come through a bridge. If only others come for a while, there
     /// are none: then only the position has moved.
-    pub(super) async fn next(&self, task: &BridgeTask) -> Batch {
-        let mut batch = Batch { messages: Vec::new(), position: Position::new(), bytes: 0 };
+    pub(super) async fn next(&self, task: &BridgeTask) -> BrokerBatch {
+        let mut batch = BrokerBatch { messages: Vec::new(), position: Position::new(), bytes: 0 };
         batch.add(self.read().await, task);
         // The broker may have to store each position.
         let passing_over = async {
@@ -68,7 +68,7 @@ pub(super) struct Outgoing {
 }
 
 /// Some messages for the broker, in order.
-pub(super) struct Batch {
+pub(super) struct BrokerBatch {
     pub(super) messages: Vec<Outgoing>,
     /// Everything before this is in this batch or in an earlier one. A batch of several topics can have messages
     /// that lie behind.
@@ -76,7 +76,7 @@ pub(super) struct Batch {
     bytes: usize,
 }
 
-impl Batch {
+impl BrokerBatch {
     fn add(&mut self, read: Vec<Reading>, task: &BridgeTask) {
         for reading in read {
             match reading {

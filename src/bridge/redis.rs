@@ -21,7 +21,7 @@ use tracing::warn;
 use super::{
     BridgeTask, Failure,
     intake::{Incoming, Origin, message_from},
-    outbox::{Batch, Outgoing},
+    outbox::{BrokerBatch, Outgoing},
     plan::Direction,
 };
 use crate::{
@@ -390,7 +390,7 @@ async fn append_all(
 /// and what Redis has now at the key of the bridge.
 async fn append(
     task: &BridgeTask,
-    batch: &Batch,
+    batch: &BrokerBatch,
     sent: &[u8],
     redis: &mut Connection,
 ) -> Result<(bool, Option<Vec<u8>>), Failure> {

@@ -39,7 +39,7 @@ use tokio::{
 use tracing::{Dispatch, debug, debug_span, dispatcher};
 
 use self::{
-    carrier::{Activity, Carrier, Incoming},
+    carrier::{Activity, GossipTransport, Incoming},
     precheck::{GENERATION, Member, Precheck},
     roster::{Known, Roster},
 };
@@ -87,7 +87,7 @@ impl Gossip {
         let own = (node, addr);
         let (incoming, arriving) = mpsc::channel(MAX_WAITING);
         let activity = Arc::<Activity>::default();
-        let carrier = Carrier::new(arriving, outgoing, activity.clone());
+        let carrier = GossipTransport::new(arriving, outgoing, activity.clone());
         let entries = announcement.entries().into_iter();
         let entries = entries.map(|(key, value)| (key.to_owned(), value)).collect();
         let config = config(own, cluster);

@@ -17,7 +17,7 @@ const MIN_CLIENTS: usize = 8;
 const CLIENTS_PER_LOOP: usize = 128;
 
 /// A connection that other tasks can write to.
-pub(crate) trait Writable: Send + Sync {
+pub(crate) trait FanOutTarget: Send + Sync {
     /// Writes what the hub has for the client, without waiting. Returns false if work is left for the
     /// client's task.
     fn try_write(&self) -> bool;
@@ -27,7 +27,7 @@ pub(crate) trait Writable: Send + Sync {
 }
 
 /// Has the new messages of these clients written.
-pub(super) fn write_to(clients: Vec<Weak<dyn Writable>>, tasks: &Tasks) {
+pub(super) fn write_to(clients: Vec<Weak<dyn FanOutTarget>>, tasks: &Tasks) {
     let mut waiting = Unwritten(clients);
     while waiting.0.len() >= MIN_CLIENTS {
         let first = waiting.0.len().saturating_sub(CLIENTS_PER_LOOP);
@@ -38,7 +38,7 @@ pub(super) fn write_to(clients: Vec<Weak<dyn Writable>>, tasks: &Tasks) {
 }
 
 /// Clients that have new messages. Dropping this wakes their tasks, so none is forgotten after a panic.
-struct Unwritten(Vec<Weak<dyn Writable>>);
+struct Unwritten(Vec<Weak<dyn FanOutTarget>>);
 
 impl Unwritten {
     fn write(mut self) {
@@ -63,7 +63,7 @@ mod tests {
     /// A client whose socket is "free", "full" or "broken", and what was done with it.
     struct Client(&'static str, Mutex<String>);
 
-    impl Writable for Client {
+    impl FanOutTarget for Client {
         fn try_write(&self) -> bool {
             assert_ne!(self.0, "broken");
             self.1.lock().push_str("written");

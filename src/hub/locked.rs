@@ -36,7 +36,9 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
 
 use self::turns::KeyHasher;
-use super::{Call, Filters, Front, Handlers, Scribe, Tasks, Writable, clock, statistics::Counters};
+use super::{
+    Call, FanOutTarget, Filters, Front, Handlers, Scribe, Tasks, clock, statistics::Counters,
+};
 use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
@@ -45,7 +47,7 @@ use crate::{
         NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict, WatchKey,
     },
 };
-pub(crate) use figures::Counted;
+pub(crate) use figures::CountedSocket;
 use figures::Samples;
 pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
@@ -127,7 +129,7 @@ struct Slot {
     session: SessionId,
     waker: Option<Waker>,
     /// The connection, if messages can be written to it without its task.
-    writable: Option<Weak<dyn Writable>>,
+    writable: Option<Weak<dyn FanOutTarget>>,
     ended: Option<Close>,
     connection: Connection,
     request: Option<ClientRequest>,
@@ -230,7 +232,7 @@ impl Hub {
     }
 
     /// Lets the [fan-out loop](super::fan_out) write the messages of an attachment to its connection.
-    pub(crate) fn set_writable(&self, key: AttachmentKey, connection: Weak<dyn Writable>) {
+    pub(crate) fn set_writable(&self, key: AttachmentKey, connection: Weak<dyn FanOutTarget>) {
         self.change_slot(key, |slot| slot.writable = Some(connection));
     }
 

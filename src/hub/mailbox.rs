@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{Counted, Happening, Line, Tasks, logging::quietly, message_of};
+use super::{CountedSocket, Happening, Line, Tasks, logging::quietly, message_of};
 use crate::{
     id::{Cause, Principal, PushKey, SessionId},
     message::Message,
@@ -468,7 +468,7 @@ pub(crate) struct Bare {
     /// The longest message, in bytes, that the handler receives as a whole.
     pub(crate) whole_bytes: usize,
     /// Counts the WebSocket as open until it is dropped.
-    pub(crate) counted: Counted,
+    pub(crate) counted: CountedSocket,
 }
 
 #[cfg(test)]

@@ -236,7 +236,7 @@ mod tests {
         proto::{Limits, Recipients, Verdict, wire::SnapshotPart},
         store::{
             DiskStore, Loaded,
-            faulty::{Fault, FaultyFiles},
+            faulty::{DiskFault, FaultyFiles},
             recover,
         },
     };
@@ -268,9 +268,9 @@ mod tests {
     /// Nothing is reported as stored that is not.
     #[tokio::test]
     async fn a_store_recovers_from_a_full_disk_and_from_too_many_open_files() {
-        for fault in [Fault::NoDescriptors, Fault::Full, Fault::SyncFails] {
+        for fault in [DiskFault::NoDescriptors, DiskFault::Full, DiskFault::SyncFails] {
             let files = FaultyFiles::default();
-            let is_first = fault == Fault::NoDescriptors; // Open files can still be written.
+            let is_first = fault == DiskFault::NoDescriptors; // Open files can still be written.
             if is_first {
                 files.fail_after(0, fault);
             }
@@ -304,7 +304,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_disk_stops_the_store_and_not_the_node() {
-        for fault in [Fault::Broken, Fault::Full, Fault::SyncFails] {
+        for fault in [DiskFault::Broken, DiskFault::Full, DiskFault::SyncFails] {
             let files = FaultyFiles::default();
             let hub = hub(&files);
             let first = publish(&hub);

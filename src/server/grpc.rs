@@ -6,9 +6,9 @@
 //! these sessions.
 //!
 //! ```text
-//!   Stream     Dialogue -------- Subscription --- Feed, as in every transport
-//!                         \----- Subscription --- Feed
-//!   Subscribe  SubscribeCall --- Subscription --- Feed
+//!   Stream     Dialogue -------- GrpcSubscription --- Feed, as in every transport
+//!                         \----- GrpcSubscription --- Feed
+//!   Subscribe  SubscribeCall --- GrpcSubscription --- Feed
 //!   Send       Dispatcher
 //! ```
 //!

@@ -38,7 +38,7 @@ use super::{
     signals::{Alarm, Signals},
 };
 use crate::{
-    hub::{Call, Full, WantedMark, Writable, clock},
+    hub::{Call, FanOutTarget, Full, WantedMark, clock},
     id::{PushKey, TopicName},
     message::Message,
     proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
@@ -120,7 +120,7 @@ struct SharedSocket<IO> {
     wakers: Wakers,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Writable for SharedSocket<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> FanOutTarget for SharedSocket<IO> {
     fn try_write(&self) -> bool {
         let Some(mut it) = self.socket.try_lock() else { return false };
         if it.blocked.is_some() || it.is_held || !it.socket.queue().is_empty() {

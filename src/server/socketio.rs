@@ -35,7 +35,7 @@ use tracing::Span;
 use uuid::Uuid;
 
 use self::{
-    conn::{Carrier, Conn, End},
+    conn::{Conn, ConnTransport, End},
     peers::PeerPacket,
     polling::Refused,
 };
@@ -236,7 +236,7 @@ impl Endpoint {
         }
         let sid = self.fresh_sid();
         let greeting = self.settings.greeting(&sid, true);
-        self.insert(&Conn::new(sid, Carrier::Polled, client, Arc::clone(self)));
+        self.insert(&Conn::new(sid, ConnTransport::Polled, client, Arc::clone(self)));
         Some(greeting)
     }
 
@@ -406,13 +406,17 @@ impl Endpoint {
         for conn in conns {
             let carrier = conn.state.lock().carrier;
             match carrier {
-                Carrier::Ended { since, .. } if now >= since + ENDED_FOR => self.remove(&conn),
-                Carrier::Moved { since, .. } if now >= since + MOVED_FOR => self.remove(&conn),
-                Carrier::Moved { .. } => {
+                ConnTransport::Ended { since, .. } if now >= since + ENDED_FOR => {
+                    self.remove(&conn)
+                }
+                ConnTransport::Moved { since, .. } if now >= since + MOVED_FOR => {
+                    self.remove(&conn)
+                }
+                ConnTransport::Moved { .. } => {
                     conn.state.lock().channels.retain(|it| it.feed.ended().is_none())
                 }
-                Carrier::Polled | Carrier::Probed { .. } => _ = conn.check_alive(now),
-                Carrier::Ended { .. } | Carrier::Socket => {}
+                ConnTransport::Polled | ConnTransport::Probed { .. } => _ = conn.check_alive(now),
+                ConnTransport::Ended { .. } | ConnTransport::Socket => {}
             }
         }
     }

@@ -27,9 +27,9 @@ impl Arguments {
         let attachments = ATTACHMENTS.replace(outer).unwrap_or_default();
         let json = json.map_err(|error| JsonError::Write { reason: error.to_string() })?;
         let json = match value.serialize(Count) {
-            Err(Counted::None) => "[]".to_owned(),
-            Err(Counted::Several) => json,
-            Ok(()) | Err(Counted::One) => format!("[{json}]"),
+            Err(Arity::None) => "[]".to_owned(),
+            Err(Arity::Several) => json,
+            Ok(()) | Err(Arity::One) => format!("[{json}]"),
         };
         Ok(Self(Payload { json, attachments }))
     }
@@ -157,21 +157,21 @@ struct Count;
 
 /// How many arguments a value is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Counted {
+enum Arity {
     None,
     One,
     Several,
 }
 
-impl fmt::Display for Counted {
+impl fmt::Display for Arity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-impl std::error::Error for Counted {}
+impl std::error::Error for Arity {}
 
-impl ser::Error for Counted {
+impl ser::Error for Arity {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self::One
     }
@@ -180,29 +180,29 @@ impl ser::Error for Counted {
 /// Defines the methods for values that are one argument.
 macro_rules! one {
     ($($name:ident($($kind:ty),*) -> $result:ty;)*) => {
-        $(fn $name(self, $(_: $kind),*) -> Result<$result, Counted> {
-            Err(Counted::One)
+        $(fn $name(self, $(_: $kind),*) -> Result<$result, Arity> {
+            Err(Arity::One)
         })*
     };
 }
 
 impl Serializer for Count {
     type Ok = ();
-    type Error = Counted;
-    type SerializeSeq = Impossible<(), Counted>;
-    type SerializeTuple = Impossible<(), Counted>;
-    type SerializeTupleStruct = Impossible<(), Counted>;
-    type SerializeTupleVariant = Impossible<(), Counted>;
-    type SerializeMap = Impossible<(), Counted>;
-    type SerializeStruct = Impossible<(), Counted>;
-    type SerializeStructVariant = Impossible<(), Counted>;
+    type Error = Arity;
+    type SerializeSeq = Impossible<(), Arity>;
+    type SerializeTuple = Impossible<(), Arity>;
+    type SerializeTupleStruct = Impossible<(), Arity>;
+    type SerializeTupleVariant = Impossible<(), Arity>;
+    type SerializeMap = Impossible<(), Arity>;
+    type SerializeStruct = Impossible<(), Arity>;
+    type SerializeStructVariant = Impossible<(), Arity>;
 
-    fn serialize_unit(self) -> Result<(), Counted> {
-        Err(Counted::None)
+    fn serialize_unit(self) -> Result<(), Arity> {
+        Err(Arity::None)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Self::SerializeTuple, Counted> {
-        Err(Counted::Several)
+    fn serialize_tuple(self, _: usize) -> Result<Self::SerializeTuple, Arity> {
+        Err(Arity::Several)
     }
 
     one! {
@@ -231,16 +231,16 @@ impl Serializer for Count {
         serialize_struct_variant(&'static str, u32, &'static str, usize) -> Self::SerializeStructVariant;
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, _: &T) -> Result<(), Counted> {
-        Err(Counted::One)
+    fn serialize_some<T: Serialize + ?Sized>(self, _: &T) -> Result<(), Arity> {
+        Err(Arity::One)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
         _: &'static str,
         _: &T,
-    ) -> Result<(), Counted> {
-        Err(Counted::One)
+    ) -> Result<(), Arity> {
+        Err(Arity::One)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -249,8 +249,8 @@ impl Serializer for Count {
         _: u32,
         _: &'static str,
         _: &T,
-    ) -> Result<(), Counted> {
-        Err(Counted::One)
+    ) -> Result<(), Arity> {
+        Err(Arity::One)
     }
 }
 

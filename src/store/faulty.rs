@@ -12,7 +12,7 @@ use super::directory::{Append, Files};
 
 /// A fault of the disk, which lasts once it has begun.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Fault {
+pub(crate) enum DiskFault {
     /// Every write and every sync fails.
     Broken,
     /// Half of the data is written, and then the disk is full.
@@ -36,7 +36,7 @@ struct Disk {
     stored_names: BTreeMap<String, usize>,
     changes: Vec<Change>,
     /// After how many more calls a fault begins, and which.
-    fault: Option<(u64, Fault)>,
+    fault: Option<(u64, DiskFault)>,
     /// True if syncing a file does nothing, and reports success.
     is_lying: bool,
 }
@@ -79,7 +79,7 @@ impl FaultyFiles {
 
     /// Makes a fault begin after this many calls.
     #[cfg(test)]
-    pub(crate) fn fail_after(&self, calls: u64, fault: Fault) {
+    pub(crate) fn fail_after(&self, calls: u64, fault: DiskFault) {
         self.lock().fault = Some((calls, fault));
     }
 
@@ -126,7 +126,7 @@ impl FaultyFiles {
 
 impl Disk {
     /// Returns the fault of this call, if there is one.
-    fn fault(&mut self) -> Option<Fault> {
+    fn fault(&mut self) -> Option<DiskFault> {
         match &mut self.fault {
             Some((0, fault)) => Some(*fault),
             Some((calls, _)) => {
@@ -138,7 +138,7 @@ impl Disk {
     }
 
     fn change(&mut self, change: Change) -> io::Result<()> {
-        if let Some(Fault::Broken | Fault::Full) = self.fault() {
+        if let Some(DiskFault::Broken | DiskFault::Full) = self.fault() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         change.apply(&mut self.names);
@@ -176,7 +176,7 @@ impl Files for FaultyFiles {
 
     fn create(&self, name: &str) -> io::Result<FaultyFile> {
         let mut disk = self.lock();
-        if disk.fault() == Some(Fault::NoDescriptors) {
+        if disk.fault() == Some(DiskFault::NoDescriptors) {
             return Err(Errno::MFILE.into());
         }
         disk.contents.push(Content::default());
@@ -197,7 +197,7 @@ impl Files for FaultyFiles {
 
     fn sync(&self) -> io::Result<()> {
         let mut disk = self.lock();
-        if let Some(Fault::Broken | Fault::SyncFails) = disk.fault() {
+        if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {
             return Err(io::Error::other("input/output error"));
         }
         disk.changes.clear();
@@ -210,9 +210,9 @@ impl Append for FaultyFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (written, result) = match disk.fault() {
-            Some(Fault::Broken) => (0, Err(io::Error::other("input/output error"))),
-            Some(Fault::Full) => (bytes.len() / 2, Err(io::ErrorKind::StorageFull.into())),
-            Some(Fault::NoDescriptors | Fault::SyncFails) | None => (bytes.len(), Ok(())),
+            Some(DiskFault::Broken) => (0, Err(io::Error::other("input/output error"))),
+            Some(DiskFault::Full) => (bytes.len() / 2, Err(io::ErrorKind::StorageFull.into())),
+            Some(DiskFault::NoDescriptors | DiskFault::SyncFails) | None => (bytes.len(), Ok(())),
         };
         disk.contents[self.content].bytes.extend_from_slice(&bytes[..written]);
         result
@@ -220,7 +220,7 @@ impl Append for FaultyFile {
 
     fn sync(&mut self) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        if let Some(Fault::Broken | Fault::SyncFails) = disk.fault() {
+        if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {
             return Err(io::Error::other("input/output error"));
         }
         if !disk.is_lying {

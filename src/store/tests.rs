@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Cut, DiskStore, Loaded, Recovered, Store,
-    faulty::{Fault, FaultyFiles},
+    faulty::{DiskFault, FaultyFiles},
     recover,
 };
 use crate::{
@@ -248,7 +248,7 @@ fn stored_messages_survive_every_failure() {
         let mut dice = Dice(seed);
         let mut from = 0;
         for life in 0..5 {
-            let faults = [Fault::Broken, Fault::Full, Fault::SyncFails];
+            let faults = [DiskFault::Broken, DiskFault::Full, DiskFault::SyncFails];
             match dice.below(4) {
                 3 => {}
                 fault => files.fail_after(dice.below(60) as u64, faults[fault]),
@@ -275,7 +275,12 @@ fn stored_messages_survive_every_restart_of_the_store() {
         let mut store = DiskStore::new(files.clone(), NODE).unwrap();
         let (mut handed, mut stored, mut has_failed) = (0, 0, false);
         for _ in 0..6 {
-            let faults = [Fault::Broken, Fault::Full, Fault::NoDescriptors, Fault::SyncFails];
+            let faults = [
+                DiskFault::Broken,
+                DiskFault::Full,
+                DiskFault::NoDescriptors,
+                DiskFault::SyncFails,
+            ];
             match dice.below(6) {
                 fault @ 0..4 => files.fail_after(dice.below(20) as u64, faults[fault]),
                 _ => files.mend(),

@@ -19,7 +19,7 @@ use crate::message::Message;
 /// A dialect of the protocol.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Dialect {
+pub(super) enum RoomsDialect {
     /// That of `AtmosphereRooms`, in which members are objects.
     Members,
     /// That of Atmosphere's servers, in which members are ids.
@@ -33,7 +33,7 @@ pub(super) struct Member {
     /// What the client says about itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) info: Option<Value>,
-    pub(super) dialect: Dialect,
+    pub(super) dialect: RoomsDialect,
 }
 
 /// A frame from a client.
@@ -111,9 +111,11 @@ impl ClientFrame {
             "join" => {
                 let member = match (frame.member, frame.member_id) {
                     (Some(MemberFields { id, info }), _) => {
-                        Member { id, info, dialect: Dialect::Members }
+                        Member { id, info, dialect: RoomsDialect::Members }
                     }
-                    (None, Some(id)) => Member { id, info: frame.metadata, dialect: Dialect::Ids },
+                    (None, Some(id)) => {
+                        Member { id, info: frame.metadata, dialect: RoomsDialect::Ids }
+                    }
                     (None, None) => return Err(InvalidFrame::Member),
                 };
                 return Ok(Self::Join { room, member, since: frame.since_id });
@@ -131,7 +133,7 @@ impl ClientFrame {
     }
 }
 
-impl Dialect {
+impl RoomsDialect {
     pub(super) const ALL: [Self; 2] = [Self::Members, Self::Ids];
 
     /// Returns the name of the dialect in names of topics.
@@ -208,9 +210,9 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let text = r#"{"type":"join","room":"a","member":{"id":"ana","info":{"x":1}}}"#;
-        assert_eq!(joined(text), ("a".into(), "ana".into(), Dialect::Members, None));
+        assert_eq!(joined(text), ("a".into(), "ana".into(), RoomsDialect::Members, None));
         let text = r#"{"type":"join","room":"a","memberId":"bob","sinceId":7}"#;
-        assert_eq!(joined(text), ("a".into(), "bob".into(), Dialect::Ids, Some(7)));
+        assert_eq!(joined(text), ("a".into(), "bob".into(), RoomsDialect::Ids, Some(7)));
         for (text, what_helps) in [
             ("hello", "`type` and `room`"),
             (r#"{"type":"join","room":"a"}"#, "memberId"),
@@ -224,8 +226,8 @@ mod tests {
 
     #[test]
     fn a_message_has_its_number_in_both_dialects() {
-        let member = Member { id: "ana".into(), info: None, dialect: Dialect::Ids };
-        for dialect in Dialect::ALL {
+        let member = Member { id: "ana".into(), info: None, dialect: RoomsDialect::Ids };
+        for dialect in RoomsDialect::ALL {
             let encode = |number| {
                 let frame = ServerFrame::Message(&member, &Value::Null, number);
                 Message::text(dialect.encode("lobby", &frame))

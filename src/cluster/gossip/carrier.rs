@@ -21,9 +21,9 @@ use super::precheck::EMPTY_ACK;
 pub(super) type Incoming = (SocketAddr, ChitchatMessage);
 
 /// A transport that is opened once.
-pub(super) struct Carrier(Mutex<Option<Channels>>);
+pub(super) struct GossipTransport(Mutex<Option<Channels>>);
 
-impl Carrier {
+impl GossipTransport {
     /// Returns a carrier that delivers what comes from `incoming`, and sends to `outgoing`.
     pub(super) fn new(
         incoming: mpsc::Receiver<Incoming>,
@@ -35,7 +35,7 @@ impl Carrier {
 }
 
 #[async_trait]
-impl Transport for Carrier {
+impl Transport for GossipTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let channels = self.0.lock().take().expect("chitchat opens its transport once");
         Ok(Box::new(channels))
@@ -121,7 +121,7 @@ mod tests {
     async fn a_full_channel_never_makes_chitchat_wait() {
         let (_sender, incoming) = mpsc::channel(1);
         let (outgoing, mut sent) = mpsc::channel(1);
-        let carrier = Carrier::new(incoming, outgoing, Arc::default());
+        let carrier = GossipTransport::new(incoming, outgoing, Arc::default());
         let mut socket = carrier.open(addr(1)).await.unwrap();
         for to in 1..=3 {
             socket.send(addr(to), ChitchatMessage::BadCluster).await.unwrap();

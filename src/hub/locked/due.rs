@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, State, farewell, questions};
 use crate::{
-    hub::{Call, Writable, fan_out},
+    hub::{Call, FanOutTarget, fan_out},
     id::NodeId,
     proto::{Detachment, Event, Lane, NodeEvent, Posted, Session, Verdict},
 };
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Due {
     wakers: Vec<Waker>,
-    writables: Vec<Weak<dyn Writable>>,
+    writables: Vec<Weak<dyn FanOutTarget>>,
     /// Calls to the handlers of sessions, for events that no client's connection brings.
     calls: Vec<(Session, Call)>,
     lanes: BTreeSet<(Lane, Option<NodeId>)>,

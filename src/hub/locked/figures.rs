@@ -135,16 +135,16 @@ impl Hub {
 
 /// A guard that counts a bare WebSocket as open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Arc<Hub>);
+pub(crate) struct CountedSocket(Arc<Hub>);
 
-impl Counted {
+impl CountedSocket {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         hub.counters.opened(None);
         Self(hub)
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountedSocket {
     fn drop(&mut self) {
         self.0.counters.ended(None);
     }

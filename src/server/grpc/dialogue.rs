@@ -24,7 +24,7 @@ use tracing::debug;
 use super::{
     dispatcher::{self, Caller, Dispatcher},
     message::{AtmosphereMessage, MessageType},
-    subscription::{AskedHistory, Subscription},
+    subscription::{AskedHistory, GrpcSubscription},
 };
 use crate::hub::{Call, Full};
 
@@ -37,7 +37,7 @@ pub(super) struct Dialogue {
     dispatcher: Arc<Dispatcher>,
     caller: Caller,
     incoming: Streaming<AtmosphereMessage>,
-    subscriptions: BTreeMap<String, Subscription>,
+    subscriptions: BTreeMap<String, GrpcSubscription>,
     /// The client's last request, while it is being carried out. The client is not read from
     /// meanwhile.
     work: Option<Work>,
@@ -50,7 +50,7 @@ type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
 
 /// The result of a request that took time.
 enum Done {
-    Subscribed(Box<Subscription>, AskedHistory),
+    Subscribed(Box<GrpcSubscription>, AskedHistory),
     Delivered,
     Refused(String, Status),
 }

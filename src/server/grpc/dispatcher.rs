@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use super::{
     message::{AtmosphereMessage, MessageType},
-    subscription::Subscription,
+    subscription::GrpcSubscription,
 };
 use crate::{
     connection::ClientRequest,
@@ -28,7 +28,7 @@ impl Dispatcher {
     /// that it sent to its last node may still be on their way.
     pub(super) fn is_taking_over<'a>(
         &self,
-        mut subscriptions: impl Iterator<Item = &'a Subscription>,
+        mut subscriptions: impl Iterator<Item = &'a GrpcSubscription>,
     ) -> bool {
         self.hub.with(|core, _| subscriptions.any(|it| core.is_taking_over(it.feed.session())))
     }
@@ -48,7 +48,7 @@ impl Dispatcher {
         &self,
         message: &AtmosphereMessage,
         Caller { holder, request }: Caller,
-    ) -> Result<Subscription, Status> {
+    ) -> Result<GrpcSubscription, Status> {
         if let Some(close) = self.hub.turned_away() {
             return Err(status_of(&close)); // The session stays on its node, or begins on another.
         }
@@ -68,7 +68,7 @@ impl Dispatcher {
         let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &topic).await;
         match feed.ended() {
             Some(close) => Err(status_of(&close)),
-            None => Ok(Subscription::new(feed, topic)),
+            None => Ok(GrpcSubscription::new(feed, topic)),
         }
     }
 

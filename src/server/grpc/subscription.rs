@@ -32,7 +32,7 @@ use crate::{
 
 /// A topic that a client reads. Its session is detached when this is dropped.
 #[derive(Debug)]
-pub(super) struct Subscription {
+pub(super) struct GrpcSubscription {
     pub(super) feed: Feed,
     pub(super) topic: TopicName,
     mark: TimedMark,
@@ -44,7 +44,7 @@ pub(super) struct Subscription {
 /// The older messages that a client asks for: at most so many, and before this position.
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
-impl Subscription {
+impl GrpcSubscription {
     pub(super) fn new(feed: Feed, topic: TopicName) -> Self {
         debug!(resumed = feed.attached().resumed, "subscribed");
         let alarm = Alarm::new(clock::now() + TimedMark::SOUND_FOR);
@@ -140,12 +140,12 @@ fn delivery(entry: &Entry, subscribed: &str) -> Bytes {
 /// The response stream of a `Subscribe` call: a confirmation, then the messages of one topic.
 pub(super) struct SubscribeCall {
     /// `None` once the session is over.
-    subscription: Option<Subscription>,
+    subscription: Option<GrpcSubscription>,
     out: VecDeque<Bytes>,
 }
 
 impl SubscribeCall {
-    pub(super) fn new(subscription: Subscription, asked: AskedHistory) -> Self {
+    pub(super) fn new(subscription: GrpcSubscription, asked: AskedHistory) -> Self {
         let out = VecDeque::from(subscription.ack(asked));
         Self { subscription: Some(subscription), out }
     }

@@ -62,7 +62,7 @@ pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The changing part of a connection.
 pub(super) struct State {
-    pub(super) carrier: Carrier,
+    pub(super) carrier: ConnTransport,
     pub(super) channels: Vec<Channel>,
     /// Packets of Engine.IO that are to be written.
     pub(super) out: VecDeque<EnginePacket>,
@@ -86,7 +86,7 @@ pub(super) struct State {
 
 /// How a connection reaches its client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Carrier {
+pub(super) enum ConnTransport {
     /// By polls.
     Polled,
     /// By polls, while a WebSocket tries to take over. At `noop_at`, a waiting poll is answered.
@@ -146,7 +146,7 @@ impl Conn {
 
     pub(super) fn new(
         sid: String,
-        carrier: Carrier,
+        carrier: ConnTransport,
         (holder, request): (Holder, ClientRequest),
         endpoint: Arc<Endpoint>,
     ) -> Arc<Self> {
@@ -274,7 +274,7 @@ impl Conn {
     /// is not connected to the namespace.
     pub(super) fn push(&self, namespace: &str, direct: DirectPacket) -> bool {
         let mut state = self.state.lock();
-        if let Carrier::Moved { to, .. } = state.carrier {
+        if let ConnTransport::Moved { to, .. } = state.carrier {
             drop(state);
             let sid = self.sid.clone();
             let namespace = namespace.to_owned();
@@ -362,11 +362,11 @@ impl Conn {
     /// Ends the connection. `last` answers the poll that waits, or the next one.
     pub(super) fn end(&self, why: End, last: Option<&'static str>) {
         let mut state = self.state.lock();
-        if matches!(state.carrier, Carrier::Ended { .. } | Carrier::Moved { .. }) {
+        if matches!(state.carrier, ConnTransport::Ended { .. } | ConnTransport::Moved { .. }) {
             return;
         }
         debug!(?why, "connection of Socket.IO ended");
-        state.carrier = Carrier::Ended { last, since: clock::now() };
+        state.carrier = ConnTransport::Ended { last, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
         state.is_parked = false;
         state.asked.clear();
@@ -414,10 +414,10 @@ impl State {
         if self.connect_by.is_some_and(|due| due <= now) {
             return false;
         }
-        if let Carrier::Probed { until, .. } = self.carrier
+        if let ConnTransport::Probed { until, .. } = self.carrier
             && until <= now
         {
-            self.carrier = Carrier::Polled;
+            self.carrier = ConnTransport::Polled;
         }
         while self.heartbeat.due <= now {
             if self.heartbeat.is_waiting {
@@ -438,7 +438,7 @@ impl State {
     pub(super) fn due(&self) -> Instant {
         let due = self.connect_by.map_or(self.heartbeat.due, |due| due.min(self.heartbeat.due));
         match self.carrier {
-            Carrier::Probed { noop_at, .. } if self.is_parked => due.min(noop_at),
+            ConnTransport::Probed { noop_at, .. } if self.is_parked => due.min(noop_at),
             _ => due,
         }
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     channel::Channel,
-    conn::{Carrier, Conn, End},
+    conn::{Conn, ConnTransport, End},
     packet,
 };
 use crate::{
@@ -164,7 +164,8 @@ impl Conn {
     pub(super) fn add(self: &Arc<Self>, channel: Channel) {
         self.endpoint.register(channel.feed.session(), self);
         let mut state = self.state.lock();
-        let is_over = matches!(state.carrier, Carrier::Ended { .. } | Carrier::Moved { .. });
+        let is_over =
+            matches!(state.carrier, ConnTransport::Ended { .. } | ConnTransport::Moved { .. });
         if !is_over {
             return state.insert(channel);
         }
@@ -232,7 +233,7 @@ impl Conn {
     ) -> Feed {
         let endpoint = &self.endpoint;
         let transport = match self.state.lock().carrier {
-            Carrier::Socket => Transport::SocketIoWebSocket,
+            ConnTransport::Socket => Transport::SocketIoWebSocket,
             _ => Transport::SocketIoPolling,
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{
     Endpoint,
     channel::DirectPacket,
-    conn::{Carrier, Conn, End},
+    conn::{Conn, ConnTransport, End},
     packet::EnginePacket,
     polling::{PollId, Refused},
 };
@@ -297,7 +297,7 @@ impl Endpoint {
     /// Hands a connection over to the node that its client's WebSocket has reached.
     async fn hand_over(&self, request: &ConnRequest, to: NodeId) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
-        let moved = Carrier::Moved { to, since: clock::now() };
+        let moved = ConnTransport::Moved { to, since: clock::now() };
         match tokio::time::timeout(POST_PATIENCE, conn.upgrade(moved)).await {
             Err(_) => PeerAnswer::Busy,
             Ok(Err(Refused)) => PeerAnswer::Refused,

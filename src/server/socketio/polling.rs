@@ -10,7 +10,7 @@ use std::{
 use socketioxide_core::parser::ParserState;
 
 use super::{
-    conn::{Carrier, Conn, End, State},
+    conn::{Conn, ConnTransport, End, State},
     packet::{self, Sink as _},
 };
 use crate::{
@@ -127,12 +127,12 @@ impl Conn {
             return Err(Refused);
         }
         match &mut state.carrier {
-            Carrier::Polled => {}
-            Carrier::Probed { noop_at, .. } => *noop_at = now + PROBED_PATIENCE,
-            Carrier::Ended { last, .. } => {
+            ConnTransport::Polled => {}
+            ConnTransport::Probed { noop_at, .. } => *noop_at = now + PROBED_PATIENCE,
+            ConnTransport::Ended { last, .. } => {
                 return last.take().map(|last| Some(last.to_owned())).ok_or(Refused);
             }
-            Carrier::Socket | Carrier::Moved { .. } => return Err(Refused),
+            ConnTransport::Socket | ConnTransport::Moved { .. } => return Err(Refused),
         }
         state.is_parked = true;
         let marks = std::mem::take(&mut state.marks);
@@ -202,7 +202,7 @@ impl Conn {
     }
 
     fn is_polling(&self) -> bool {
-        matches!(self.state.lock().carrier, Carrier::Polled | Carrier::Probed { .. })
+        matches!(self.state.lock().carrier, ConnTransport::Polled | ConnTransport::Probed { .. })
     }
 
     /// Begins to upgrade: a WebSocket of the client has reached a node. Polls are answered soon from now on.
@@ -212,9 +212,9 @@ impl Conn {
     /// [`Refused`]: the connection is over, or another WebSocket upgrades it or has done so.
     pub(super) fn probe(&self) -> Result<(), Refused> {
         let mut state = self.state.lock();
-        let Carrier::Polled = state.carrier else { return Err(Refused) };
+        let ConnTransport::Polled = state.carrier else { return Err(Refused) };
         let now = clock::now();
-        state.carrier = Carrier::Probed { noop_at: now, until: now + UPGRADE_PATIENCE };
+        state.carrier = ConnTransport::Probed { noop_at: now, until: now + UPGRADE_PATIENCE };
         state.wake();
         Ok(())
     }
@@ -222,8 +222,8 @@ impl Conn {
     /// Goes on with polls, because the WebSocket is gone.
     pub(super) fn forget_probe(&self) {
         let mut state = self.state.lock();
-        if let Carrier::Probed { .. } = state.carrier {
-            state.carrier = Carrier::Polled;
+        if let ConnTransport::Probed { .. } = state.carrier {
+            state.carrier = ConnTransport::Polled;
         }
     }
 
@@ -232,10 +232,10 @@ impl Conn {
     /// # Errors
     ///
     /// [`Refused`]: the connection is not being upgraded.
-    pub(super) async fn upgrade(&self, carrier: Carrier) -> Result<(), Refused> {
+    pub(super) async fn upgrade(&self, carrier: ConnTransport) -> Result<(), Refused> {
         let _posted = self.parser.lock().await; // What was posted comes before what the WebSocket carries.
         let mut state = self.state.lock();
-        if !matches!(state.carrier, Carrier::Probed { .. }) {
+        if !matches!(state.carrier, ConnTransport::Probed { .. }) {
             return Err(Refused);
         }
         state.carrier = carrier;
@@ -244,7 +244,7 @@ impl Conn {
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
             match carrier {
-                Carrier::Socket => channel.set_upgraded(&self.holder),
+                ConnTransport::Socket => channel.set_upgraded(&self.holder),
                 _ => channel.set_away(true),
             }
         }
@@ -268,13 +268,13 @@ impl State {
     /// Returns the answer to a poll, once there is one.
     fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
         let is_noop_due = match &mut self.carrier {
-            Carrier::Ended { last, .. } => {
+            ConnTransport::Ended { last, .. } => {
                 let last = last.take().map(str::to_owned);
                 let answer = if packets.is_empty() { last } else { Some(packets) };
                 return Poll::Ready(answer.ok_or(Refused));
             }
-            Carrier::Probed { noop_at, .. } => *noop_at <= now,
-            Carrier::Socket | Carrier::Moved { .. } if packets.is_empty() => {
+            ConnTransport::Probed { noop_at, .. } => *noop_at <= now,
+            ConnTransport::Socket | ConnTransport::Moved { .. } if packets.is_empty() => {
                 return Poll::Ready(Err(Refused));
             }
             _ => false,

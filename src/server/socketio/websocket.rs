@@ -19,7 +19,7 @@ use tracing::{Span, debug};
 use super::{
     Endpoint,
     channel::Channel,
-    conn::{Carrier, Conn, End, Work},
+    conn::{Conn, ConnTransport, End, Work},
     packet::{self, EnginePacket, Sink},
     peers::{ConnRequest, Handover, MovedChannel, PeerAnswer, PeerQuestion},
     polling::{Refused, UPGRADE_PATIENCE},
@@ -99,7 +99,7 @@ impl Endpoint {
     ) -> Arc<Conn> {
         let sid = self.fresh_sid();
         socket.text(&[&self.settings.greeting(&sid, false)]);
-        Conn::new(sid, Carrier::Socket, client, Arc::clone(self))
+        Conn::new(sid, ConnTransport::Socket, client, Arc::clone(self))
     }
 
     /// Waits until the client has upgraded its connection, and returns it.
@@ -110,7 +110,8 @@ impl Endpoint {
         client: (Holder, ClientRequest),
     ) -> Option<Arc<Conn>> {
         let owner = self.remote_owner(request);
-        if owner.is_none() && self.find(request).ok()?.state.lock().carrier != Carrier::Polled {
+        if owner.is_none() && self.find(request).ok()?.state.lock().carrier != ConnTransport::Polled
+        {
             return None; // Another WebSocket upgrades the connection, or has done so.
         }
         let probed = async {
@@ -131,7 +132,7 @@ impl Endpoint {
             match owner {
                 None => {
                     let conn = self.find(request)?;
-                    conn.upgrade(Carrier::Socket).await?;
+                    conn.upgrade(ConnTransport::Socket).await?;
                     Ok(conn)
                 }
                 Some(owner) => self.take_over(owner, request, client).await,
@@ -164,7 +165,7 @@ impl Endpoint {
             return Err(Refused);
         };
         self.wait_until(|core| core.replica().applied().get(owner) >= next).await;
-        let conn = Conn::new(request.sid.clone(), Carrier::Socket, client, Arc::clone(self));
+        let conn = Conn::new(request.sid.clone(), ConnTransport::Socket, client, Arc::clone(self));
 
         out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
         for MovedChannel { namespace, session, offset, greeting, asides, retried } in channels {
