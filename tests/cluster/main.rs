@@ -13,6 +13,7 @@ mod bridges;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;
 mod failover;
+mod growth;
 mod license;
 mod members;
 #[cfg(target_os = "linux")]
