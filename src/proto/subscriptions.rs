@@ -296,9 +296,9 @@ impl Subscription {
         }
         let is_over = reader.cursor >= reader.end || topic.log.read(reader.cursor).is_none();
         if is_over {
-            drop(self.cursors.insert(key, reader.cursor.max(reader.end)))
+            self.cursors.insert(key, reader.cursor.max(reader.end));
         } else {
-            drop(self.round.insert(key, reader))
+            self.round.insert(key, reader);
         }
     }
 
