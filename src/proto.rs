@@ -33,7 +33,7 @@ mod attributes;
 mod audience;
 mod closure;
 mod core;
-#[cfg(feature = "sim")]
+#[cfg(any(feature = "client", feature = "sim"))]
 pub mod dice;
 mod durability;
 mod entry;

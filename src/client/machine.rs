@@ -25,7 +25,7 @@ use std::{
 };
 
 use super::{
-    backoff::{Backoff, Dice},
+    backoff::Backoff,
     inbox::{ConnectionNumber, Event, Inbox, Mark, Received},
     outbox::{Acknowledgement, Outbox, Ticket},
     questions::Questions,
@@ -35,7 +35,7 @@ use crate::{
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
     postman::{FromClient, FromNode},
-    proto::{Close, CloseCode, Position},
+    proto::{Close, CloseCode, Position, dice::Dice},
 };
 
 /// The client's side of a session.

@@ -16,8 +16,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{backoff::Dice, handle::PushError};
-use crate::{id::PushKey, message::Message, postman::FromClient, proto::Level};
+use super::handle::PushError;
+use crate::{
+    id::PushKey,
+    message::Message,
+    postman::FromClient,
+    proto::{Level, dice::Dice},
+};
 
 /// A number that names a push within this client, and never changes.
 pub(super) type Ticket = u64;

@@ -12,15 +12,12 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-use super::{
-    backoff::Dice,
-    handle::{Client, ClientBuilder, Pusher},
-};
+use super::handle::{Client, ClientBuilder, Pusher};
 use crate::{
     id::PushKey,
     message::{AnswerError, Message},
     postman::FromClient,
-    proto::wire::MAX_MESSAGE_BYTES,
+    proto::{dice::Dice, wire::MAX_MESSAGE_BYTES},
 };
 
 /// The result of a question of the client: what the handler has answered, if anything.

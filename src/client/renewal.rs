@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::backoff::Dice;
+use crate::proto::dice::Dice;
 
 /// How much later a credential must expire than the one that it replaces.
 const LATER: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Seeded random numbers for simulations.
+//! Seeded random numbers, for simulations and for the client.
 
 use std::{ops::Range, time::Duration};
 
@@ -34,6 +34,13 @@ impl Dice {
     /// Returns a duration from a range of milliseconds, which must not be empty.
     pub fn millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_micros(self.between(range.start * 1_000, range.end * 1_000))
+    }
+
+    /// Returns at least half of `duration`, and less than all of it.
+    pub fn shorten(&mut self, duration: Duration) -> Duration {
+        let half = duration / 2;
+        let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
+        half + Duration::from_nanos(self.roll() % nanos)
     }
 
     /// Returns true in this many of a thousand cases.
