@@ -6,12 +6,9 @@
 //! Only messages that a push caused may be published twice, under two ids, if a node was wrongly
 //! taken for dead. Both then have the same cause.
 
-use std::{
-    borrow::Borrow,
-    collections::{BTreeMap, HashMap},
-    hash::Hash,
-    num::NonZeroUsize,
-};
+use std::{hash::Hash, num::NonZeroUsize};
+
+use lru::LruCache;
 
 use crate::id::{MessageId, NodeId, Seq, TopicName};
 
@@ -19,8 +16,8 @@ use crate::id::{MessageId, NodeId, Seq, TopicName};
 #[derive(Debug)]
 pub(super) struct Seen {
     /// The progress of each topic and origin.
-    progress: LruMap<(TopicName, NodeId), Progress>,
-    causes: LruMap<String, ()>,
+    progress: LruCache<(TopicName, NodeId), Progress>,
+    causes: LruCache<String, ()>,
 }
 
 /// How far the client has received the messages that one node has published to one topic.
@@ -34,7 +31,7 @@ struct Progress {
 
 impl Default for Seen {
     fn default() -> Self {
-        Self { progress: LruMap::new(Self::ORIGINS), causes: LruMap::new(Self::CAUSES) }
+        Self { progress: lru_map(Self::ORIGINS), causes: lru_map(Self::CAUSES) }
     }
 }
 
@@ -68,7 +65,9 @@ impl Seen {
             Some(Progress { live: Some(live), .. }) if *live <= id.seq => return false,
             Some(Progress { live: Some(_), .. }) => {}
             Some(progress) => progress.next = progress.next.max(id.seq.next()),
-            None => self.progress.insert(origin, Progress { live: None, next: id.seq.next() }),
+            None => {
+                self.progress.put(origin, Progress { live: None, next: id.seq.next() });
+            }
         }
         if let Some(cause) = cause {
             self.is_first_of(cause); // So that a second copy is not new.
@@ -78,7 +77,7 @@ impl Seen {
 
     /// Handles a new session, which begins to read at another place.
     pub(super) fn handle_new_session(&mut self) {
-        self.progress.values_mut().for_each(|progress| progress.live = None);
+        self.progress.iter_mut().for_each(|(_, progress)| progress.live = None);
     }
 
     fn is_next(&mut self, topic: &TopicName, id: MessageId) -> bool {
@@ -90,68 +89,23 @@ impl Seen {
                 progress.next = id.seq.next();
             }
             None => {
-                self.progress.insert(origin, Progress { live: Some(id.seq), next: id.seq.next() })
+                self.progress.put(origin, Progress { live: Some(id.seq), next: id.seq.next() });
             }
         }
         true
     }
 
     fn is_first_of(&mut self, cause: String) -> bool {
-        if self.causes.get_mut(&cause).is_some() {
-            return false;
-        }
-        self.causes.insert(cause, ());
-        true
+        self.causes.put(cause, ()).is_none()
     }
 }
 
-/// A map with a limit. At the limit, the entry that was unused for longest is removed.
-#[derive(Debug)]
-pub(super) struct LruMap<K, V> {
-    limit: NonZeroUsize,
-    /// Values, with when they were used last.
-    values: HashMap<K, (u64, V)>,
-    /// The keys by when they were used last: as many as there are values.
-    used: BTreeMap<u64, K>,
-    /// How often anything has been used.
-    uses: u64,
-}
-
-impl<K: Clone + Eq + Hash, V> LruMap<K, V> {
-    pub(super) fn new(limit: NonZeroUsize) -> Self {
-        Self { limit, values: HashMap::new(), used: BTreeMap::new(), uses: 0 }
-    }
-
-    /// Returns the value of `key`, and marks it as used.
-    pub(super) fn get_mut<Q>(&mut self, key: &Q) -> Option<&mut V>
-    where
-        K: Borrow<Q>,
-        Q: Eq + Hash + ?Sized,
-    {
-        let (used, value) = self.values.get_mut(key)?;
-        let key = self.used.remove(used).expect("each value has an entry in `used`");
-        self.uses += 1;
-        *used = self.uses;
-        self.used.insert(self.uses, key);
-        Some(value)
-    }
-
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.values.values_mut().map(|(_, value)| value)
-    }
-
-    /// Inserts a value for `key`, which has none yet.
-    pub(super) fn insert(&mut self, key: K, value: V) {
-        if self.values.len() == self.limit.get()
-            && let Some((_, oldest)) = self.used.pop_first()
-        {
-            self.values.remove(&oldest);
-        }
-        self.uses += 1;
-        self.used.insert(self.uses, key.clone());
-        self.values.insert(key, (self.uses, value));
-        debug_assert_eq!(self.values.len(), self.used.len());
-    }
+/// Returns a map that removes the least recently used entry at `limit`. Unlike [`LruCache::new`], it does not
+/// allocate room for all entries at once.
+fn lru_map<K: Eq + Hash, V>(limit: NonZeroUsize) -> LruCache<K, V> {
+    let mut map = LruCache::unbounded();
+    map.resize(limit);
+    map
 }
 
 #[cfg(test)]
@@ -207,11 +161,11 @@ mod tests {
 
     #[test]
     fn the_entry_that_was_unused_for_longest_is_removed() {
-        let mut recent = LruMap::new(NonZeroUsize::new(2).unwrap());
-        recent.insert("a", 1);
-        recent.insert("b", 2);
+        let mut recent = lru_map(NonZeroUsize::new(2).unwrap());
+        recent.put("a", 1);
+        recent.put("b", 2);
         assert_eq!(recent.get_mut("a"), Some(&mut 1));
-        recent.insert("c", 3);
+        recent.put("c", 3);
         assert_eq!(recent.get_mut("b"), None);
         assert_eq!(recent.get_mut("a"), Some(&mut 1));
         assert_eq!(recent.get_mut("c"), Some(&mut 3));
