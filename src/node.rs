@@ -157,7 +157,7 @@ impl Node {
 
     /// Returns a handle to the cluster, the same that [handlers](crate::Handler) have.
     pub fn cluster(&self) -> ClusterHandle {
-        ClusterHandle::new(self.inner.routes.directory(), Arc::clone(&self.inner.hub))
+        ClusterHandle::new(self.inner.routes.directory())
     }
 
     /// Returns the topic called `name`.

@@ -119,14 +119,14 @@ impl Topic {
 impl ClusterHandle {
     /// Returns who is connected to any node of the cluster, whatever their topics are.
     pub fn presence(&self) -> Presence {
-        Presence::new(self.hub.presence(None))
+        Presence::new(self.directory.hub.presence(None))
     }
 
     /// Watches some people, such as the buddies of a user: reports when each comes online, on any node and
     /// in any topic, and when each goes offline. The cost depends on how often these people come and go, and
     /// not on how many others there are.
     pub fn watch_people(&self, people: impl IntoIterator<Item = Principal>) -> OnlineChanges {
-        let watching = self.hub.watch_people(None, people.into_iter().collect());
+        let watching = self.directory.hub.watch_people(None, people.into_iter().collect());
         let changes = stream::unfold(watching, async |mut watching| {
             watching.next().await.map(|change| (change, watching))
         });

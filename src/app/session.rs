@@ -70,7 +70,7 @@ impl Session {
 
     /// Returns a handle to the cluster, with its nodes, and its other topics and sessions.
     pub fn cluster(&self) -> ClusterHandle {
-        ClusterHandle::new(Arc::clone(&self.inner.directory), Arc::clone(self.hub()))
+        ClusterHandle::new(Arc::clone(&self.inner.directory))
     }
 
     /// Returns the topic of the session's [path](Self::path). The session joins it unless its handler
@@ -304,18 +304,17 @@ impl fmt::Debug for Session {
 /// Handlers that use this handle can be simulated, because [`sim`](crate::sim) provides the same one.
 #[derive(Clone)]
 pub struct ClusterHandle {
-    directory: Arc<Directory>,
-    pub(super) hub: Arc<Hub>,
+    pub(super) directory: Arc<Directory>,
 }
 
 impl ClusterHandle {
-    pub(crate) fn new(directory: Arc<Directory>, hub: Arc<Hub>) -> Self {
-        Self { directory, hub }
+    pub(crate) fn new(directory: Arc<Directory>) -> Self {
+        Self { directory }
     }
 
     /// Returns the id of the node that runs the handler.
     pub fn node(&self) -> NodeId {
-        self.hub.id()
+        self.directory.hub.id()
     }
 
     /// Returns the nodes of the cluster, now and after each change.
@@ -334,7 +333,7 @@ impl ClusterHandle {
     ///
     /// [`InvalidTopicName`] says what is wrong with the name.
     pub fn topic(&self, name: &str) -> Result<Topic, InvalidTopicName> {
-        Ok(Topic::new(TopicName::parse(name)?, Arc::clone(&self.hub)))
+        Ok(Topic::new(TopicName::parse(name)?, Arc::clone(&self.directory.hub)))
     }
 
     /// Returns all topics whose names match `pattern`, in which `*` stands for any text, including slashes,
@@ -344,12 +343,14 @@ impl ClusterHandle {
     ///
     /// [`InvalidPattern`] says what is wrong with the pattern.
     pub fn topics(&self, pattern: &str) -> Result<Topics, InvalidPattern> {
-        Ok(Topics::new(pattern.parse()?, Arc::clone(&self.hub)))
+        Ok(Topics::new(pattern.parse()?, Arc::clone(&self.directory.hub)))
     }
 }
 
 impl fmt::Debug for ClusterHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterHandle").field("node", &self.hub.id()).finish_non_exhaustive()
+        f.debug_struct("ClusterHandle")
+            .field("node", &self.directory.hub.id())
+            .finish_non_exhaustive()
     }
 }

@@ -115,7 +115,7 @@ impl Cluster {
     /// If the node has crashed.
     pub fn handle(&self, node: usize) -> ClusterHandle {
         let machine = self.network.machine(node).expect("the node runs");
-        ClusterHandle::new(machine.routes.directory(), Arc::clone(&machine.hub))
+        ClusterHandle::new(machine.routes.directory())
     }
 
     /// Runs the cluster until a future is ready, such as publishing to a [topic](Self::topic).
