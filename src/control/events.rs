@@ -24,9 +24,7 @@ use crate::{
     node::{Node, now_ms},
     proto::{Close, CloseCode, Limits, LogLimits, MemberEvent, NodeEvent},
     report::{AuditEntry, EventReport, detachment_name, end_of},
-    server::{
-        Admission, Bodies, Hosts, Reception, Room, Server, Subprotocols, service::NodeService,
-    },
+    server::{Admission, Hosts, Reception, Server, service::NodeService},
 };
 
 /// The path of the event stream.
@@ -94,17 +92,8 @@ impl Events {
         let routes = Routes::new(table, Arc::clone(&hub), clients, members, span.clone());
         let swept = Arc::clone(&hub);
         tasks.spawn(span, async move { swept.sweep().await });
-        let admission = Admission {
-            origins: Vec::new(),
-            hosts,
-            subprotocols: Subprotocols::default(),
-            gone_give_way: true,
-            scripts: false,
-            bodies: Bodies::new(0),
-            parking: Room::new(MAX_FOLLOWERS),
-            #[cfg(feature = "socketio")]
-            socket_io: crate::server::socketio::Mount::default(),
-        };
+        let admission =
+            Admission { hosts, gone_give_way: true, ..Admission::new(0, MAX_FOLLOWERS) };
         let reception = Reception { authenticate: None, cookies: None, gives_cookies: false };
         let server = Server::new(
             Arc::clone(&hub),

@@ -34,10 +34,7 @@ use crate::{
     hub::{Front, Hub, Named, Tasks, clock, logging},
     license::{License, PublicKey},
     proto::{self, Durability, FlightLimits, SlowConsumers},
-    server::{
-        Admission, Authenticate, Bodies, Cookies, Hosts, Reception, Room, Server, Slots,
-        Subprotocols,
-    },
+    server::{Admission, Authenticate, Cookies, Reception, Server, Slots},
 };
 
 /// The longest name of a cluster, in bytes.
@@ -68,17 +65,7 @@ impl Builder {
         let mesh = MeshConfig::new(cluster);
         let routes = Table::default();
         let limits = Limits::default();
-        let admission = Admission {
-            origins: Vec::new(),
-            hosts: Hosts::default(),
-            subprotocols: Subprotocols::default(),
-            gone_give_way: false,
-            scripts: false,
-            bodies: Bodies::new(limits.posted_bytes),
-            parking: Room::new(limits.parked_polls),
-            #[cfg(feature = "socketio")]
-            socket_io: crate::server::socketio::Mount::default(),
-        };
+        let admission = Admission::new(limits.posted_bytes, limits.parked_polls);
         Self {
             mesh,
             admission,

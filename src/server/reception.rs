@@ -125,6 +125,21 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
+    /// Creates the default settings, with limits for the bodies being received and for waiting polls.
+    pub(crate) fn new(posted_bytes: usize, parked_polls: usize) -> Self {
+        Self {
+            origins: Vec::new(),
+            hosts: Hosts::default(),
+            subprotocols: Subprotocols::default(),
+            gone_give_way: false,
+            #[cfg(feature = "socketio")]
+            socket_io: super::socketio::Mount::default(),
+            scripts: false,
+            bodies: Bodies::new(posted_bytes),
+            parking: Room::new(parked_polls),
+        }
+    }
+
     /// Checks that a request is unambiguous, and that the node serves the host that it names.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     pub(super) fn check(&self, request: &Parts) -> Result<(), Response<Body>> {
