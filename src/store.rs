@@ -63,34 +63,9 @@ use std::{fmt, io};
 
 use thiserror::Error;
 
-pub(crate) use directory::Directory;
+pub(crate) use directory::{Directory, Files};
 pub(crate) use disk_store::DiskStore;
 pub(crate) use reader::{Loaded, recover};
-
-use crate::proto::wire::Encoded;
-
-/// A place for a node's operations, in which they outlive its process.
-///
-/// After an error, only [`restart`](Self::restart) may be called.
-pub(crate) trait Store: Send {
-    /// Starts again after an error with new files, of which a checkpoint is the first.
-    fn restart(&mut self) -> io::Result<()>;
-
-    /// Stores records after those that were stored before. They are on the disk when this returns.
-    fn append(&mut self, records: Vec<Encoded>) -> io::Result<()>;
-
-    /// Begins a checkpoint of these parts, which are taken one by one as they are written. Later
-    /// records come after the checkpoint.
-    ///
-    /// No other checkpoint may be in progress.
-    fn begin_checkpoint<P>(&mut self, parts: P) -> io::Result<()>
-    where
-        P: IntoIterator<Item = Encoded, IntoIter: Send + 'static>;
-
-    /// Continues the checkpoint for some milliseconds. Returns its size in bytes once all of it is
-    /// on the disk.
-    fn continue_checkpoint(&mut self) -> io::Result<Option<u64>>;
-}
 
 /// A report of what a node found in its directory when it started.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

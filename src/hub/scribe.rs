@@ -23,7 +23,7 @@ use tracing::{Span, debug, info, warn};
 use super::{Hub, clock, message_of};
 use crate::{
     proto::Work,
-    store::{Recovered, Store, StoreState},
+    store::{DiskStore, Files, Recovered, StoreState},
 };
 
 /// The pause before the disk is tried again after a failure, and the longest pause after further failures.
@@ -57,7 +57,7 @@ impl Scribe {
     /// Returns an error if the system cannot start another thread.
     pub(crate) fn start(
         hub: &Arc<Hub>,
-        store: impl Store + 'static,
+        store: DiskStore<impl Files + 'static>,
         recovered: Recovered,
         span: Span,
     ) -> io::Result<Self> {
@@ -102,7 +102,7 @@ impl Scribe {
 }
 
 /// Writes until the node has ended or the store is closed.
-fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: impl Store) {
+fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>) {
     let written = AssertUnwindSafe(|| {
         let mut pause = FIRST_PAUSE;
         while let Err(error) = write_all(hub, status, &mut store) {
@@ -163,7 +163,11 @@ fn back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool {
 }
 
 /// Writes until the node ends or the store is closed. Returns an error if the disk fails.
-fn write_all(hub: &Weak<Hub>, status: &StoreStatus, store: &mut impl Store) -> io::Result<()> {
+fn write_all(
+    hub: &Weak<Hub>,
+    status: &StoreStatus,
+    store: &mut DiskStore<impl Files>,
+) -> io::Result<()> {
     if status.state() != StoreState::Working {
         store.restart()?;
         if let Some(hub) = hub.upgrade() {
@@ -188,7 +192,7 @@ fn write_all(hub: &Weak<Hub>, status: &StoreStatus, store: &mut impl Store) -> i
 fn write_batch(
     hub: &Hub,
     status: &StoreStatus,
-    store: &mut impl Store,
+    store: &mut DiskStore<impl Files>,
     is_checkpointing: &mut bool,
 ) -> io::Result<bool> {
     let work = hub.with(|core, _| core.poll_work());

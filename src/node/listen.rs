@@ -25,7 +25,7 @@ use crate::{
     proto::Pace,
     server::{
         HttpLimits, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
-        service::{AppService, RequestBody, Served},
+        service::{AppService, RequestBody},
     },
 };
 
@@ -70,7 +70,7 @@ impl Node {
             node: self.clone(),
             local_addr: listener.local_addr().map_err(ServeError::Bind)?,
             listener,
-            serve: how_to_serve(self.service()),
+            serve: how_to_serve("clients", self.service()),
             tls: None,
             signal: None,
             pace: Pace::default(),
@@ -321,14 +321,14 @@ impl NodeServer {
         B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
         B: Send + 'static,
     {
-        self.serve = how_to_serve(AppService::new(app));
+        self.serve = how_to_serve("clients", AppService::new(app));
         self
     }
 
     /// Serves clients that speak gRPC, and no others, with [`Node::grpc_service`].
     #[cfg(feature = "grpc")]
     pub fn grpc(mut self) -> Self {
-        self.serve = how_to_serve(self.node.grpc_service());
+        self.serve = how_to_serve("gRPC clients", self.node.grpc_service());
         self
     }
 
@@ -393,11 +393,11 @@ impl fmt::Debug for NodeServer {
     }
 }
 
-/// Returns how to serve this service.
-fn how_to_serve<S, B>(service: S) -> Serve
+/// Returns how to serve this service. `whom` names its users in a log line, in the plural.
+fn how_to_serve<S, B>(whom: &'static str, service: S) -> Serve
 where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-    S: Served + Clone + Send + 'static,
+    S: Clone + Send + 'static,
     S::Future: Send + 'static,
     B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
     B: Send + Unpin + 'static,
@@ -406,7 +406,7 @@ where
         Box::pin(async move {
             let slots = &node.inner.slots;
             let limits = HttpLimits::default();
-            node.serve_to(service.whom(), listener, service, tls.as_deref(), slots, limits).await
+            node.serve_to(whom, listener, service, tls.as_deref(), slots, limits).await
         })
     })
 }

@@ -20,26 +20,6 @@ pub use crate::server::body::Body;
 
 use super::Server;
 
-/// A service that a node serves.
-pub(crate) trait Served {
-    /// Names the users of the service in a log line, in the plural.
-    fn whom(&self) -> &'static str {
-        "clients"
-    }
-}
-
-impl<S> Served for AppService<S> {}
-
-impl Served for NodeService {
-    fn whom(&self) -> &'static str {
-        match &self.0 {
-            Protocol::Http(_) => "clients",
-            #[cfg(feature = "grpc")]
-            Protocol::Grpc(_) => "gRPC clients",
-        }
-    }
-}
-
 /// A service with a node's routes, for `tower` and `hyper`. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct NodeService(Protocol);

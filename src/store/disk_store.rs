@@ -3,7 +3,6 @@
 use std::io;
 
 use super::{
-    Store,
     directory::{Append, Files},
     head::{FileKind, Head, file_named, name_of, unfinished},
 };
@@ -15,7 +14,9 @@ const WRITE_BYTES: usize = 1 << 20;
 /// How much of a checkpoint is written and synced before the journal has its turn again.
 const SLICE_BYTES: u64 = 4 << 20;
 
-/// A store in a directory.
+/// A directory in which a node's operations outlive its process.
+///
+/// After an error, only [`restart`](Self::restart) may be called.
 pub(crate) struct DiskStore<F: Files> {
     files: F,
     node: NodeId,
@@ -63,6 +64,80 @@ impl<F: Files> DiskStore<F> {
         Ok(Self { files, node, next, journal, checkpoint, newest, is_restarting })
     }
 
+    /// Starts again after an error with new files, of which a checkpoint is the first.
+    pub(crate) fn restart(&mut self) -> io::Result<()> {
+        (self.journal, self.checkpoint) = (None, None); // Their descriptors are free from now on.
+        let last = self.next - 1;
+        if self.newest != Some(last) {
+            self.remove_attempt(last)?;
+        }
+        self.is_restarting = true;
+        Ok(())
+    }
+
+    /// Stores records after those that were stored before. They are on the disk when this returns.
+    pub(crate) fn append(&mut self, records: Vec<Encoded>) -> io::Result<()> {
+        let Some(journal) = &mut self.journal else {
+            return Ok(()); // The journal begins with the first checkpoint, which has these.
+        };
+        if records.is_empty() {
+            return Ok(());
+        }
+        for record in &records {
+            journal.push(record)?;
+        }
+        journal.sync()
+    }
+
+    /// Begins a checkpoint of these parts, which are taken one by one as they are written. Later
+    /// records come after the checkpoint.
+    ///
+    /// No other checkpoint may be in progress.
+    pub(crate) fn begin_checkpoint<P>(&mut self, parts: P) -> io::Result<()>
+    where
+        P: IntoIterator<Item = Encoded, IntoIter: Send + 'static>,
+    {
+        let number = self.next;
+        self.next += 1;
+        let mut journal =
+            self.output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
+        journal.sync()?;
+        let output = self.output(&unfinished(number), FileKind::Checkpoint, number)?;
+        self.files.sync()?;
+        self.journal = Some(journal);
+        let parts = Box::new(parts.into_iter());
+        self.checkpoint = Some(Checkpoint { number, parts, output });
+        Ok(())
+    }
+
+    /// Continues the checkpoint for some milliseconds. Returns its size in bytes once all of it is
+    /// on the disk.
+    pub(crate) fn continue_checkpoint(&mut self) -> io::Result<Option<u64>> {
+        let Some(Checkpoint { number, parts, output }) = &mut self.checkpoint else {
+            return Ok(None);
+        };
+        let end = output.written_bytes + SLICE_BYTES;
+        let mut is_whole = false;
+        while output.written_bytes < end && !is_whole {
+            match parts.next() {
+                Some(part) => output.push(&part)?,
+                None => is_whole = true,
+            }
+        }
+        output.sync()?;
+        if !is_whole {
+            return Ok(None);
+        }
+        let number = *number;
+        let bytes = output.written_bytes;
+        self.checkpoint = None;
+        self.is_restarting = false;
+        self.files.rename(&unfinished(number), &name_of(FileKind::Checkpoint, number))?;
+        self.files.sync()?;
+        self.remove_older(number)?;
+        Ok(Some(bytes))
+    }
+
     /// Removes what a failed attempt to store checkpoint `number` has left. If the store had
     /// restarted, its journal goes too: it follows a gap and is useless. Otherwise the journal
     /// continues the one before it, and stays.
@@ -94,74 +169,6 @@ impl<F: Files> DiskStore<F> {
             }
         }
         self.files.sync()
-    }
-}
-
-impl<F: Files> Store for DiskStore<F> {
-    fn restart(&mut self) -> io::Result<()> {
-        (self.journal, self.checkpoint) = (None, None); // Their descriptors are free from now on.
-        let last = self.next - 1;
-        if self.newest != Some(last) {
-            self.remove_attempt(last)?;
-        }
-        self.is_restarting = true;
-        Ok(())
-    }
-
-    fn append(&mut self, records: Vec<Encoded>) -> io::Result<()> {
-        let Some(journal) = &mut self.journal else {
-            return Ok(()); // The journal begins with the first checkpoint, which has these.
-        };
-        if records.is_empty() {
-            return Ok(());
-        }
-        for record in &records {
-            journal.push(record)?;
-        }
-        journal.sync()
-    }
-
-    fn begin_checkpoint<P>(&mut self, parts: P) -> io::Result<()>
-    where
-        P: IntoIterator<Item = Encoded, IntoIter: Send + 'static>,
-    {
-        let number = self.next;
-        self.next += 1;
-        let mut journal =
-            self.output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
-        journal.sync()?;
-        let output = self.output(&unfinished(number), FileKind::Checkpoint, number)?;
-        self.files.sync()?;
-        self.journal = Some(journal);
-        let parts = Box::new(parts.into_iter());
-        self.checkpoint = Some(Checkpoint { number, parts, output });
-        Ok(())
-    }
-
-    fn continue_checkpoint(&mut self) -> io::Result<Option<u64>> {
-        let Some(Checkpoint { number, parts, output }) = &mut self.checkpoint else {
-            return Ok(None);
-        };
-        let end = output.written_bytes + SLICE_BYTES;
-        let mut is_whole = false;
-        while output.written_bytes < end && !is_whole {
-            match parts.next() {
-                Some(part) => output.push(&part)?,
-                None => is_whole = true,
-            }
-        }
-        output.sync()?;
-        if !is_whole {
-            return Ok(None);
-        }
-        let number = *number;
-        let bytes = output.written_bytes;
-        self.checkpoint = None;
-        self.is_restarting = false;
-        self.files.rename(&unfinished(number), &name_of(FileKind::Checkpoint, number))?;
-        self.files.sync()?;
-        self.remove_older(number)?;
-        Ok(Some(bytes))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The entry point for fuzzing the store.
 
-use super::{DiskStore, Loaded, Recovered, Store, faulty::FaultyFiles, head, recover};
+use super::{DiskStore, Loaded, Recovered, faulty::FaultyFiles, head, recover};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{

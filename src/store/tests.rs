@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Cut, DiskStore, Loaded, Recovered, Store,
+    Cut, DiskStore, Loaded, Recovered,
     faulty::{DiskFault, FaultyFiles},
     recover,
 };
