@@ -30,6 +30,30 @@ mod tasks;
 pub(crate) mod traces;
 
 #[cfg(feature = "node")]
+pub(crate) use self::{
+    fan_out::FanOutTarget,
+    filters::{Filters, Named},
+    line::{Happening, Line, Over, Saying, Subprotocol},
+    locked::{
+        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, Presence, Turn, WantedMark,
+        Watching,
+    },
+    mailbox::{
+        Bare, Call, Callee, Fault, Front, Full, Handlers, Mailbox, because, current_push,
+        current_question, next_cause, set_answered,
+    },
+    pem::{LOOK_EVERY, Stamps},
+    scribe::Scribe,
+    tasks::{Failure, Tasks, message_of},
+};
+#[cfg(feature = "node")]
+pub use self::{
+    filters::{Filter, FilterError, FilterInfo, Refusal},
+    line::WebSocketEnd,
+    locked::{OnlineChange, PresenceChange},
+    statistics::{Browser, Connections, Statistics, Times},
+};
+#[cfg(feature = "node")]
 pub use crate::proto::InvalidPattern;
 #[cfg(feature = "node")]
 pub(crate) use crate::proto::Pattern;
@@ -37,32 +61,3 @@ pub(crate) use crate::proto::Pattern;
 pub(crate) use event::{
     Acknowledge, Emitted, Handshake, Outline, Payload, Rejection, is_reserved, split,
 };
-#[cfg(feature = "node")]
-pub(crate) use fan_out::FanOutTarget;
-#[cfg(feature = "node")]
-pub use filters::{Filter, FilterError, FilterInfo, Refusal};
-#[cfg(feature = "node")]
-pub(crate) use filters::{Filters, Named};
-#[cfg(feature = "node")]
-pub use line::WebSocketEnd;
-#[cfg(feature = "node")]
-pub(crate) use line::{Happening, Line, Over, Saying, Subprotocol};
-#[cfg(feature = "node")]
-pub(crate) use locked::{
-    CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, Presence, Turn, WantedMark, Watching,
-};
-#[cfg(feature = "node")]
-pub use locked::{OnlineChange, PresenceChange};
-#[cfg(feature = "node")]
-pub(crate) use mailbox::{
-    Bare, Call, Callee, Fault, Front, Full, Handlers, Mailbox, because, current_push,
-    current_question, next_cause, set_answered,
-};
-#[cfg(feature = "node")]
-pub(crate) use pem::{LOOK_EVERY, Stamps};
-#[cfg(feature = "node")]
-pub(crate) use scribe::Scribe;
-#[cfg(feature = "node")]
-pub use statistics::{Browser, Connections, Statistics, Times};
-#[cfg(feature = "node")]
-pub(crate) use tasks::{Failure, Tasks, message_of};
