@@ -14,7 +14,6 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ring::digest;
 
 use super::{problem::Problem, server::SharedState};
 use crate::server::responses;
@@ -31,9 +30,7 @@ pub(super) struct File {
 impl File {
     fn new(name: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
         let text = text.into();
-        let digest = digest::digest(&digest::SHA256, text.as_bytes());
-        let hex: String = digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        let tag = HeaderValue::try_from(format!("\"{hex}\"")).expect("hexadecimal is ASCII");
+        let tag = responses::entity_tag(&text);
         let kind = match name.rsplit('.').next() {
             Some("html") => "text/html; charset=utf-8",
             Some("css") => "text/css; charset=utf-8",

@@ -260,6 +260,13 @@ pub(crate) fn is_event_source<B>(request: &Request<B>) -> bool {
         && negotiation.is_ok_and(|it| it.transport == Transport::Sse && !it.postman)
 }
 
+/// Returns the `ETag` of a file, which differs for each version of its text.
+pub(crate) fn entity_tag(text: &str) -> HeaderValue {
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    let hex: String = digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    HeaderValue::try_from(format!("\"{hex}\"")).expect("hexadecimal is ASCII")
+}
+
 /// Returns true if a client has the version of a response with this `tag`, which is letters and
 /// digits in quotes.
 ///

@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
-use ring::digest;
 
 use super::{Body, responses};
 
@@ -20,9 +19,7 @@ struct File {
 
 impl File {
     fn new(path: &'static str, kind: &'static str, text: &'static str) -> Self {
-        let digest = digest::digest(&digest::SHA256, text.as_bytes());
-        let hex: String = digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        let tag = HeaderValue::try_from(format!("\"{hex}\"")).expect("hexadecimal is ASCII");
+        let tag = responses::entity_tag(text);
         Self { path, kind: HeaderValue::from_static(kind), text, tag }
     }
 }
