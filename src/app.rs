@@ -1,6 +1,5 @@
 //! What an application writes and holds: handlers, routes, sessions, topics and WebSockets.
 
-pub(crate) mod attributes;
 pub(crate) mod fleeting;
 pub(crate) mod handler;
 pub(crate) mod history;
@@ -11,7 +10,6 @@ pub(crate) mod questions;
 pub(crate) mod rest;
 pub(crate) mod rooms;
 pub(crate) mod route;
-pub(crate) mod schedule;
 pub(crate) mod session;
 pub(crate) mod subscription;
 pub(crate) mod topic;

@@ -22,7 +22,6 @@ mod outbox;
 mod polls;
 mod presence;
 mod questions;
-mod renewal;
 mod requests;
 mod seen;
 mod shared;

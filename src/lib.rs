@@ -140,7 +140,6 @@ pub use http;
 
 #[cfg(feature = "node")]
 pub use app::{
-    attributes::AttributeError,
     handler::{BoxHandler, Fallible, Handler, HandlerError, fallible},
     history::HistoryPage,
     json::{Json, Reply, json},
@@ -149,7 +148,7 @@ pub use app::{
     rest::{Rest, rest},
     rooms::Rooms,
     route::{InvalidRoute, RouteInfo, SwapError},
-    session::{ClusterHandle, Session},
+    session::{AttributeError, ClusterHandle, Session},
     subscription::{PublishedMessage, Subscription, SubscriptionEvent},
     topic::{
         ClosureError, JoinError, MessageReport, NoDisk, PublishError, Receipt, ResumeError, Stored,

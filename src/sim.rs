@@ -76,7 +76,6 @@ mod cluster;
 mod connection;
 mod machine;
 mod network;
-mod questions;
 #[cfg(feature = "socketio")]
 mod socketio;
 

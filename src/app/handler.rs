@@ -7,8 +7,7 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
 use super::{
-    attributes::AttributeError,
-    session::Session,
+    session::{AttributeError, Session},
     topic::{JoinError, PublishError},
 };
 #[cfg(feature = "socketio")]

@@ -25,11 +25,10 @@ use std::{
 };
 
 use super::{
-    backoff::Backoff,
+    backoff::{Backoff, Renewal},
     inbox::{ConnectionNumber, Event, Inbox, Mark, Received},
     outbox::{Acknowledgement, Outbox, Ticket},
     questions::Questions,
-    renewal::Renewal,
 };
 use crate::{
     id::{NodeId, PushKey, SessionId},
