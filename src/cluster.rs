@@ -25,7 +25,6 @@ pub(crate) mod identity;
 pub(crate) mod keys;
 mod lanes;
 mod link;
-mod lookout;
 pub(crate) mod membership;
 pub(crate) mod mesh;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "only simulations can use it"))]

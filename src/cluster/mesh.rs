@@ -11,8 +11,8 @@ mod run;
 
 use std::{
     error::Error,
-    io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    io::{self, ErrorKind},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -21,7 +21,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use thiserror::Error;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::{
+    net::UdpSocket,
+    sync::{broadcast, mpsc, watch},
+    time,
+};
 use tokio_util::sync::DropGuard;
 use tracing::{Span, debug, info, info_span, warn};
 
@@ -36,7 +40,6 @@ use super::{
     identity::Identity,
     keys::Keys,
     link::{FAILED, LEFT, LinkStats, LocalNode},
-    lookout,
     membership::Membership,
     network::{Network, OwnSocket},
     questions::{Answerer, AskError, Questions},
@@ -48,7 +51,7 @@ use crate::{
     hub::{Hub, logging},
     id::NodeId,
     license::{License, Terms},
-    proto::{Announcement, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
+    proto::{Announcement, Core, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
 };
 
 /// How long a starting node waits for its first peer.
@@ -62,6 +65,12 @@ const MAX_WAITING: usize = 256;
 
 /// How many events of members may wait for one receiver. At the limit, it loses the oldest ones.
 const MAX_WAITING_EVENTS: usize = 1024;
+
+/// How long a peer may take to answer before its port is probed.
+const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
+
+/// How long to wait until a datagram is refused.
+const REFUSED_WITHIN: Duration = Duration::from_millis(50);
 
 /// How peers reach a node, and how it finds them.
 #[derive(Clone, Debug, Default)]
@@ -299,7 +308,7 @@ impl Mesh {
         });
         files.into_iter().for_each(|files| start_renewal(Arc::clone(&local), files));
         if scout.network.is_none() && plane.is_none() {
-            tasks.spawn(Span::current(), lookout::run(Arc::clone(&local)));
+            tasks.spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
         let this = Member::new(id, addr, Some(Arc::new(announcement.clone())));
         let first = Roster::new(this, []);
@@ -478,4 +487,63 @@ fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
 
 fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {
     MeshError::Transport(Box::new(err))
+}
+
+/// Probes the peers whose answers clients wait for, until the node ends. The addresses of peers must be those of
+/// the system's network.
+///
+/// A client that comes from another node waits until that node reports how far the client has read. If the node
+/// was killed, QUIC and gossip notice that only after some seconds. But its system refuses datagrams to its port
+/// at once, and tells a socket that is connected to that port. A system that is gone itself says nothing, and
+/// then the client waits as before.
+async fn probe_awaited_peers(local: Arc<LocalNode>) {
+    let LocalNode { hub, questions, .. } = &*local;
+    loop {
+        tokio::select! {
+            biased;
+            () = hub.tasks().cancelled() => return,
+            () = hub.asked() => {}
+        }
+        time::sleep(ANSWERS_WITHIN).await;
+        let asked = hub.look(Core::asked);
+        for (peer, connection) in questions.links() {
+            if asked.contains(&peer) && is_refused(connection.remote_address()).await {
+                debug!(peer = %peer.short(), "peer is gone, its clients continue here");
+                hub.with(|core, _| core.handle_unreachable(peer));
+            }
+        }
+    }
+}
+
+/// Returns whether the system at `addr` refuses datagrams, because no process has that port.
+async fn is_refused(addr: SocketAddr) -> bool {
+    let (addr, any) = match addr.ip().to_canonical() {
+        IpAddr::V4(ip) => {
+            (SocketAddr::from((ip, addr.port())), IpAddr::from(Ipv4Addr::UNSPECIFIED))
+        }
+        // A link-local address also needs its scope.
+        IpAddr::V6(_) => (addr, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+    };
+    let refused = async {
+        let socket = UdpSocket::bind((any, 0)).await?;
+        socket.connect(addr).await?;
+        socket.send(&[0]).await?; // QUIC ignores what is too short to be a packet.
+        socket.recv(&mut [0]).await.map(drop)
+    };
+    let refused: Result<io::Result<()>, _> = time::timeout(REFUSED_WITHIN, refused).await;
+    matches!(refused, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_port_without_a_process_is_refused() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let addr = socket.local_addr().unwrap();
+        assert!(!is_refused(addr).await);
+        drop(socket);
+        assert!(is_refused(addr).await);
+    }
 }
