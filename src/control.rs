@@ -17,7 +17,6 @@ mod guard;
 mod operator;
 mod page;
 mod problem;
-mod server;
 mod service;
 mod throttle;
 mod tracker;
@@ -170,7 +169,7 @@ impl Node {
         }
         let tls = control.tls.take().map(|files| Tls::watch(files, self.client_tasks()));
         let tls = tls.transpose().map_err(ControlError::Tls)?;
-        let service = AppService::new(server::router(self, control, &Base::default()));
+        let service = AppService::new(service::router(self, control, &Base::default()));
         let slots = Slots::new(MAX_CONNECTIONS).kept_like(self.slots());
         let limits = HttpLimits { streams: 0, ..HttpLimits::default() };
         self.serve_to("operators", listener, service, tls.as_deref(), &slots, limits).await?;
@@ -217,7 +216,7 @@ impl Node {
         if control.tls.is_some() {
             return Err(ControlError::NotItsOwnServer);
         }
-        Ok(ControlService::new(server::router(self, control, &base), base))
+        Ok(ControlService::new(service::router(self, control, &base), base))
     }
 }
 

@@ -3,29 +3,36 @@
 //!
 //! In that API a broadcaster is a topic, a resource is a session, and an interceptor is a filter. Its lists
 //! have no pages, so they are cut off after 1,000 items.
+//!
+//! The figures for the dashboard are those of the whole cluster.
 
 mod broadcasters;
 mod feed;
-mod metrics;
-mod operations;
 
 use std::num::NonZeroUsize;
 
 use axum::{
     Json, Router,
     body::Body,
-    extract::{Query, Request, State},
+    extract::{Path, Query, Request, State},
     middleware::Next,
     response::Response,
-    routing::get,
+    routing::{delete, get, post},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{api::audit_entries, operator, problem::Problem, server::SharedState};
+use super::{api::audit_entries, operator, problem::Problem, service::SharedState};
 use crate::{
-    node::Node,
-    report::{AuditEntry, SessionFilter, SessionReport, TopicReport},
+    app::session::Session,
+    control::operator::Operator,
+    id::SessionId,
+    node::{Node, Question},
+    proto::{Close, CloseCode},
+    report::{
+        AccountingReport, AuditEntry, NodeReport, SessionFilter, SessionReport, TimesReport,
+        TopicReport,
+    },
 };
 
 pub(super) use self::{broadcasters::Broadcasters, feed::Feed};
@@ -57,10 +64,14 @@ pub(super) fn routes() -> Router<SharedState> {
         .route("/api/admin/resources", get(resources))
         .route("/api/admin/handlers", get(handlers))
         .route("/api/admin/interceptors", get(interceptors))
-        .route("/api/admin/metrics", get(metrics::nested))
-        .route("/api/admin/metrics/all", get(metrics::all))
+        .route("/api/admin/metrics", get(nested_metrics))
+        .route("/api/admin/metrics/all", get(all_metrics))
         .route("/api/admin/audit", get(audit))
-        .merge(operations::routes());
+        .route("/api/admin/broadcasters/broadcast", post(broadcast))
+        .route("/api/admin/broadcasters/unicast", post(unicast))
+        .route("/api/admin/broadcasters/destroy", delete(destroy))
+        .route("/api/admin/resources/{uuid}", delete(disconnect))
+        .route("/api/admin/resources/{uuid}/resume", post(resume));
     let nothing = || get(async || Json(json!([])));
     ABSENT
         .iter()
@@ -215,4 +226,185 @@ fn resource_of(session: &SessionReport) -> Value {
         "isResumed": !is_attached,
         "broadcaster": session.path,
     })
+}
+
+async fn broadcast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Value>, Problem> {
+    let [id, message] = fields(&body, ["broadcasterId", "message"])?;
+    let topic = operator.state.broadcasters.find(operator.node(), &id);
+    let act = async { Ok(topic?.publish(message.clone()).await?) };
+    operator.record(operator::PUBLISH, &id, Some(message.clone()), act.await)?;
+    Ok(status("broadcast sent"))
+}
+
+async fn unicast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Value>, Problem> {
+    let [id, uuid, message] = fields(&body, ["broadcasterId", "uuid", "message"])?;
+    let act = async {
+        let session = session(operator.node(), &uuid)?.id();
+        let topic = operator.state.broadcasters.find(operator.node(), &id)?;
+        if !topic.is_read_by(session) {
+            return Err(Problem::conflict("the resource is not in the broadcaster"));
+        }
+        Ok(topic.publish_to([session], message.clone()).await?)
+    };
+    operator.record(operator::SEND, &format!("{id}/{uuid}"), Some(message.clone()), act.await)?;
+    Ok(status("unicast sent"))
+}
+
+async fn destroy(
+    operator: Operator,
+    Query(query): Query<BroadcasterQuery>,
+) -> Result<Json<Value>, Problem> {
+    let id = query.id()?;
+    let act = operator.state.broadcasters.destroy(operator.node(), &id);
+    operator.run(operator::EMPTY_TOPIC, &id, act).await?;
+    Ok(status("broadcaster destroyed"))
+}
+
+async fn disconnect(operator: Operator, Path(uuid): Path<String>) -> Result<Json<Value>, Problem> {
+    let act = async {
+        session(operator.node(), &uuid)?
+            .close(Close::new(CloseCode::Normal, "closed by an operator"));
+        Ok(())
+    };
+    operator.run(operator::CLOSE_SESSION, &uuid, act).await?;
+    Ok(status("resource disconnected"))
+}
+
+async fn resume(operator: Operator, Path(uuid): Path<String>) -> Result<Json<Value>, Problem> {
+    let act = async { Ok(session(operator.node(), &uuid)?.resume().await?) };
+    operator.run(operator::RESUME_SESSION, &uuid, act).await?;
+    Ok(status("resource resumed"))
+}
+
+fn status(what: &str) -> Json<Value> {
+    Json(json!({ "status": what }))
+}
+
+/// Returns the fields of a body as text. Numbers and booleans are taken as written.
+fn fields<const N: usize>(body: &Value, names: [&str; N]) -> Result<[String; N], Problem> {
+    let missing: Vec<_> = names.iter().filter(|name| body[**name].is_null()).collect();
+    if !missing.is_empty() {
+        let named: Vec<_> = missing.iter().map(|name| format!("'{name}'")).collect();
+        return Err(Problem::invalid(format!("missing {} in the JSON body", named.join(", "))));
+    }
+    if let Some(name) =
+        names.iter().find(|name| body[**name].is_array() || body[**name].is_object())
+    {
+        let why = "must be a string: put the JSON into a string";
+        return Err(Problem::invalid(format!("'{name}' {why}")));
+    }
+    Ok(names.map(|name| match &body[name] {
+        Value::String(text) => text.clone(),
+        plain => plain.to_string(),
+    }))
+}
+
+fn session(node: &Node, uuid: &str) -> Result<Session, Problem> {
+    let id: SessionId = uuid.parse().map_err(|_| Problem::missing("resource"))?;
+    node.locate(id).ok_or_else(|| Problem::missing("resource"))
+}
+
+/// The sums over all nodes that answered.
+#[derive(Debug, Default)]
+struct Figures {
+    active: u64,
+    total: u64,
+    disconnects: u64,
+    slow: u64,
+    broadcasters: usize,
+    kept: usize,
+    messages: AccountingReport,
+    deliveries: u64,
+    delivery_ms: f64,
+}
+
+impl Figures {
+    async fn gather(node: &Node) -> Self {
+        let usage = node.report().usage;
+        let mut figures =
+            Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
+        let (reports, _) = node.gather(&Question::Node).await;
+        reports.iter().for_each(|report| figures.add(report));
+        figures
+    }
+
+    fn add(&mut self, node: &NodeReport) {
+        self.active += node.member.sessions as u64;
+        self.messages.add(&node.published);
+        let Some(statistics) = &node.statistics else { return };
+        self.total += statistics.connections.iter().map(|of| of.total).sum::<u64>();
+        self.disconnects += statistics.disconnects_clean + statistics.disconnects_dirty;
+        self.slow += statistics.slow;
+        let TimesReport { count, mean_ms, .. } = statistics.delivery;
+        self.deliveries += count;
+        self.delivery_ms += mean_ms.unwrap_or_default() * count as f64;
+    }
+
+    /// Returns each figure with the name of Atmosphere's meter, its kind and its description.
+    fn meters(&self) -> [(&'static str, &'static str, &'static str, u64); 9] {
+        let messages = &self.messages;
+        let gauge = "GAUGE";
+        let counter = "COUNTER";
+        [
+            ("atmosphere.connections.active", gauge, "Connected clients", self.active),
+            ("atmosphere.connections.total", counter, "Connections since the start", self.total),
+            ("atmosphere.connections.disconnects", counter, "Ended connections", self.disconnects),
+            ("atmosphere.broadcasters.active", gauge, "Topics", self.broadcasters as u64),
+            ("atmosphere.messages.broadcast", counter, "Published messages", messages.accepted),
+            (
+                "atmosphere.messages.delivered",
+                counter,
+                "Messages that all recipients have",
+                messages.acknowledged,
+            ),
+            ("atmosphere.cache.size", gauge, "Messages kept on this node", self.kept as u64),
+            (
+                "atmosphere.backpressure.drops",
+                counter,
+                "Messages dropped at a limit",
+                messages.dropped.total(),
+            ),
+            (
+                "atmosphere.backpressure.disconnects",
+                counter,
+                "Clients that read too slowly",
+                self.slow,
+            ),
+        ]
+    }
+}
+
+/// Returns the figures by category, and again by their full names.
+async fn nested_metrics(State(node): State<Node>) -> Json<Value> {
+    let figures = Figures::gather(&node).await;
+    let messages = &figures.messages;
+    let mut latency = json!({ "count": figures.deliveries, "totalTimeMs": figures.delivery_ms });
+    if figures.deliveries > 0 {
+        latency["meanMs"] = json!(figures.delivery_ms / figures.deliveries as f64);
+    }
+    let mut nested = json!({
+        "connections": {
+            "active": figures.active,
+            "total": figures.total,
+            "disconnects": figures.disconnects,
+        },
+        "messages": { "broadcast": messages.accepted, "delivered": messages.acknowledged },
+        "broadcastLatency": latency,
+        "activeBroadcasters": figures.broadcasters,
+        "cache": { "size": figures.kept },
+        "backpressure": { "drops": messages.dropped.total(), "disconnects": figures.slow },
+    });
+    for (name, _, _, value) in figures.meters() {
+        nested[name] = json!(value);
+    }
+    Json(nested)
+}
+
+/// Returns the figures as a list.
+async fn all_metrics(State(node): State<Node>) -> Json<Value> {
+    let meters = Figures::gather(&node).await.meters();
+    let meters = meters.into_iter().map(|(name, kind, description, value)| {
+        json!({ "name": name, "type": kind, "description": description, "value": value })
+    });
+    Json(meters.collect())
 }

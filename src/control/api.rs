@@ -1,7 +1,5 @@
 //! The HTTP API: one file for each kind of resource.
 
-mod audit;
-mod bridges;
 mod cluster;
 mod explain;
 mod nodes;
@@ -24,10 +22,10 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::{
     problem::{self, Problem},
-    server::SharedState,
+    service::SharedState,
 };
 
-pub(super) use audit::audit_entries;
+pub(super) use cluster::audit_entries;
 
 /// The head of the API's description.
 #[derive(OpenApi)]
@@ -40,8 +38,6 @@ struct Description;
 /// Returns all routes of the API below `base`, including the one for its OpenAPI description.
 pub(super) fn routes(base: &str) -> Router<SharedState> {
     let (routes, mut api) = OpenApiRouter::with_openapi(Description::openapi())
-        .merge(audit::routes())
-        .merge(bridges::routes())
         .merge(cluster::routes())
         .merge(explain::routes())
         .merge(nodes::routes())

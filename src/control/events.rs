@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{Span, warn};
 
-use super::{admin::Feed, server::SharedState};
+use super::{admin::Feed, service::SharedState};
 use crate::{
     app::{
         handler::{AnyHandler, Handler},

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
-use super::{operator::Operator, problem::Problem, server::SharedState, throttle::RequestQueue};
+use super::{operator::Operator, problem::Problem, service::SharedState, throttle::RequestQueue};
 use crate::server::{Origin, Slot};
 
 /// The header in which tools for Atmosphere send a token.

@@ -15,7 +15,7 @@ use axum::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::{problem::Problem, server::SharedState};
+use super::{problem::Problem, service::SharedState};
 use crate::server::responses;
 
 /// A file of the console.

@@ -1,6 +1,7 @@
-//! The cluster and its nodes: reports, statistics, the licence, draining, and who the operator is.
+//! The cluster and its nodes: reports, statistics, bridges, the licence, draining, who the operator is, and the
+//! audit log of what operators did.
 
-use std::num::NonZeroU32;
+use std::{collections::BTreeMap, num::NonZeroU32};
 
 use axum::{
     Json,
@@ -11,11 +12,16 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::nodes::{NodesQuery, Outcomes, member};
+use super::{
+    Paging,
+    nodes::{NodesQuery, Outcomes, member},
+};
 use crate::{
-    control::{Role, operator::Operator, problem::Problem, server::SharedState},
+    control::{Role, operator::Operator, problem::Problem, service::SharedState},
     node::{Node, Question},
-    report::{ClusterReport, LicenseReport, NodeReport, StatisticsReport},
+    report::{
+        AuditEntry, BridgeReport, ClusterReport, LicenseReport, NodeReport, Page, StatisticsReport,
+    },
 };
 
 pub(super) fn routes() -> OpenApiRouter<SharedState> {
@@ -27,6 +33,8 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
         .routes(routes!(license))
         .routes(routes!(whoami))
         .routes(routes!(statistics, set_statistics))
+        .routes(routes!(audit))
+        .routes(routes!(bridges))
 }
 
 /// Returns the state of the whole cluster: its nodes, their links, and the fate of all messages.
@@ -187,4 +195,99 @@ async fn set_statistics(
 ) -> Result<Json<Outcomes>, Problem> {
     let question = Question::CountStatistics(on);
     operator.apply("switch statistics", if on { "on" } else { "off" }, at, &question).await
+}
+
+/// Position of an entry in the merged log of all nodes: its time, its node and its number.
+type AuditPosition = (u64, String, u64);
+
+/// Lists the actions of operators on all nodes, newest first: the last 1,000 of each node.
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Paging), responses((status = 200, body = Page<AuditEntry>)))]
+async fn audit(
+    State(node): State<Node>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<AuditEntry>>, Problem> {
+    let limit = paging.limit()?;
+    let before = match paging.after::<String>()? {
+        Some(token) => Some(parse_audit_token(&token).ok_or_else(Paging::wrong)?),
+        None => None,
+    };
+    let (mut items, unanswered) = audit_entries(&node).await;
+    let total = unanswered.is_empty().then_some(items.len());
+    items.retain(|entry| before.as_ref().is_none_or(|before| audit_position(entry) < *before));
+    let items = items.into_iter().rev().map(|entry| (audit_token(&entry), entry));
+    Ok(Json(Page { total, unanswered, ..Page::first(items, limit) }))
+}
+
+/// Returns the actions of operators on all nodes, oldest first, and the nodes that did not answer.
+pub(in crate::control) async fn audit_entries(node: &Node) -> (Vec<AuditEntry>, Vec<String>) {
+    let (logs, unanswered) = node.gather::<Vec<AuditEntry>>(&Question::Audit).await;
+    let mut entries: Vec<_> = logs.into_iter().flatten().collect();
+    entries.sort_by_cached_key(audit_position);
+    (entries, unanswered)
+}
+
+fn audit_position(entry: &AuditEntry) -> AuditPosition {
+    (entry.at_ms, entry.node.clone(), entry.number)
+}
+
+/// Formats the position of an entry as text.
+fn audit_token(entry: &AuditEntry) -> String {
+    format!("{}-{}-{}", entry.at_ms, entry.node, entry.number)
+}
+
+fn parse_audit_token(token: &str) -> Option<AuditPosition> {
+    let (at_ms, rest) = token.split_once('-')?;
+    let (node, number) = rest.split_once('-')?;
+    Some((at_ms.parse().ok()?, node.to_owned(), number.parse().ok()?))
+}
+
+/// The bridges of the cluster, and the nodes that did not answer.
+#[derive(Debug, Serialize, ToSchema)]
+struct Bridges {
+    /// The bridges, ordered by name. Their counts are those of all live nodes together.
+    items: Vec<BridgeReport>,
+    /// The ids of the nodes that did not answer within a second.
+    unanswered: Vec<String>,
+}
+
+/// Lists the bridges to brokers.
+#[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", responses((status = 200, body = Bridges)))]
+async fn bridges(State(node): State<Node>) -> Json<Bridges> {
+    let (reports, unanswered) = node.gather::<Vec<BridgeReport>>(&Question::Bridges).await;
+    let mut all = BTreeMap::new();
+    reports.into_iter().flatten().for_each(|report| add_bridge(&mut all, report));
+    Json(Bridges { items: all.into_values().collect(), unanswered })
+}
+
+/// Adds the counts of one node to those of the others. The state is that of the node that runs the bridge.
+fn add_bridge(all: &mut BTreeMap<String, BridgeReport>, mut report: BridgeReport) {
+    let known = all.entry(report.name.clone()).or_default();
+    if report.node.is_some() || known.name.is_empty() {
+        std::mem::swap(known, &mut report);
+    }
+    known.messages += report.messages;
+    known.refused += report.refused;
+    known.gaps += report.gaps;
+    known.lost += report.lost;
+    known.last_error = known.last_error.take().or(report.last_error);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_node_that_runs_a_bridge_says_how_it_is() {
+        let report = |state: &str, messages| {
+            let mut report = BridgeReport::default();
+            (report.name, report.state, report.messages) = ("a".into(), state.into(), messages);
+            report.node = (state != "standby").then(|| state.to_owned());
+            report
+        };
+        let reports = [report("standby", 1), report("connected", 2), report("standby", 4)];
+        let mut all = BTreeMap::new();
+        reports.into_iter().for_each(|report| add_bridge(&mut all, report));
+        let [bridge] = &all.into_values().collect::<Vec<_>>()[..] else { panic!("one bridge") };
+        assert_eq!((&*bridge.state, bridge.messages), ("connected", 7));
+    }
 }

@@ -12,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
-    control::{operator::Operator, problem::Problem, server::SharedState},
+    control::{operator::Operator, problem::Problem, service::SharedState},
     id::NodeId,
     node::{AskError, Change, Node, Question},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport},

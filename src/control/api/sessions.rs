@@ -18,7 +18,7 @@ use crate::{
     control::{
         operator::{self, Operator},
         problem::Problem,
-        server::SharedState,
+        service::SharedState,
     },
     node::Node,
     proto::{Close, CloseCode},
