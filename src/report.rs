@@ -6,7 +6,6 @@
 mod message;
 mod node;
 mod session;
-mod statistics;
 
 use std::num::NonZeroUsize;
 
@@ -16,18 +15,18 @@ pub use message::{
     AccountingReport, DroppedReport, FateReport, MessageDetails, MessageEntry, ReaderReport,
     ScheduleReport, SubscriptionReport, TopicReport,
 };
+pub(crate) use node::detachment_name;
 pub use node::{
-    BridgeReport, ClusterReport, FilterReport, JournalReport, LicenseReport, LimitsPatch,
-    LimitsReport, LinkReport, MemberReport, NodeReport, RouteReport, ServerReport, TotalsReport,
-    UsageReport, WarningReport, WebSocketReport,
+    BridgeReport, BrowserCount, ClusterReport, ConnectionCount, FilterReport, JournalReport,
+    LicenseReport, LimitsPatch, LimitsReport, LinkReport, MemberReport, NodeReport, ReasonCount,
+    RouteReport, ServerReport, StatisticsReport, TimesReport, TotalsReport, UsageReport,
+    WarningReport, WebSocketReport,
 };
 pub(crate) use session::end_of;
 pub use session::{
     ConnectionReport, ExplanationReport, KeptReport, MembershipReport, PersonReport,
     PresenceReport, RequestReport, SessionDetails, SessionFilter, SessionReport, StepReport,
 };
-pub(crate) use statistics::detachment_name;
-pub use statistics::{BrowserCount, ConnectionCount, ReasonCount, StatisticsReport, TimesReport};
 
 /// An event of the cluster, as followers receive it.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]

@@ -4,16 +4,16 @@
 //! lock is held, nothing is awaited, no task is woken, and no application code runs: no handler, no
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
+//!
+//! One task does what is due at a certain time: the core's timeouts, and the ends of connections whose clients
+//! must connect again with a new credential.
 
 mod due;
 mod failing;
 mod farewell;
 mod figures;
-mod lanes;
 mod presence;
 mod questions;
-mod subscribers;
-mod sweeper;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -43,16 +43,17 @@ use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Close, CloseReason, Core, Detachment, Holder, Limits,
-        NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict, WatchKey,
+        Attached, AttachmentKey, AudienceKey, Close, CloseCode, CloseReason, Core, Detachment,
+        Holder, Limits, NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict,
+        WatchKey,
     },
 };
-pub(crate) use figures::CountedSocket;
 use figures::Samples;
+use presence::{PresenceBoard, PresenceView};
+
+pub(crate) use figures::CountedSocket;
 pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
-use presence::{PresenceBoard, PresenceView};
-pub(crate) use sweeper::EXPIRED;
 pub(crate) use turns::WantedMark;
 
 /// How many events are buffered for followers. A follower that falls further behind misses some.
@@ -60,6 +61,9 @@ const MAX_FOLLOWED: usize = 4_096;
 
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
+
+/// The reason that a client receives when its credential has expired.
+pub(crate) const EXPIRED: &str = "the credential has expired; connect again with a new one";
 
 /// The next step of an attachment.
 #[derive(Debug)]
@@ -79,7 +83,7 @@ pub(crate) struct Hub {
     /// Sends events to the followers of this node.
     followers: broadcast::Sender<NodeEvent>,
     state: Mutex<State>,
-    lanes: lanes::AllLanes,
+    lanes: due::AllLanes,
     timeout: Notify,
     news: Notify,
     /// Notified when clients wait for an answer of their last nodes.
@@ -457,6 +461,41 @@ impl Hub {
             scribe.close(patience).await;
         }
     }
+
+    /// Ends an attachment at `end`, if it lasts until then. Its session continues when the client is back.
+    pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
+        self.change(|state, _| {
+            if let Some(slot) = state.slots.get_mut(&key) {
+                slot.expires = Some(end);
+                state.expiries.insert((end, key));
+            }
+        });
+    }
+
+    /// Does what is due until the node ends.
+    pub(crate) async fn sweep(&self) {
+        loop {
+            let due = self.locked(|state| {
+                state.sweep_at = state.next_timeout();
+                state.sweep_at
+            });
+            let sleep = async {
+                match due {
+                    Some(due) => tokio::time::sleep_until(due.into()).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.tasks.cancelled() => return,
+                () = self.timeout.notified() => {}
+                () = sleep => {
+                    self.with(|core, now| core.handle_timeout(now));
+                    self.change(State::end_expired).into_iter().for_each(Waker::wake);
+                }
+            }
+        }
+    }
 }
 
 impl Drop for Hub {
@@ -471,6 +510,29 @@ impl State {
     /// Returns the slot of a session whose client is attached here.
     fn slot_of(&mut self, session: SessionId) -> Option<&mut Slot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)
+    }
+
+    /// Returns when the sweeper has something to do.
+    fn next_timeout(&self) -> Option<Instant> {
+        let expiry = self.expiries.first().map(|(end, _)| *end);
+        self.core.poll_timeout().into_iter().chain(expiry).min()
+    }
+
+    /// Ends the attachments whose time has come. Returns the tasks to wake.
+    fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        let kept = self.core.limits().session_kept;
+        while let Some(&(end, key)) = self.expiries.first()
+            && end <= now
+        {
+            self.expiries.pop_first();
+            self.core.detach(key, Detachment::Resumed, kept, now);
+            if let Some(slot) = self.slots.get_mut(&key) {
+                slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
+                wakers.extend(slot.waker.take());
+            }
+        }
+        wakers
     }
 }
 

@@ -4,16 +4,28 @@
 //! one that is still alive waits until that one has stopped. A bridge from a broker that keeps nothing stays on its
 //! node for as long as that is active.
 
-mod choice;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
 
-use std::sync::{Arc, OnceLock};
+use futures_util::future::join_all;
+use tokio::{sync::oneshot, time::sleep};
 
 use super::{
     Builder, Node, StartError,
     question::{Answered, value},
 };
-use crate::bridge::{Bridge, BridgeTask, Clients, InvalidBridge, Plan};
-use crate::report::BridgeReport;
+use crate::{
+    bridge::{Bridge, BridgeTask, Clients, InvalidBridge, Plan},
+    cluster::AskError,
+    hub::clock,
+    id::NodeId,
+    node::question::Question,
+    proto::MemberState,
+    report::BridgeReport,
+};
 
 /// The bridges of a node, before and after its start.
 #[derive(Default)]
@@ -85,10 +97,146 @@ impl Node {
                 .spawn(tracing::Span::current(), async move { task.run().await });
         }
         if !tasks.is_empty() {
-            let (tell, informed) = tokio::sync::oneshot::channel();
-            let choosing = choice::run(self.clone(), tasks.clone(), tell);
+            let (tell, informed) = oneshot::channel();
+            let choosing = elect(self.clone(), tasks.clone(), tell);
             hub.tasks().essential("bridges").spawn(tracing::Span::current(), choosing);
             let _ = informed.await; // It fails if the node has ended.
         }
     }
 }
+
+/// What this node knows of the bridges of others.
+struct Election {
+    node: Node,
+    tasks: Vec<Arc<BridgeTask>>,
+    /// The last answer of each other live node.
+    others: BTreeMap<NodeId, Vec<BridgeReport>>,
+    /// The other nodes that are to run a bridge, or may do so.
+    chosen: BTreeSet<NodeId>,
+    /// Since when this node waits for another one to stop.
+    waiting: Option<Instant>,
+}
+
+/// Chooses again whenever the members of the cluster change, until the node ends. Tells `informed` when this node
+/// knows how far the others are, or has given up.
+async fn elect(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sender<()>) {
+    let mut members = node.members();
+    let ending = node.inner.hub.tasks().clone();
+    let others = BTreeMap::new();
+    let chosen = BTreeSet::new();
+    let mut election = Election { node, tasks, others, chosen, waiting: None };
+    let choosing = async {
+        // Nobody is chosen before the others have answered, or failed to.
+        let since = clock::now();
+        while !election.ask().await && clock::now() - since < PEER_TIMEOUT {
+            sleep(RETRY_EVERY).await;
+        }
+        election.choose();
+        let _ = informed.send(()); // The start may have been cancelled.
+        loop {
+            let pause = if election.waiting.is_some() { RETRY_EVERY } else { ASK_EVERY };
+            let asking = async {
+                sleep(pause).await;
+                election.ask().await;
+            };
+            tokio::select! {
+                biased;
+                changed = members.changed() => if changed.is_none() { return },
+                () = asking => {}
+            }
+            election.choose();
+        }
+    };
+    tokio::select! {
+        biased;
+        () = ending.cancelled() => {}
+        () = choosing => {}
+    }
+}
+
+impl Election {
+    /// Asks each node that has not answered yet, and those that run a bridge or are to. Returns whether all were
+    /// reached.
+    async fn ask(&mut self) -> bool {
+        let runs = |reports: &Vec<BridgeReport>| reports.iter().any(|it| it.node.is_some());
+        let is_due =
+            |node: &NodeId| self.chosen.contains(node) || self.others.get(node).is_none_or(runs);
+        let nodes: Vec<_> = self.others_alive().into_iter().filter(is_due).collect();
+        let node = &self.node;
+        let asked = nodes.into_iter().map(async |other| {
+            (other, node.ask::<Vec<BridgeReport>>(other, &Question::Bridges).await)
+        });
+        let mut are_reached = true;
+        for (other, answer) in join_all(asked).await {
+            are_reached &= !matches!(answer, Err(AskError::Late | AskError::NoLink));
+            // A node of an earlier version does not know the question, and has no bridges.
+            if let Ok(reports) = answer {
+                self.others.insert(other, reports);
+            }
+        }
+        are_reached
+    }
+
+    fn others_alive(&self) -> Vec<NodeId> {
+        let roster = self.node.members().current();
+        let ids = roster.members().iter().map(|member| member.id);
+        ids.filter(|id| *id != self.node.id()).collect()
+    }
+
+    /// Decides which bridges this node runs, with what is known now.
+    fn choose(&mut self) {
+        let alive = self.others_alive();
+        self.others.retain(|node, _| alive.contains(node));
+        let roster = self.node.members().current();
+        let is_active =
+            |id| roster.get(id).is_some_and(|member| member.state() == MemberState::Active);
+        let mut is_waiting = false;
+        self.chosen.clear();
+        for task in &self.tasks {
+            let reports = self.others.iter().flat_map(|(id, all)| all.iter().map(|it| (*id, it)));
+            let reports: Vec<_> = reports.filter(|(_, it)| it.name == task.name()).collect();
+            reports.iter().for_each(|(_, report)| task.learn(report));
+            let runs = |id| {
+                let is_reported = reports.iter().any(|(of, it)| *of == id && it.node.is_some());
+                is_reported || id == self.node.id() && task.is_chosen()
+            };
+            // A bridge that would lose messages by a move stays on its node.
+            let weighed = |id| ((task.reads_live() && runs(id), weight(task.name(), id)), id);
+            let rivals = reports.iter().map(|(id, _)| *id).filter(|id| is_active(*id));
+            let strongest = rivals.map(weighed).max();
+            let own = is_active(self.node.id()).then(|| weighed(self.node.id()));
+            let is_ours = strongest.is_none() || own > strongest;
+            self.chosen.extend(strongest.filter(|_| !is_ours).map(|(_, id)| id));
+            let is_taken = !task.is_chosen() && reports.iter().any(|(_, it)| it.node.is_some());
+            let is_patient = self.waiting.is_none_or(|since| clock::now() - since < PEER_TIMEOUT);
+            let waits = is_ours && is_taken && is_patient;
+            is_waiting |= waits;
+            task.choose(is_ours && !waits);
+            if is_ours && task.reads_live() {
+                // Any node may have begun to run it, because it took this one for dead.
+                self.chosen.extend(reports.iter().map(|(id, _)| *id));
+            }
+        }
+        self.waiting = is_waiting.then(|| self.waiting.unwrap_or_else(clock::now));
+    }
+}
+
+/// Returns the weight of a node for a bridge. The node with the highest weight runs it (rendezvous hashing).
+fn weight(bridge: &str, node: NodeId) -> u64 {
+    let bytes = bridge.bytes().chain(node.to_bits().to_be_bytes());
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    let mixed = (hash ^ (hash >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed ^ (mixed >> 29)
+}
+
+/// How often nodes ask those that run bridges how far they are.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+/// How often a node asks while it waits for another one to stop.
+const RETRY_EVERY: Duration = Duration::from_millis(50);
+
+/// How long a node waits at most for another one to answer or to stop. Two that run a bridge publish each message
+/// once, except those of the emitter, which have no ids.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,6 +1,5 @@
 //! Reports on a node and on what it knows, as plain data, and the limits on the time that they take.
 
-mod people;
 mod sessions;
 mod topics;
 

@@ -1,20 +1,28 @@
 //! Collects the core's outputs under the lock, and carries them out once the lock is released.
+//!
+//! This wakes the tasks that wait for messages of a subscription, and those that send to peers. A task that sends
+//! is woken only if there may be something for it.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
     mem::take,
     sync::{Arc, Weak},
-    task::Waker,
+    task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, State, farewell, questions};
 use crate::{
     hub::{Call, FanOutTarget, fan_out},
     id::NodeId,
-    proto::{Detachment, Event, Lane, NodeEvent, Posted, Session, Verdict},
+    proto::{
+        Budget, Detachment, Event, Lane, NodeEvent, Position, Posted, Reading, Selection, Session,
+        StartAt, SubscriptionKey, Verdict,
+    },
 };
 
 /// The work that remains once the lock is released.
@@ -141,6 +149,131 @@ impl Hub {
         }
         if due.has_asked {
             self.asked.notify_one();
+        }
+    }
+
+    /// Begins a subscription: see [`Core::subscribe`](crate::proto::Core::subscribe). The caller must end it.
+    /// Returns also the position at which it begins.
+    pub(crate) fn subscribe(
+        &self,
+        topics: Selection,
+        start: &StartAt,
+    ) -> (SubscriptionKey, Position) {
+        self.locked(|state| state.core.subscribe(topics, start))
+    }
+
+    /// Begins an exclusive subscription: see
+    /// [`Core::subscribe_exclusively`](crate::proto::Core::subscribe_exclusively). The caller must end it.
+    pub(crate) fn subscribe_exclusively(
+        &self,
+        name: &str,
+        topics: Selection,
+        start: &StartAt,
+    ) -> (SubscriptionKey, Position) {
+        self.with(|core, now| core.subscribe_exclusively(name, topics, start, now))
+    }
+
+    /// Waits until a subscription has something to read, and returns it. Returns `None` once the node has
+    /// failed.
+    pub(crate) fn poll_subscription(
+        &self,
+        key: SubscriptionKey,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Vec<Reading>>> {
+        self.locked(|state| match state.core.read_subscription(key, BUDGET) {
+            Some(read) if read.is_empty() => {
+                state.subscribers.insert(key, cx.waker().clone());
+                Poll::Pending
+            }
+            read => Poll::Ready(read),
+        })
+    }
+
+    /// Ends a subscription.
+    ///
+    /// Never panics, because it is called from `drop`.
+    pub(crate) fn unsubscribe(&self, key: SubscriptionKey) {
+        let _ = self.try_locked(|state| {
+            state.core.unsubscribe(key);
+            state.subscribers.remove(&key)
+        });
+    }
+
+    /// Returns the lanes of a peer.
+    pub(crate) fn lanes(&self, peer: NodeId) -> Arc<Lanes> {
+        let mut all = self.lanes.0.lock();
+        if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+            return lanes;
+        }
+        all.retain(|_, lanes| lanes.strong_count() > 0);
+        let lanes = Arc::<Lanes>::default();
+        all.insert(peer, Arc::downgrade(&lanes));
+        lanes
+    }
+}
+
+/// The most that a subscriber takes at once, which bounds what it holds outside the log.
+const BUDGET: Budget = Budget { messages: 64, bytes: 1 << 20 };
+
+/// The lanes of all peers that are sent to.
+#[derive(Debug, Default)]
+pub(super) struct AllLanes(Mutex<BTreeMap<NodeId, Weak<Lanes>>>);
+
+/// The lanes of one peer. The tasks that send to it keep them.
+#[derive(Debug, Default)]
+pub(crate) struct Lanes([Notify; Lane::ALL.len()]);
+
+impl Lanes {
+    /// Waits until there may be something to send on `lane`.
+    ///
+    /// Call this before looking for data: `let due = lanes.due(..); look; due.await`.
+    pub(crate) fn due(&self, lane: Lane) -> impl Future<Output = ()> + '_ {
+        let mut due = Box::pin(self.0[lane as usize].notified());
+        due.as_mut().enable();
+        due
+    }
+}
+
+impl AllLanes {
+    /// Wakes the tasks that send on these lanes, each to the given peer, or to all peers.
+    pub(super) fn wake(&self, due: BTreeSet<(Lane, Option<NodeId>)>) {
+        if due.is_empty() {
+            return;
+        }
+        let all = self.0.lock();
+        for (lane, peer) in due {
+            let wake = |lanes: Arc<Lanes>| lanes.0[lane as usize].notify_waiters();
+            match peer {
+                Some(peer) => all.get(&peer).and_then(Weak::upgrade).into_iter().for_each(wake),
+                None => all.values().filter_map(Weak::upgrade).for_each(wake),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+
+    use futures_util::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_task_that_sends_to_a_peer_is_woken_for_it() {
+        let all = AllLanes::default();
+        let nodes = [1, 2].map(NodeId::from_bits);
+        let lanes = nodes.map(|node| {
+            let lanes = Arc::<Lanes>::default();
+            all.0.lock().insert(node, Arc::downgrade(&lanes));
+            lanes
+        });
+        for (woken, expected) in [(Some(nodes[1]), [false, true]), (None, [true, true])] {
+            let mut due = lanes.each_ref().map(|lanes| Box::pin(lanes.due(Lane::Journal)));
+            all.wake([(Lane::Progress, None), (Lane::Journal, woken)].into());
+            for (due, expected) in due.iter_mut().zip(expected) {
+                assert_eq!(poll!(due) == Poll::Ready(()), expected, "{woken:?}");
+            }
         }
     }
 }
