@@ -14,7 +14,6 @@
 //! that are attached here read the replica's logs.
 
 mod disk;
-mod donation;
 mod doubts;
 mod exclusive;
 mod explain;
@@ -22,13 +21,11 @@ mod fleeting;
 mod journaling;
 mod limits;
 mod links;
-mod near_limits;
 mod outputs;
 mod posts;
 mod presence;
 mod pushes;
 mod reading;
-mod records;
 mod reports;
 mod restoration;
 mod schedules;
@@ -43,32 +40,11 @@ mod watches;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-pub use exclusive::ExclusiveReader;
-pub use explain::{Fate, Pending};
-pub use limits::{Limits, Refused};
-pub use near_limits::{LimitKind, NearLimit};
-pub use outputs::{Ended, Event, Outputs};
-pub use posts::{Post, PostKey, Posted};
-pub use pushes::{Acknowledgement, Push};
-pub use schedules::Scheduled;
-pub use survey::{Lag, Usage};
-pub use watches::{Verdict, WatchKey};
-
-use watches::Watches;
-
-use doubts::Doubts;
-use exclusive::Exclusives;
-use journaling::Gathering;
-use limits::check_message;
-use posts::Posts;
-use pushes::{PATIENT_FOR, Pushes};
-use reports::LargeTopics;
-use restoration::Restoration;
-use schedules::Schedules;
-use takeover::Takeovers;
+use bytes::Bytes;
 
 use super::{
     Accounting, AttachmentKey, Change, CloseReason, Detachment, Op, Position, Recipients, Replica,
@@ -79,12 +55,35 @@ use super::{
     flight::{Flight, Happened},
     peer::{Lane, Peer},
     recorder::Recorder,
+    records::{SCHEDULE, SUBSCRIPTION},
     subscriptions::Subscriptions,
 };
 use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     message::Message,
 };
+use doubts::Doubts;
+use exclusive::Exclusives;
+use journaling::Gathering;
+use limits::check_message;
+use posts::Posts;
+use pushes::{PATIENT_FOR, Pushes};
+use reports::LargeTopics;
+use restoration::Restoration;
+use schedules::Schedules;
+use sweep::weight;
+use takeover::Takeovers;
+use watches::Watches;
+
+pub use exclusive::ExclusiveReader;
+pub use explain::{Fate, Pending};
+pub use limits::{Limits, Refused};
+pub use outputs::{Ended, Event, Outputs};
+pub use posts::{Post, PostKey, Posted};
+pub use pushes::{Acknowledgement, Push};
+pub use schedules::Scheduled;
+pub use survey::{Lag, LimitKind, NearLimit, Usage};
+pub use watches::{Verdict, WatchKey};
 
 /// The result of attaching a client.
 #[derive(Clone, Copy, Debug)]
@@ -496,4 +495,38 @@ impl Core {
             _ => self.replica.topics().start_of(topic, self.replica.applied()),
         }
     }
+
+    /// Sets a record to a value, or removes it.
+    fn set_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) -> MessageId {
+        let number = self.replica.records().next_number();
+        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now)
+    }
+
+    /// Updates a record, or removes it, unless another node sets it at the same time.
+    fn update_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) {
+        let number = self.replica.records().next_update(name);
+        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+    }
+
+    /// Acts on a record that has changed.
+    fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
+        if name.starts_with(SCHEDULE) {
+            self.look_at_schedule(name);
+        } else if name.starts_with(SUBSCRIPTION) {
+            self.look_at_exclusive(name, now);
+        }
+    }
+
+    /// Returns how many live nodes come before this one for the duty `name`. Each duty has another order.
+    fn rank(&self, name: &str) -> u32 {
+        let place = SessionId::from_bits(hash(name).into());
+        let own = weight(place, self.id);
+        self.live.iter().map(|&node| u32::from(weight(place, node) > own)).sum()
+    }
+}
+
+/// Returns the FNV-1a hash of a name, which is the same on every node.
+fn hash(name: &str) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }

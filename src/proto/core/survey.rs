@@ -1,11 +1,14 @@
 //! Figures and lists of what a node holds, for monitoring.
+//!
+//! This includes the limits of the cluster that are reached or nearly reached. At these limits more is lost than
+//! at others, or nodes no longer learn the same.
 
 use std::{ops::Bound, time::Instant};
 
 use super::{Core, Limits};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{Deliveries, Entry, Session, TopicKey, snapshot::Snapshot},
+    proto::{Deliveries, Entry, Position, Session, TopicKey, snapshot::Snapshot},
 };
 
 /// How far a peer lags behind a node.
@@ -88,6 +91,44 @@ impl Core {
     pub fn topics_from(&self, from: Bound<&str>) -> impl Iterator<Item = (&TopicName, TopicKey)> {
         self.replica.topics().range((from, Bound::Unbounded))
     }
+
+    /// Returns the limits that are reached or nearly reached: those that are used by 80 % or more.
+    pub fn near_limits(&self) -> Vec<NearLimit> {
+        let applied = self.replica.applied().iter();
+        let origins = applied.filter(|&(node, _)| node != self.id).count();
+        let topics = self.replica.topics().named();
+        let limits = &self.limits;
+        let sessions = self.replica.session_count();
+        let own = [
+            NearLimit::new(LimitKind::Origins, origins, Position::MAX_ORIGINS - 1),
+            NearLimit::new(LimitKind::Sessions, sessions, limits.sessions),
+            NearLimit::new(LimitKind::Topics, topics, limits.topics),
+        ];
+        let of_peers = self.peers.iter().flat_map(|(&peer, state)| {
+            let snapshot = state.arriving.as_ref();
+            let arriving = snapshot.map(|snapshot| {
+                NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
+            });
+            let refused = state.offer.as_ref().filter(|offer| {
+                offer.refused >= REFUSED && !offer.is_within(&state.have, &self.replica)
+            });
+            let refused = refused.map(|offer| {
+                let bytes = usize::try_from(offer.bytes).unwrap_or(usize::MAX).max(1);
+                NearLimit::new(LimitKind::SnapshotOut, bytes, bytes)
+            });
+            let has = state.have.get(self.id);
+            let awaits = state.offer.as_ref().is_some_and(|it| it.view.get(self.id) > has);
+            let tail = self.tails.get(&self.id).filter(|_| state.linked && !awaits);
+            let unconfirmed = tail.map(|tail| {
+                let behind = tail.next().since(has).unwrap_or(0);
+                let behind = usize::try_from(behind).unwrap_or(usize::MAX);
+                NearLimit::new(LimitKind::Unconfirmed, behind, tail.room())
+            });
+            let of_peer = [arriving, refused, unconfirmed].into_iter().flatten();
+            of_peer.map(move |near| NearLimit { peer: Some(peer), ..near })
+        });
+        own.into_iter().chain(of_peers).filter(NearLimit::is_near).collect()
+    }
 }
 
 /// How much a node holds at one moment, for monitoring.
@@ -137,5 +178,182 @@ impl Core {
             usage.held_reports = usage.held_reports.max(peer.held_reports.len());
         }
         usage
+    }
+}
+
+/// The percentage of a limit from which it counts as nearly reached.
+const NEARLY: u64 = 80;
+
+/// How many complete snapshots a peer must have failed to restore before this is reported.
+const REFUSED: u32 = 2;
+
+/// A limit of the cluster.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum LimitKind {
+    /// The number of nodes that are remembered at a time, including those that ended recently. At the limit
+    /// the operations of further nodes are ignored.
+    Origins,
+    /// The number of sessions in the cluster. At the limit no further one starts.
+    Sessions,
+    /// The memory that an incoming snapshot takes. A larger one is refused, so this node cannot catch up with
+    /// its sender.
+    SnapshotIn,
+    /// The size of a snapshot that a peer accepts. The peer was sent several snapshots and restored none of
+    /// them, so it cannot catch up with this node.
+    SnapshotOut,
+    /// The number of topics. At the limit no further one is opened.
+    Topics,
+    /// The number of this node's operations that a peer has not confirmed yet. Beyond the limit the peer is
+    /// sent a snapshot of everything instead.
+    Unconfirmed,
+}
+
+impl LimitKind {
+    /// All kinds of limits.
+    pub const ALL: &[Self] = &[
+        Self::Origins,
+        Self::Sessions,
+        Self::SnapshotIn,
+        Self::SnapshotOut,
+        Self::Topics,
+        Self::Unconfirmed,
+    ];
+
+    /// Returns the name of the limit, which stays the same in all versions.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Origins => "origins",
+            Self::Sessions => "sessions",
+            Self::SnapshotIn => "snapshot_refused",
+            Self::SnapshotOut => "snapshot_not_taken",
+            Self::Topics => "topics",
+            Self::Unconfirmed => "unconfirmed_operations",
+        }
+    }
+}
+
+/// A limit that is reached or nearly reached.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct NearLimit {
+    /// The kind of the limit.
+    pub kind: LimitKind,
+    /// The amount that is in use.
+    pub used: u64,
+    /// The amount that is allowed.
+    pub limit: u64,
+    /// The peer that the limit concerns, if it concerns one.
+    pub peer: Option<NodeId>,
+}
+
+impl NearLimit {
+    fn new(kind: LimitKind, used: usize, limit: usize) -> Self {
+        Self { kind, used: used as u64, limit: limit as u64, peer: None }
+    }
+
+    fn is_near(&self) -> bool {
+        self.used.saturating_mul(100) >= self.limit.saturating_mul(NEARLY) && self.used > 0
+    }
+
+    /// Returns whether the limit is reached, and not only nearly.
+    pub fn is_reached(&self) -> bool {
+        self.used >= self.limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{num::NonZeroUsize, time::Instant};
+
+    use super::*;
+    use crate::{
+        id::{SessionId, TopicName},
+        proto::{Holder, Limits, Recipients, TailLimits},
+    };
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    fn kinds(core: &Core) -> Vec<(LimitKind, bool)> {
+        core.near_limits().iter().map(|near| (near.kind, near.is_reached())).collect()
+    }
+
+    #[test]
+    fn a_limit_is_near_from_80_percent_on() {
+        let limits = Limits { sessions: 10, topics: 5, ..Limits::default() };
+        let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
+        let attach = |core: &mut Core, session| {
+            core.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), now);
+        };
+        (1..=7).for_each(|session| attach(&mut core, session));
+        assert_eq!(kinds(&core), []);
+        attach(&mut core, 8);
+        assert_eq!(kinds(&core), [(LimitKind::Sessions, false)]);
+        (9..=10).for_each(|session| attach(&mut core, session));
+        assert_eq!(kinds(&core), [(LimitKind::Sessions, true)]);
+    }
+
+    #[test]
+    fn a_peer_that_confirms_nothing_is_reported_before_it_needs_a_snapshot() {
+        let tail = TailLimits { ops: NonZeroUsize::new(10).unwrap(), ..TailLimits::default() };
+        let limits = Limits { tail, ..Limits::default() };
+        let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
+        let peer = NodeId::from_bits(2);
+        core.handle_link_up(peer, Position::new(), now);
+        let topic = TopicName::parse("/a").unwrap();
+        for _ in 0..8 {
+            core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
+        }
+        let near = core.near_limits();
+        assert_eq!((near[0].kind, near[0].peer), (LimitKind::Unconfirmed, Some(peer)));
+        let have = core.replica().applied().clone();
+        core.handle_frame(peer, crate::proto::wire::Frame::Have(have), now);
+        assert_eq!(kinds(&core), []);
+    }
+
+    #[test]
+    fn a_refused_snapshot_is_reported_by_both_nodes() {
+        use crate::proto::{Lane, wire::Frame};
+        let tail = TailLimits { ops: NonZeroUsize::MIN, ..TailLimits::default() };
+        let mut full = Core::new(NodeId::from_bits(1), Limits { tail, ..Limits::default() });
+        let mut small = Core::new(NodeId::from_bits(2), Limits::default().within(Some(1_000)));
+        let mut now = start();
+        for session in 1..10 {
+            full.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), now);
+        }
+        full.handle_link_up(small.id(), Position::new(), now);
+        small.handle_link_up(full.id(), full.replica().applied().clone(), now);
+        for lane in [Lane::Journal, Lane::Snapshot].repeat(3) {
+            now += std::time::Duration::from_secs(60);
+            for frame in full.poll_transmit(small.id(), lane, usize::MAX, now) {
+                small.handle_frame(full.id(), Frame::decode(&frame.to_bytes()).unwrap(), now);
+            }
+        }
+        assert_eq!(kinds(&small), [(LimitKind::SnapshotIn, true)]);
+        assert_eq!(kinds(&full), [(LimitKind::SnapshotOut, true)]);
+    }
+
+    #[test]
+    fn the_limit_of_remembered_nodes_is_reported() {
+        let (mut core, now) = (Core::new(NodeId::from_bits(1), Limits::default()), start());
+        let peer = NodeId::from_bits(2);
+        core.handle_link_up(peer, Position::new(), now);
+        let op = || crate::proto::Op::SessionReady { session: SessionId::from_bits(1) };
+        for origin in 2..400 {
+            let id = crate::id::MessageId::new(NodeId::from_bits(origin), crate::id::Seq::FIRST);
+            let encoded = crate::proto::wire::Encoded::op(id, &op());
+            let frame = crate::proto::wire::Frame::Operation { id, op: op(), encoded };
+            core.handle_frame(peer, frame, now);
+            let is_told = kinds(&core).first().map(|near| near.1);
+            let expected = match origin - 1 {
+                ..204 => None,
+                204..255 => Some(false),
+                _ => Some(true),
+            };
+            assert_eq!(is_told, expected, "{} others", origin - 1);
+        }
     }
 }
