@@ -1,8 +1,8 @@
 //! Reports on how far sessions have read: this node makes each once for all peers, and applies those of peers.
 //!
 //! A topic is large if it has more than `Limits::at_once` members. Reports on it would cost too much if each
-//! looked at all members. So the sender keeps a [`ProgressIndex`]. The receiver applies a peer's first report
-//! after a sweep at once, and the latest one at the next sweep. A session that moves gets its part earlier.
+//! looked at all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver
+//! applies only the latest at each sweep. A receipt that waits, or a session that moves, gets its part at once.
 
 use std::{
     collections::BTreeMap,
@@ -175,6 +175,9 @@ impl Core {
             }
             return self.apply_report(peer, topic, &report, ..);
         };
+        if self.watches.wait_for(topic, &report.common) {
+            return self.apply_report(peer, topic, &report, ..);
+        }
         let displaced = deferred.take().filter(|older| !report.replaces(older));
         *deferred = Some(report);
         if let Some(older) = displaced {

@@ -70,6 +70,11 @@ struct Settling {
 }
 
 impl Watches {
+    /// Returns whether a watch waits until a message of `topic` before `position` is settled.
+    pub(super) fn wait_for(&self, topic: TopicKey, position: &Position) -> bool {
+        self.settling.iter().any(|(key, it)| it.topic == topic && position.covers(key.id))
+    }
+
     /// Returns the watches that wait until a message is settled.
     fn settling_of(&self, id: MessageId) -> impl Iterator<Item = WatchKey> {
         let keys = WatchKey { id, number: 0 }..=WatchKey { id, number: u64::MAX };

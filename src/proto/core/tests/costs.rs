@@ -166,10 +166,17 @@ fn a_session_of_a_large_topic_resumes_behind_its_latest_report() {
         let acknowledged = |nodes: &mut Nodes, id| {
             nodes.get(id).replica().membership(session(), &topic()).unwrap().acknowledged.clone()
         };
-        for _ in 0..3 {
+        for round in 0..4 {
+            let now = nodes.now;
+            let id = nodes.get(2).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+            let watch = (round == 2).then(|| nodes.get(2).watch_settled(id));
+            nodes.settle();
             nodes.now += Duration::from_millis(30); // Reports are due, and no sweep runs.
-            nodes.publish(2);
             assert_eq!(nodes.receive(1, key), 1);
+            if let Some(watch) = watch {
+                assert!(acknowledged(&mut nodes, 2).covers(id), "a receipt waits for the report");
+                nodes.get(2).unwatch(watch);
+            }
         }
         let latest = acknowledged(&mut nodes, 1);
         assert_ne!(acknowledged(&mut nodes, 2), latest, "the report is deferred");
