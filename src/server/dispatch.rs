@@ -477,7 +477,12 @@ impl Server {
                 is_certain |= parting == Some(Parting::Whole);
                 let session = feed.session();
                 let watches = !matches!(lost, Some(Lost::Attachment { watches: false }));
-                let poller = Arc::new(Poller::new(feed, path.clone(), watches));
+                let poller = Arc::new(Poller::new(
+                    feed,
+                    path.clone(),
+                    watches,
+                    negotiation.position.clone(),
+                ));
                 self.polls.insert(session, Arc::clone(&poller));
                 let begun = poller.start();
                 let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);

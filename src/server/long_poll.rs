@@ -327,7 +327,7 @@ mod tests {
             core.join(SESSION, &path(), now).unwrap();
             core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
         });
-        let poller = Arc::new(Poller::new(feed, path(), true));
+        let poller = Arc::new(Poller::new(feed, path(), true, None));
         let ticket = poller.start().ticket;
         let mut poll =
             LongPoll::new(Arc::clone(&poller), ticket, None, &asked, Greeting::Nothing, true);

@@ -48,6 +48,8 @@ pub(super) struct Poller {
     path: TopicName,
     /// True if a closed connection means a lost answer. False for a client that closes every connection.
     watches: bool,
+    /// The position that the client sent when it attached. It may name nodes that this node will never know.
+    attached_at: Option<Position>,
     state: Mutex<State>,
 }
 
@@ -127,7 +129,12 @@ pub(super) struct Begun {
 impl Poller {
     /// Creates the poller of an attached session. `watches` is true if a connection that the client
     /// dropped proves that it did not get its answer.
-    pub(super) fn new(feed: Feed, path: TopicName, watches: bool) -> Self {
+    pub(super) fn new(
+        feed: Feed,
+        path: TopicName,
+        watches: bool,
+        attached_at: Option<Position>,
+    ) -> Self {
         let state = State {
             newest: 0,
             answers: 0,
@@ -136,7 +143,7 @@ impl Poller {
             given: LastAnswer::default(),
             is_dropped: false,
         };
-        Self { feed, path, watches, state: Mutex::new(state) }
+        Self { feed, path, watches, attached_at, state: Mutex::new(state) }
     }
 
     pub(super) fn path(&self) -> &TopicName {
@@ -228,7 +235,9 @@ impl Poller {
         self.feed.hub().with(|core, _| {
             // A client that has more than it got here was at another node. Attaching it again waits until
             // this node has those messages, which it would otherwise send once more.
-            if core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at)) {
+            if self.attached_at.as_ref() != Some(at)
+                && core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at))
+            {
                 return Err(Lost::Attachment { watches: self.watches });
             }
             if given.mark.is_none() {
@@ -400,7 +409,7 @@ mod tests {
 
     fn poller() -> Poller {
         let (feed, _) = connect("X-Atmosphere-Transport=long-polling");
-        Poller::new(feed, path(), true)
+        Poller::new(feed, path(), true, None)
     }
 
     fn park(poller: &Poller, ticket: Ticket) {
@@ -464,6 +473,15 @@ mod tests {
             let is_lost = matches!(poller.begin(Some(&at), None), Err(Lost::Attachment { .. }));
             assert_eq!(is_lost, is_ahead, "the last answer had a mark: {has_mark}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_position_of_an_unknown_node_attaches_a_client_only_once() {
+        let at: Position = [(NodeId::from_bits(2), Seq::new(5))].into_iter().collect();
+        let poller = Poller { attached_at: Some(at.clone()), ..poller() };
+        poller.feed.hub().with(|core, now| core.join(SESSION, &path(), now)).unwrap();
+        poller.leave(poller.start().ticket, true, false);
+        assert!(poller.begin(Some(&at), None).is_ok());
     }
 
     #[tokio::test]
