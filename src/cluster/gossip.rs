@@ -254,6 +254,10 @@ impl Watcher {
                 }
                 // The node is awake then anyway, so the roster needs no timer of its own.
                 () = activity.round.notified() => roster.handle_timeout(clock::now()),
+                // There are no rounds once chitchat has forgotten all others, whom the roster may still show.
+                () = tokio::time::sleep(LONGEST_GAP / 2), if roster.shown().len() > 1 => {
+                    roster.handle_timeout(clock::now());
+                }
             }
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
