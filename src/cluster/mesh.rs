@@ -310,8 +310,7 @@ impl Mesh {
         if scout.network.is_none() && plane.is_none() {
             tasks.spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
-        let this = Member::new(id, addr, Some(Arc::new(announcement.clone())));
-        let first = Roster::new(this, []);
+        let first = Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), []);
         info!("{first}");
         let (shown, mut roster) = watch::channel(first);
         let (member_events, events) = broadcast::channel(MAX_WAITING_EVENTS);

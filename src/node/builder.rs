@@ -456,9 +456,7 @@ impl Builder {
             store.begin(&hub, &span)?;
         }
         let members = Members::new(mesh.roster());
-        let own = Arc::clone(&hub);
-        let of_clients = clients.clone();
-        let routes = Routes::new(self.routes, own, of_clients, members, span.clone());
+        let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let reception = reception(&mesh, self.authenticate, self.gives_cookies, &self.admission)?;
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
         let swept = Arc::clone(&hub);
@@ -471,10 +469,9 @@ impl Builder {
             Arc::new(crate::server::Grpc::new(hub, routes, clients.clone(), reception))
         };
         let front = Arc::clone(&routes) as Arc<dyn Front>;
-        let own_span = span.clone();
-        let shared = Arc::clone(&hub);
+        let admission = self.admission;
         let server =
-            Server::new(shared, front, clients.clone(), self.admission, reception, own_span);
+            Server::new(hub.clone(), front, clients.clone(), admission, reception, span.clone());
         let inner = Inner {
             hub,
             mesh,
