@@ -222,8 +222,8 @@ async fn a_repeated_push_is_acknowledged_again_and_handled_once_on_any_node() {
     assert!(message["cause"].is_string(), "{message}");
 
     client.push(1, "one").await;
-    client.push(2, "two").await;
     assert_eq!(client.next_confirmed().await["ack"], "00000000000000ab.1");
+    client.push(2, "two").await;
     let (ack, message) = client.acknowledgement_and_message().await;
     assert_eq!((&ack["ack"], &message["message"]), (&json!("00000000000000ab.2"), &json!("two")));
 

@@ -62,8 +62,8 @@ async fn a_process_survives_garbage_without_growing() {
     assert_eq!(client.text().await, "fine");
     let said = chat.since(mark);
     let mut warnings: Vec<_> = said.iter().filter(|line| line.contains(" WARN ")).collect();
-    // Another test on this machine forges beacons.
-    warnings.retain(|line| !line.contains(BEACON));
+    // Other tests on this machine forge beacons, and their nodes dial ports that their dead peers had.
+    warnings.retain(|line| !line.contains(BEACON) && !line.contains("UnknownIssuer"));
     assert!(warnings.is_empty(), "{warnings:#?}");
     drop(second);
 }
