@@ -79,6 +79,8 @@ pub(super) struct Peer {
     /// When it must receive that at the latest.
     pub(super) have_at: Option<Instant>,
     pub(super) reports_due: BTreeSet<TopicKey>,
+    /// The topics on which it has had no report since the link began.
+    pub(super) unreported: Vec<TopicKey>,
     /// The latest report on each topic that is made and not sent yet.
     pub(super) reports: BTreeMap<TopicKey, Encoded>,
     /// Reports from it about operations that this node does not have yet.
@@ -88,6 +90,11 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    /// Returns whether reports must be made for it.
+    pub(super) fn awaits_reports(&self) -> bool {
+        !self.reports_due.is_empty() || !self.unreported.is_empty()
+    }
+
     /// Forgets `origin`, which is dead: nothing of it is expected any more.
     pub(super) fn forget(&mut self, origin: NodeId) {
         self.have.forget(origin);

@@ -53,7 +53,7 @@ impl Core {
         entry.linked_at = Some(now);
         entry.have = have;
         entry.have_due = true;
-        entry.reports_due = topics.into_iter().collect();
+        entry.unreported = topics;
         let from = entry.have.get(self.id);
         entry.sending.insert(self.id, from);
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(peer))));
@@ -185,7 +185,7 @@ impl Core {
     /// Returns when [`Lane::Progress`] has its next frames for `peer`, if some are waiting for their time.
     pub fn poll_reports(&self, peer: NodeId) -> Option<Instant> {
         let state = self.peers.get(&peer).filter(|peer| peer.linked)?;
-        let are_due = self.restoring.is_none() && !state.reports_due.is_empty();
+        let are_due = self.restoring.is_none() && state.awaits_reports();
         let reports = self.reports_at.filter(|_| are_due);
         reports.into_iter().chain(state.have_at).min()
     }

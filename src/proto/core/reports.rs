@@ -72,7 +72,7 @@ impl Core {
 
     /// Makes the reports of all peers, if it is time for those of `asking`. A report is the same for all peers.
     pub(super) fn make_reports(&mut self, asking: NodeId, now: Instant) {
-        let has_any = self.peers.get(&asking).is_some_and(|peer| !peer.reports_due.is_empty());
+        let has_any = self.peers.get(&asking).is_some_and(|peer| peer.awaits_reports());
         if !has_any || self.reports_at.is_some_and(|due| now < due) {
             return;
         }
@@ -80,6 +80,17 @@ impl Core {
             return; // Owners may be newer than the `as_of` of a report.
         }
         self.reports_at = Some(now + REPORT_EVERY);
+        // A new link gets reports on all topics. All at once, a million members would take seconds.
+        for peer in self.peers.values_mut() {
+            let mut members = 0;
+            while members / 4 < self.limits.at_once.get()
+                && let Some(topic) = peer.unreported.pop()
+            {
+                members +=
+                    1 + self.replica.topics().try_get(topic).map_or(0, |it| it.members.len());
+                peer.reports_due.insert(topic);
+            }
+        }
         let mut made = BTreeMap::new();
         let due = self.peers.values().flat_map(|peer| &peer.reports_due);
         for topic in due.copied().collect::<Vec<_>>() {

@@ -189,3 +189,23 @@ fn a_session_of_a_large_topic_resumes_behind_its_latest_report() {
         assert_eq!(acknowledged(&mut nodes, 2), latest);
     }
 }
+
+#[test]
+fn a_new_link_gets_the_reports_on_all_topics_some_at_a_time() {
+    let mut nodes = old_cluster();
+    let mut now = nodes.now;
+    let core = nodes.get(1);
+    for number in 0..39 {
+        core.join(session(), &TopicName::parse(&format!("/{number}")).unwrap(), now).unwrap();
+    }
+    let new = NodeId::from_bits(4);
+    core.handle_link_up(new, Position::new(), now);
+    let mut rounds = Vec::new();
+    while core.poll_reports(new).is_some() {
+        now += Duration::from_secs(1);
+        let frames = core.poll_transmit(new, Lane::Progress, usize::MAX, now);
+        let frames = frames.iter().map(|frame| Frame::decode(&frame.to_bytes()).unwrap());
+        rounds.push(frames.filter(|frame| matches!(frame, Frame::Report(_))).count());
+    }
+    assert_eq!(rounds, [16, 16, 8]);
+}
