@@ -81,7 +81,7 @@ impl Binder {
         Ok(Self { server, client, keys: keys.clone(), address, network, socket: None })
     }
 
-    /// Shows another identity from now on: to the nodes that dial `endpoint`, and to those that it dials.
+    /// Presents a new certificate from now on: to the nodes that dial `endpoint`, and to those that it dials.
     pub(crate) fn renew(
         &mut self,
         endpoint: &Endpoint,

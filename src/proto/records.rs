@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_ages_of_one_record_the_older_one_counts() {
+    fn a_record_that_arrives_twice_keeps_the_greater_age() {
         let (now, name) = (start(), Arc::from("a"));
         let (second, mut records) = (Duration::from_secs(1), Records::default());
         records.merge(&name, record(1, 1, Some("1"), now + second));

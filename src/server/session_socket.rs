@@ -429,7 +429,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     /// Acknowledges what the client was asked to confirm. Any other mark has no effect.
     fn acknowledge(&mut self, confirmed: Mark) {
         if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
-            trace!(number = mark.get(), "acknowledged");
+            trace!(number = mark.get(), "client confirmed a mark");
             self.feed.acknowledge(mark);
             if self.marking.due().is_some() {
                 self.set_alarm();

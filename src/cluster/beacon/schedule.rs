@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_young_until_its_beacons_are_rare() {
+    fn a_node_counts_as_new_until_its_beacons_slow_down() {
         let now = clock::now();
         let mut schedule = Schedule::new(now);
         let young = (0..100).take_while(|_| {

@@ -201,7 +201,7 @@ impl Core {
         }
     }
 
-    /// Returns whether peers would accept a position with all the origins that are known once `view` is.
+    /// Returns whether this node stays within the limit of origins if it adds those of `view`.
     fn has_room_for_all(&self, view: &Position) -> bool {
         let mut after = self.replica.applied().clone();
         after.merge(view);

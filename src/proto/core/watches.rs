@@ -45,7 +45,7 @@ pub enum Verdict {
     Settled(Option<Ending>),
 }
 
-/// The watches of a node.
+/// The messages for which callers wait until they are stored or settled.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     made: u64,
