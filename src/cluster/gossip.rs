@@ -239,6 +239,7 @@ impl Watcher {
         let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(self.chitchat.termination_watcher());
         loop {
+            let pause = if roster.shown().len() > 1 { LONGEST_GAP / 2 } else { REFRESH_INTERVAL };
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => break,
@@ -252,12 +253,10 @@ impl Watcher {
                     roster.handle_alive(alive, news.left.clone(), clock::now());
                     send_if_changed(&self.news, &news);
                 }
-                // The node is awake then anyway, so the roster needs no timer of its own.
+                // The node is awake then anyway, so the timer below never fires while there are rounds.
                 () = activity.round.notified() => roster.handle_timeout(clock::now()),
-                // There are no rounds once chitchat has forgotten all others, whom the roster may still show.
-                () = tokio::time::sleep(LONGEST_GAP / 2), if roster.shown().len() > 1 => {
-                    roster.handle_timeout(clock::now());
-                }
+                // Rounds stop once chitchat has forgotten all others. The roster and `known` must follow.
+                () = tokio::time::sleep(pause) => roster.handle_timeout(clock::now()),
             }
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
