@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// A node's HTTP API.
 pub(crate) struct Api {
     agent: Agent,
-    /// `scheme://host:port`, and the path below which a server has Tower Control.
+    /// `scheme://host:port`, and the path prefix at which Tower Control is mounted.
     base: String,
     /// The origin and the proxy, for error messages.
     place: String,
@@ -46,7 +46,7 @@ impl Api {
         // Leaves out a user name and password.
         let port = authority.port().map(|port| format!(":{port}")).unwrap_or_default();
         let origin = format!("{scheme}://{}{port}", authority.host());
-        // The link may lead to the console, or to something of the API.
+        // The link may point to the console or to an API endpoint.
         let below = ["/api/", "/console/"].iter().filter_map(|part| uri.path().find(part)).min();
         let path = &uri.path()[..below.unwrap_or_else(|| uri.path().len())];
         let base = format!("{origin}{}", path.trim_end_matches('/'));
@@ -107,7 +107,7 @@ impl Api {
     }
 }
 
-/// Reads the certificates in a file. Accepts the encodings in which people and systems save them.
+/// Reads the certificates in a PEM file, in any common text encoding.
 fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>> {
     let pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let all = |pem: &[u8]| -> Vec<_> {
