@@ -6,8 +6,7 @@
 //! were sent. [`redis`], [`jetstream`] and [`nats`] speak to the brokers.
 //! `emitter` is a bridge from Redis to clients of Socket.IO.
 //!
-//! A message that came through a bridge has a key that says so. No bridge sends it on, so no message goes in
-//! circles.
+//! The key of a bridged message marks it as such. No bridge forwards a marked message, which prevents loops.
 
 #[cfg(all(feature = "redis", feature = "socketio"))]
 mod emitter;
@@ -113,7 +112,7 @@ impl Bridge {
         }
     }
 
-    /// Returns the broker and the stream, for people.
+    /// Returns the broker and the stream as human-readable text.
     pub(crate) fn broker(&self) -> String {
         format!("{} {}", Backplane::url(&self.url), self.stream)
     }
@@ -156,7 +155,7 @@ impl Bridge {
         Self::new(Broker::Emitter, url.into(), key.into()).name("socket-io-emitter")
     }
 
-    /// Publishes what the broker has to a topic.
+    /// Publishes the broker's messages to a topic.
     ///
     /// `{topic}` stands for the topic that a message comes from: that of another cluster's bridge, or the
     /// subject of NATS with slashes. So `/eu{topic}` is `/eu/orders/17` for the subject `orders.17`.
@@ -174,7 +173,7 @@ impl Bridge {
     /// `_`. It must be the same on all nodes. Defaults to one made of the stream and the topic, such as
     /// `orders-into-orders`.
     ///
-    /// A bridge with a new name begins anew.
+    /// A renamed bridge starts over as a new bridge.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
     }
@@ -193,8 +192,8 @@ impl Bridge {
         Self { field: field.into(), ..self }
     }
 
-    /// Sets how many entries a Redis stream may have. When the bridge adds some, Redis drops about as many of
-    /// the oldest as there are too many. Defaults to no limit: then something else must trim the stream.
+    /// Sets the approximate maximum length of a Redis stream. Redis trims the oldest entries when the bridge
+    /// appends. Defaults to no limit: then something else must trim the stream.
     #[cfg(feature = "redis")]
     pub fn max_length(self, entries: u64) -> Self {
         Self { max_length: Some(entries), ..self }
@@ -208,7 +207,7 @@ impl Bridge {
     }
 }
 
-/// Shows no password.
+/// Omits the password.
 impl fmt::Debug for Bridge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Bridge").field(&self.broker()).finish()

@@ -2,7 +2,7 @@
 //!
 //! The package publishes events in MessagePack and changes of rooms in JSON. Servers of Socket.IO with the Redis
 //! adapter publish the same, so their events reach the clients of this cluster, too. Questions of those
-//! servers get no answer. They do not wait for one, because they do not count who subscribes by a pattern.
+//! servers get no answer. The servers do not wait for one, because they do not count pattern subscribers.
 
 mod packed;
 
@@ -25,7 +25,7 @@ use crate::{
     socketio::Broadcast,
 };
 
-/// An event: who has sent it, the event itself, and the chosen clients.
+/// An emitted event: its sender, its packet, and its recipients.
 type Emitted = (String, Packet, BroadcastOptions);
 
 #[derive(Deserialize)]
@@ -34,7 +34,7 @@ struct Packet {
     data: Vec<Packed>,
 }
 
-/// A choice of clients.
+/// Selects the clients that a broadcast or request applies to.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct BroadcastOptions {
@@ -109,8 +109,8 @@ async fn emit_all(task: &BridgeTask, waiting: &Waiting<'_, Msg>) -> Result<Infal
     }
 }
 
-/// Checks again and again that the server answers, because a subscription is silent for as long as nobody
-/// publishes. Subscribing again changes nothing.
+/// Checks periodically that Redis answers, because an idle subscription is silent. The check subscribes
+/// again, which is idempotent.
 async fn watch(mut sink: PubSubSink, patterns: &[String]) -> Failure {
     loop {
         sleep(CHECK_EVERY).await;
@@ -172,7 +172,7 @@ impl BridgeTask {
     }
 }
 
-/// How often the server must show that it is there.
+/// The interval between liveness checks of the Redis server.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// How many messages are taken from the queue at once.

@@ -1,4 +1,4 @@
-//! Publishes what comes from a broker, once.
+//! Publishes a broker's messages to topics, and drops duplicates.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,9 +23,9 @@ pub(super) const MARK: &str = "exosphere-bridge:";
 
 /// A message from a broker.
 pub(super) struct Incoming {
-    /// The id of the message at the broker, which is the same whenever the message comes again.
+    /// The broker's id of the message, which stays the same on redelivery.
     pub(super) id: String,
-    /// How many messages were gone before this one, and the bridge had not read them.
+    /// How many messages before this one were lost before the bridge could read them.
     pub(super) lost: u64,
     pub(super) message: Message,
     /// The topic that the message comes from, if there is one.
@@ -81,7 +81,7 @@ impl BridgeTask {
     ///
     /// # Errors
     ///
-    /// The first of the remaining messages cannot be published now, and it helps to try again.
+    /// The first remaining message failed with a transient error. The caller should retry.
     pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
         let mut receipts = Vec::with_capacity(messages.len());
         let mut done = 0;
@@ -91,8 +91,8 @@ impl BridgeTask {
         for incoming in &*messages {
             if incoming.lost > 0 && !are_all_told {
                 gap = self.publish_gap(&incoming.id).or(gap);
-                // If a stream keeps only the last message of each subject, something is gone before nearly each
-                // message. All topics get one gap for that, and not hundreds.
+                // If a stream keeps only the last message of each subject, nearly every message follows a
+                // loss. So each topic gets one gap per batch, not hundreds.
                 are_all_told =
                     matches!(&self.plan.direction, Direction::Into(it) if it.contains(TOPIC));
             }
@@ -120,11 +120,11 @@ impl BridgeTask {
         result
     }
 
-    /// Gives the readers of topics a gap, because messages were gone that the broker had before the message
-    /// `next`. Returns the receipt of the last one.
+    /// Publishes a gap to readers, because the broker's messages before `next` were lost. Returns the receipt
+    /// of the last gap.
     ///
-    /// If the broker names the topic of each message, nobody knows which topics lack one. Then all topics get
-    /// the gap that the bridge can publish to.
+    /// If the target topic depends on the message, the affected topics are unknown. Then every topic that the
+    /// bridge can publish to gets the gap.
     pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
         let Direction::Into(template) = &self.plan.direction else { return None };
         let key = format!("{}:{next}", self.plan.name);
@@ -136,7 +136,7 @@ impl BridgeTask {
         for some in topics.chunks(MAX_GAPS) {
             self.hub.with(|core, now| {
                 for topic in some {
-                    // A topic that is refused is closed, or new and without readers.
+                    // This fails only for a topic that is closed, or new and without readers.
                     last = core.publish_gap(topic, &key, now).ok().or(last);
                 }
             });
@@ -171,7 +171,7 @@ impl BridgeTask {
     }
 }
 
-/// Returns the topics for which a message may have been: the only one, or all that exist and fit the template.
+/// Returns the possible targets of a lost message: the fixed topic, or all existing ones that fit `template`.
 fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
     let Some(((start, _), (_, end))) = template.split_once(TOPIC).zip(template.rsplit_once(TOPIC))
     else {

@@ -1,9 +1,9 @@
 //! Bridges to streams of NATS JetStream.
 //!
-//! A bridge that reads has a durable consumer, so the server knows how far it is. It acknowledges what another
-//! node has stored, too. The server sends the rest again, and their keys make them count once.
+//! An inbound bridge has a durable consumer, so the server tracks its position. The bridge acknowledges a
+//! message once another node has stored it, too. The server redelivers the rest, and keys deduplicate them.
 //!
-//! A bridge that writes gives each message its id, by which the stream counts it once.
+//! An outbound bridge sends each message with its id, by which the stream deduplicates.
 
 use std::{
     collections::VecDeque,
@@ -55,7 +55,7 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 /// How far a bridge has read a stream.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 struct Cursor {
-    /// When the stream was made. One that was deleted and made again counts its messages anew.
+    /// When the stream was created. A recreated stream restarts its sequence numbers.
     stream: SystemTime,
     /// When the consumer was made.
     consumer: SystemTime,
@@ -65,17 +65,17 @@ struct Cursor {
 
 /// Finds the messages that a stream has removed before any node read them.
 ///
-/// The server numbers messages, and also its deliveries. Numbers of messages that this node skips are no loss if as
-/// many deliveries went to the node that ran the bridge before: that one has stored them, or they come again.
+/// The server numbers both messages and deliveries. Skipped messages are not lost if as many deliveries went
+/// to the node that ran the bridge before: that node has stored them, or the server redelivers them.
 #[derive(Debug, Default)]
 struct Losses {
     /// The highest number of a message that was delivered.
     message: u64,
     /// The number of the last delivery.
     delivery: u64,
-    /// How many deliveries went elsewhere since that message.
+    /// How many deliveries went to other nodes since `message`.
     elsewhere: u64,
-    /// How many were removed before this node began, while they waited for an acknowledgement.
+    /// How many unacknowledged messages the stream removed before this node began to read.
     before: u64,
 }
 
@@ -100,7 +100,7 @@ async fn consumer_of(
 ) -> Result<(Consumer<pull::Config>, Cursor, Losses), Failure> {
     let stream = context(task, client).get_stream(task.stream()).await?;
     let made = SystemTime::from(stream.cached_info().created);
-    // If the consumer is gone, this node knows how far it was.
+    // If the consumer was deleted, resume from the cursor that this node remembers.
     let known = task.remembered::<Cursor>();
     let read = known.filter(|known| known.stream == made).map(|known| known.last);
     // Consumers of a work queue must begin with the oldest message.
@@ -150,7 +150,7 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
     let (consumer, mut cursor, mut losses) = consumer_of(task, client).await?;
     task.handle_connected();
     if consumer.cached_info().num_ack_pending > 0 {
-        // What was on its way comes again. It must come before later messages.
+        // Wait for the redelivery of unacknowledged messages, which must precede later ones.
         sleep(ACK_WAIT + ACK_WAIT / 4).await;
     }
     let messages = consumer.stream().max_messages_per_batch(MAX_READ).heartbeat(HEARTBEAT);
@@ -163,7 +163,7 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
         for message in &read {
             let info = message.info()?;
             let sequence = info.stream_sequence;
-            // A stream that was deleted and made again has the same numbers at other times.
+            // A recreated stream reuses sequence numbers, but with different timestamps.
             let at = SystemTime::from(info.published).duration_since(SystemTime::UNIX_EPOCH)?;
             let id = format!("{sequence}@{}", at.as_nanos());
             let payload = message.payload.clone();
@@ -243,12 +243,12 @@ async fn send(task: &BridgeTask, context: &Context, batch: &BrokerBatch) -> Resu
     Ok(accepted)
 }
 
-/// Leaves out messages that the stream did not take, if it has no such subjects.
+/// Skips the messages that the stream rejected because it does not cover their subjects.
 ///
 /// # Errors
 ///
-/// The stream has the subjects, so it takes the messages later. Or it takes none at all: then its settings, or
-/// those of the bridge, are wrong, and the messages wait until somebody changes them.
+/// The stream covers a subject, so a retry can succeed. Or the stream accepts no message at all: then the
+/// stream or the bridge is misconfigured, and the messages wait until that is fixed.
 async fn leave_out(
     task: &BridgeTask,
     context: &Context,
@@ -305,14 +305,14 @@ fn context(task: &BridgeTask, client: &Client) -> Context {
     ContextBuilder::new().timeout(task.patience()).build(client.clone())
 }
 
-/// How long the server waits for an acknowledgement, until it sends a message again. When a node dies, the
-/// server sends the next one what was on its way.
+/// How long the server waits for an acknowledgement before it redelivers a message. When a node dies, its
+/// successor receives the unacknowledged messages.
 const ACK_WAIT: Duration = Duration::from_secs(1);
 
 /// How long the server waits for messages until the bridge must ask again.
 const PULL_EXPIRY: Duration = Duration::from_secs(30);
 
-/// How often the server says that it has no message. Two that are missing end the connection.
+/// The interval of the server's idle heartbeats. Two missed heartbeats end the connection.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

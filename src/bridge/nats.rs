@@ -28,12 +28,12 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
     }
 }
 
-/// Publishes what is published under a subject.
+/// Subscribes to a subject, and publishes its messages to topics.
 async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, dropped } = nats.connect(|it| it).await?;
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
-        // Of all subscribers in a group one gets each message. So two nodes may read for a moment.
+        // NATS delivers each message to one member of a queue group, so two nodes may briefly overlap.
         let group = consumer(task);
         let mut messages = client.queue_subscribe(task.stream().to_owned(), group).await?;
         client.flush().await?;
@@ -97,7 +97,7 @@ async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Inf
     }
 }
 
-/// Sends messages. Returns how many there were without those that are too large.
+/// Sends messages, skipping oversized ones. Returns how many were sent.
 async fn send(task: &BridgeTask, client: &Client, batch: &BrokerBatch) -> Result<usize, Failure> {
     let mut count = 0;
     for message in &batch.messages {
@@ -120,7 +120,7 @@ pub(super) fn consumer(task: &BridgeTask) -> String {
     format!("exosphere-{cluster}-{}", task.name())
 }
 
-/// Makes a message of one from NATS.
+/// Converts a NATS message into an `Incoming`.
 pub(super) fn incoming(
     id: String,
     subject: &str,
@@ -138,7 +138,7 @@ pub(super) fn incoming(
     }
 }
 
-/// Returns the headers of a message. JetStream counts messages with the same id once.
+/// Returns the headers of a message. JetStream deduplicates messages by their id header.
 pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     let mut headers = HeaderMap::new();
     // Two bridges may send one message to the same stream, under different subjects.
@@ -152,7 +152,7 @@ pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     headers
 }
 
-/// Returns whether messages can have a subject, which may have `{topic}` in it.
+/// Returns whether `subject`, which may contain `{topic}`, is valid for publishing.
 pub(super) fn is_publishable(subject: &str) -> bool {
     let subject = subject.replace(TOPIC, "x");
     let is_plain = |byte: u8| !byte.is_ascii_control() && !b" *>".contains(&byte);
@@ -198,7 +198,7 @@ const FROM: &str = "Exosphere-Topic";
 const ID: &str = "Exosphere-Id";
 const ONCE: &str = "Nats-Msg-Id";
 
-/// What a token of a subject cannot have, or should not.
+/// The characters that are invalid or unsafe in a subject token.
 const SPECIAL: &AsciiSet =
     &CONTROLS.add(b' ').add(b'.').add(b'*').add(b'>').add(b'%').add(b'$').add(b'/').add(b'\\');
 
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_a_subject_and_back() {
+    fn a_topic_name_round_trips_through_a_subject() {
         for (topic, subject) in [
             ("/orders/eu", "orders.eu"),
             ("/a.b/* c", "a%2Eb.%2A%20c"),

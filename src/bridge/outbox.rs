@@ -25,12 +25,12 @@ impl Outbox {
         Self { hub: Arc::clone(hub), key }
     }
 
-    /// Waits for the next messages that did not come through a bridge. If only others come for a while, there
-    /// are none: then only the position has moved.
+    /// Waits for the next messages that did not come through a bridge. If only bridged messages arrive for a
+    /// while, returns an empty batch that only advances the position.
     pub(super) async fn next(&self, task: &BridgeTask) -> BrokerBatch {
         let mut batch = BrokerBatch { messages: Vec::new(), position: Position::new(), bytes: 0 };
         batch.add(self.read().await, task);
-        // The broker may have to store each position.
+        // Limits the rate of empty batches, because the broker may have to store each position.
         let passing_over = async {
             while batch.messages.is_empty() {
                 batch.add(self.read().await, task);
@@ -71,7 +71,7 @@ pub(super) struct Outgoing {
 pub(super) struct BrokerBatch {
     pub(super) messages: Vec<Outgoing>,
     /// Everything before this is in this batch or in an earlier one. A batch of several topics can have messages
-    /// that lie behind.
+    /// after this position.
     pub(super) position: Position,
     bytes: usize,
 }
@@ -90,7 +90,7 @@ impl BrokerBatch {
                         self.messages.push(Outgoing { id, topic, message });
                     }
                 }
-                // What a bridge has missed does not leave through another one.
+                // A gap that an inbound bridge has published is not forwarded.
                 Reading::Missed { position, .. } => self.position = position,
                 Reading::Gap { gap, position } => {
                     self.position = position;

@@ -21,7 +21,7 @@ pub(crate) struct Plan {
     pub(super) server: Server,
     pub(super) direction: Direction,
     pub(super) bridge: Bridge,
-    /// The topics, for people.
+    /// The topics, as human-readable text.
     topics: String,
 }
 
@@ -180,7 +180,7 @@ fn plain(text: &str) -> String {
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }
 
-/// Stands for the topic of a message.
+/// The template placeholder for a message's topic.
 pub(super) const TOPIC: &str = "{topic}";
 
 /// The longest name of a bridge. It is part of the keys of its messages.

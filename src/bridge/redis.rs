@@ -81,13 +81,13 @@ pub(super) fn is_timeout(error: &Failure) -> bool {
 struct Cursor {
     /// The id of the last entry that was stored.
     id: String,
-    /// How many entries the stream had ever had when that one was the last. None before Redis 7, which does not
-    /// count them.
+    /// How many entries had been added to the stream, up to and including `id`. `None` before Redis 7, which
+    /// does not count them.
     count: Option<u64>,
 }
 
 impl Cursor {
-    /// Returns where the bridge goes on, or begins.
+    /// Returns the cursor at which the bridge resumes or starts.
     async fn load(task: &BridgeTask, redis: &mut Connection) -> Result<Self, Failure> {
         let info = StreamInfo::load(task.stream(), redis).await?;
         let first = match &info {
@@ -97,7 +97,7 @@ impl Cursor {
             }
             Some(info) => Self { id: info.last_id.clone(), count: info.added },
         };
-        // Kept at once, so that another node that takes over begins there, too.
+        // Store the cursor at once, so that a node that takes over starts at the same entry.
         let mut commands = pipe();
         commands.cmd("SETNX").arg(key(task)).arg(serde_json::to_string(&first)?);
         commands.cmd("GET").arg(key(task));
@@ -111,13 +111,13 @@ impl Cursor {
                 first
             }
         };
-        // Redis may have lost the cursor, or not have heard of the last one.
+        // Redis may have lost the cursor, or missed its last update.
         if let Some(known) = task.remembered::<Self>()
             && (is_new || known.order() > cursor.order())
         {
             cursor = known;
         }
-        // Asked again, because another node may have moved the cursor since, behind an entry that was new.
+        // Reload the stream info: another node may have moved the cursor past a newer entry meanwhile.
         cursor.fit(task, StreamInfo::load(task.stream(), redis).await?);
         if stored.ok().as_ref() != Some(&cursor) {
             cursor.save(task, redis).await?;
@@ -136,8 +136,8 @@ impl Cursor {
         order(&self.id)
     }
 
-    /// Moves back to the end of the stream, if that lies before this cursor. Redis would never have another entry
-    /// for the bridge otherwise. Moves on to the end if everything in between was trimmed.
+    /// Rewinds the cursor if it is past the end of the stream, where it would never read another entry.
+    /// Advances the cursor to the end if all unread entries were trimmed.
     fn fit(&mut self, task: &BridgeTask, info: Option<StreamInfo>) {
         match info {
             None if self.order() > (0, 0) => {
@@ -146,10 +146,10 @@ impl Cursor {
             }
             Some(info) if order(&info.last_id) < self.order() => {
                 (self.id, self.count) = (info.last_id, info.added);
-                task.handle_gap(0, "the stream was made again, or restored from an older copy. The bridge goes on with the next entry");
+                task.handle_gap(0, "the stream was recreated, or restored from an older copy. The bridge goes on with the next entry");
                 task.publish_gap(&self.id);
             }
-            // No entry may come for long that would show the gap.
+            // Report the gap now: the next entry, which would reveal it, may not come for a long time.
             Some(StreamInfo { length: 0, added, last_id, .. })
                 if order(&last_id) > self.order() =>
             {
@@ -177,8 +177,7 @@ impl Cursor {
         removed.map_or(0, |(removed, count)| removed.saturating_sub(count))
     }
 
-    /// Moves behind the next entries of the stream, which have these ids. Returns how many were gone before
-    /// them.
+    /// Advances past the entries with these ids. Returns how many entries were lost before them.
     fn advance(&mut self, ids: &[String], info: &StreamInfo) -> u64 {
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else { return 0 };
         let removed = info.removed_before(first);
@@ -198,7 +197,7 @@ fn order(id: &str) -> (u64, u64) {
 /// The answer of Redis to `XINFO STREAM`.
 #[derive(Debug)]
 struct StreamInfo {
-    /// How many entries it has had in all.
+    /// How many entries were ever added to the stream.
     added: Option<u64>,
     length: u64,
     first_id: Option<String>,
@@ -206,7 +205,7 @@ struct StreamInfo {
 }
 
 impl StreamInfo {
-    /// Asks for a stream. Returns `None` if there is none yet.
+    /// Fetches a stream's info. Returns `None` if the stream does not exist yet.
     async fn load(stream: &str, redis: &mut Connection) -> Result<Option<Self>, Failure> {
         let mut ask = cmd("XINFO");
         let told = ask.arg("STREAM").arg(stream).query_async::<HashMap<String, Value>>(redis);
@@ -268,7 +267,7 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
             continue;
         }
         count = count.min(MAX_READ_BYTES / bytes_of(&news).max(1) + 1);
-        // Both at one moment, which shows whether something is missing in between.
+        // Read the entries and the stream info atomically, to detect missing entries.
         let mut commands = pipe();
         commands.atomic().cmd("XINFO").arg("STREAM").arg(stream);
         commands.cmd("XREAD").arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&cursor.id);
@@ -316,7 +315,7 @@ fn next_count(count: usize, bytes: usize, took: Duration) -> usize {
     }
 }
 
-/// Makes a message of an entry.
+/// Converts a stream entry into an `Incoming`.
 fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
     let mut told = HashMap::new();
     let mut others = Vec::new();
@@ -370,8 +369,8 @@ async fn append_all(
         let mut batches = sent.as_ref().map_or(0, |sent| sent.batches);
         let outbox = task.outbox(topics, sent.map(|sent| sent.position));
         loop {
-            // Redis learns the position even if there is nothing to send. Otherwise, a bridge that begins there
-            // again would miss what topics no longer keep for it.
+            // Store the position even if the batch is empty. Otherwise a restarted bridge would resume from
+            // an old position, whose messages the topics no longer keep.
             let batch = outbox.next(task).await;
             batches += 1;
             let sent = SentPosition { batches, position: batch.position.clone() };
@@ -425,7 +424,7 @@ const TOPIC: &str = "exosphere-topic";
 /// How long a command waits for the next entry. An answer must come within two seconds.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// After how many times without an entry the bridge checks that its cursor still fits the stream.
+/// After how many empty reads the bridge checks that its cursor still fits the stream.
 const CHECK_AFTER: u32 = 5;
 
 /// How many entries are read at once. A connection begins with one, and doubles that for as long as the entries
@@ -435,7 +434,7 @@ const MAX_READ: usize = 256;
 /// How many bytes are read at once, about.
 const MAX_READ_BYTES: usize = 4 << 20;
 
-/// From when on an answer is so slow that the next one should be shorter.
+/// If a read takes this long, the next one asks for fewer entries.
 const SLOW: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

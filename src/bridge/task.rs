@@ -1,4 +1,4 @@
-//! A bridge on one node: it runs while this node is chosen, connects again after each failure, and counts.
+//! A bridge on one node: runs while this node is chosen, reconnects after failures, and keeps counters.
 
 use std::{
     convert::Infallible, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration,
@@ -34,7 +34,7 @@ pub(crate) struct BridgeTask {
         allow(dead_code, reason = "only a bridge from Redis emits to them")
     )]
     pub(super) clients: Clients,
-    /// Where topics begin for the first node that runs the bridge.
+    /// The position from which topics are sent if no node has run the bridge before.
     begin: Position,
     status: Mutex<Status>,
     pub(super) recent: Mutex<Recent>,
@@ -183,13 +183,13 @@ impl BridgeTask {
         loop {
             sleep(RENEW_HOLD_EVERY).await;
             let start = self.status.lock().sent.clone().map_or(StartAt::Oldest, StartAt::Position);
-            // The new one begins before the old one ends.
+            // Subscribe before dropping the old outbox, so that no message is trimmed in between.
             let next = Outbox::new(&self.hub, topics, &start);
             drop(std::mem::replace(&mut held, next));
         }
     }
 
-    /// Connects to the broker again and again.
+    /// Connects to the broker, and reconnects with backoff after each failure.
     async fn keep_connected(&self) {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -198,7 +198,7 @@ impl BridgeTask {
                 Ok(Err(error)) => error,
                 Err(panic) => message_of(&*panic).into(),
             };
-            // A connection can work, and yet a message be stuck.
+            // Connecting alone does not reset the backoff: the same message may fail on every connection.
             let has_worked = self.handle_lost(&error) || clock::now() - since >= LONGEST_PAUSE;
             pause = if has_worked { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
             sleep(pause).await;
@@ -361,10 +361,10 @@ const MANY_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 /// How long an answer of a broker may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How often that time doubles at most: to about a minute.
+/// How often `PATIENCE` doubles at most: to about a minute.
 const MAX_DOUBLINGS: u32 = 5;
 
-/// How often a node renews what it keeps for a bridge. Messages are kept that much longer than needed.
+/// How often a node releases the held messages that were sent. They are kept that much longer than needed.
 const RENEW_HOLD_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause before a bridge connects again. Each failure in a row doubles it.
@@ -378,7 +378,7 @@ mod tests {
     use crate::id::NodeId;
 
     #[test]
-    fn a_position_forgets_nodes_that_nobody_knows() {
+    fn a_long_position_drops_unknown_origins() {
         let position = |nodes: std::ops::Range<u64>| -> Position {
             nodes.map(|node| (NodeId::from_bits(node), Seq::new(9))).collect()
         };

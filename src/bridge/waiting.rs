@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A queue of messages that come whether or not there is room. It drops those that exceed its limit.
+/// A bounded queue for a source without backpressure. It drops the messages that exceed its limit.
 pub(super) struct Waiting<'a, T> {
     report: Report<'a>,
     state: Mutex<State<T>>,
@@ -20,7 +20,7 @@ struct State<T> {
     unreported: u64,
     messages: VecDeque<(Arrived<T>, usize)>,
     bytes: usize,
-    /// How many messages were dropped since the last one that found room.
+    /// How many messages were dropped since the last one that was queued.
     lost: u64,
 }
 
@@ -94,7 +94,7 @@ impl<T> Drop for Waiting<'_, T> {
         if lost > 0 {
             (self.report)(
                 lost,
-                "they still waited when the bridge was interrupted. A stream would keep them",
+                "they were still queued when the bridge was interrupted. A stream would keep them",
             );
         }
     }

@@ -129,7 +129,7 @@ fn date(bytes: &[u8]) -> Option<String> {
     Some(crate::license::day::rfc_3339(seconds, nanos / 1_000_000))
 }
 
-/// The kind of extension that is a date.
+/// The MessagePack extension type for dates.
 const DATE: i8 = -1;
 
 #[cfg(test)]
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_json_with_bytes_beside_it() {
+    fn arguments_become_json_with_binary_attachments() {
         // [-1, {"a": <bytes 7>}, 1.5, undefined, date]
         let packed =
             b"\x95\xff\x81\xa1a\xc4\x01\x07\xcb\x3f\xf8\0\0\0\0\0\0\xd4\0\0\xd6\xff\0\0\0\0";
