@@ -22,7 +22,7 @@ use super::{
 /// The address at which peers reach a node, as far as it is known before the node's socket is bound.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Address {
-    /// `None` if it is the bound one. The same holds for the port.
+    /// `None` means the IP address that the socket is bound to. The same holds for the port.
     ip: Option<IpAddr>,
     port: Option<u16>,
 }

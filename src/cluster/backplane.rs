@@ -66,7 +66,7 @@ impl Backplane {
         Self(Broker::Own(Arc::new(carrier)))
     }
 
-    /// Returns what carries datagrams. It connects to nothing yet.
+    /// Returns the carrier for this broker, without connecting.
     fn carrier(&self) -> Result<Arc<dyn DynCarrier>, BackplaneError> {
         let url = match &self.0 {
             Broker::Own(own) => return Ok(Arc::clone(own)),
@@ -135,7 +135,7 @@ impl From<String> for Backplane {
     }
 }
 
-/// Shows no password.
+/// Omits the password.
 impl fmt::Display for Backplane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
@@ -217,7 +217,7 @@ pub trait Carrier: Send + Sync + 'static {
 
 type Carrying<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
 
-/// A [`Carrier`] of any type.
+/// A type-erased [`Carrier`].
 trait DynCarrier: Send + Sync {
     fn carry<'a>(&'a self, line: &'a mut Datagrams) -> Carrying<'a>;
 }

@@ -127,7 +127,7 @@ pub(crate) enum Kind {
     Bye = 3,
 }
 
-/// Reads the part in clear text, which shows whether the rest concerns this cluster.
+/// Reads the unencrypted header, which shows whether the beacon is for this cluster.
 fn read_head(keys: &Keys, mut head: &[u8]) -> Result<Kind, BeaconError> {
     if !head.starts_with(MAGIC) {
         return Err(BeaconError::Foreign);
@@ -193,7 +193,7 @@ mod tests {
         Beacon { kind, node, addr: addr.parse().unwrap(), proto_min: 1, proto_max: 2 }
     }
 
-    /// Seals any bytes, as a member could that does not keep to the format.
+    /// Seals arbitrary bytes, to imitate a member that violates the format.
     fn sealed(keys: &Keys, body: &[u8]) -> Vec<u8> {
         let mut datagram = beacon(Kind::Query, "127.0.0.1:5701").seal(keys);
         let mut body = body.to_vec();

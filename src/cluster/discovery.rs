@@ -119,7 +119,7 @@ pub trait Discover: Send + Sync + 'static {
 pub(crate) type Found =
     Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>>> + Send>>;
 
-/// A [`Discover`] of any type. A panic in it becomes an error.
+/// A type-erased [`Discover`]. A panic in it becomes an error.
 pub(crate) trait DynDiscover: Send + Sync {
     fn addresses(self: Arc<Self>) -> Found;
 }
@@ -167,7 +167,7 @@ pub(crate) struct Scout {
 }
 
 impl Scout {
-    /// Reports that there may be a peer at `addr`. A report that finds no room is repeated later.
+    /// Reports a possible peer at `addr`. If the channel is full, the report is dropped and repeated later.
     pub(super) fn tell(&self, addr: SocketAddr) {
         let _ = self.sightings.try_send(Sighting { node: None, addr, is_announced: false });
     }

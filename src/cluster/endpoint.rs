@@ -44,7 +44,7 @@ pub(crate) struct Binder {
     pub(super) socket: Option<OwnSocket>,
 }
 
-/// The runtime of `tokio`, protected from the application's subscriber: if that panics, no task ends.
+/// The `tokio` runtime, guarded so that a panic in the application's `tracing` subscriber ends no task.
 #[derive(Debug)]
 struct GuardedRuntime(Option<Dispatch>);
 
@@ -205,18 +205,18 @@ impl Admission {
 fn open(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     if addr.ip() == IpAddr::from([0u16; 8]) {
-        // A system that cannot serve both families serves one.
+        // If the OS has no dual-stack sockets, the socket serves IPv6 only.
         let _ = socket.set_only_v6(false);
     }
     socket.bind(&addr.into())?;
     // The system may grant less, which only costs throughput under bursts.
     let _ = socket.set_recv_buffer_size(SOCKET_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BYTES);
-    debug!(%addr, receive = ?socket.recv_buffer_size(), send = ?socket.send_buffer_size(), "bound");
+    debug!(%addr, receive = ?socket.recv_buffer_size(), send = ?socket.send_buffer_size(), "peer socket bound");
     Ok(socket.into())
 }
 
-/// Returns how a node is dialed and dials.
+/// Returns the QUIC configurations for incoming and outgoing connections.
 fn configs(
     identity: &Identity,
     network: Option<&dyn Network>,
@@ -267,13 +267,13 @@ pub(crate) const FIRST_PORT: u16 = 5701;
 /// How many ports a node tries, one after the other, until one is free.
 pub(crate) const PORTS: u16 = 100;
 
-/// How long a silent peer is believed to be there. It is dialed again if it turns up later.
+/// How long a peer may be silent before its connection ends. The peer is dialed again if it reappears.
 ///
 /// Gossip shows who is alive, except for a peer that it has only just met. Only this timeout detects the
 /// death of such a peer, which should take no more than two seconds either.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_600);
 
-/// How often an otherwise silent connection is used, so that it survives three lost packets.
+/// The keep-alive interval. It lets an idle connection survive three lost packets.
 const KEEP_ALIVE: Duration = Duration::from_millis(400);
 
 /// The assumed round-trip time until the first is measured: that of a local network.
@@ -414,7 +414,7 @@ mod tests {
             let bad = bad.bind(LOCAL).unwrap();
             let (dialed, accepted) = tokio::join!(connect(&good, &bad), accept(&bad));
             assert!(dialed.as_ref().is_err_and(is_unacceptable) && accepted.is_err(), "{at}");
-            // A node that dials is not asked for a name.
+            // The DNS name in a dialing node's certificate is not checked.
             let is_let_in = at == 2;
             let (_, accepted) = tokio::join!(connect(&bad, &good), accept(&good));
             assert_eq!(accepted.as_ref().is_err_and(is_unacceptable), !is_let_in, "{at}");

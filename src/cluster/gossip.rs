@@ -53,7 +53,7 @@ use crate::{
 pub(crate) use carrier::GossipTraffic;
 pub(crate) use precheck::{MAX_MESSAGE_BYTES, Refusal};
 
-/// The gossip of one node. It goes on until the tasks end with which it was started.
+/// The gossip of one node. It runs until the tasks that were passed to `start` end.
 pub(crate) struct Gossip {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
@@ -121,7 +121,7 @@ impl Gossip {
         self.chitchat.abort();
     }
 
-    /// Returns how much gossip there was.
+    /// Returns the gossip traffic counters.
     pub(crate) fn traffic(&self) -> GossipTraffic {
         *self.activity.traffic.lock()
     }
@@ -183,7 +183,7 @@ impl Membership for Gossip {
             self.activity.untold.send_replace(peers.clone());
         };
         self.chitchat.with_chitchat(state).await;
-        // Gossip itself would reach only some of them in this time.
+        // Contact every peer: regular rounds would reach only some before the timeout.
         for addr in &peers {
             self.meet(*addr);
         }
@@ -205,7 +205,7 @@ async fn start_in_thread(
     let (started, starts) = oneshot::channel();
     let run = move || {
         let _log = dispatcher::set_default(&log);
-        // Built here: if no thread can be had, it would be dropped in the caller's runtime, which panics.
+        // Build the runtime in the thread: if spawning failed, dropping it in the caller's runtime panics.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = match runtime {
             Ok(runtime) => runtime,
@@ -328,8 +328,8 @@ const LEFT: &str = "left";
 /// How often a node gossips, each time with three others. All members notice a crash within two seconds.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Longer intervals between two signs of life of a member do not count as usual. Nobody is heard of across a
-/// partition, so a member that is cut off soon after one would otherwise be noticed late.
+/// The failure detector ignores heartbeat intervals longer than this. A partition causes long intervals,
+/// which would otherwise delay the detection of a member that is cut off soon afterwards.
 const LONGEST_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// If the watcher sees no round of gossip for longer than this, the process was stopped.

@@ -46,7 +46,7 @@ use super::{
 };
 use crate::{id::NodeId, proto::wire::Proof};
 
-/// The certificates that one node shows and accepts, and the key that proves them its own.
+/// A node's TLS identity: its certificate chain, its private key, and the authorities that it trusts.
 pub(crate) struct Identity {
     /// The authorities that issue the certificates of nodes.
     authorities: Vec<CertificateDer<'static>>,
@@ -60,8 +60,8 @@ pub(crate) struct Identity {
 impl Identity {
     /// Makes an identity for a node whose secret has `forms`, each with its keys.
     ///
-    /// The node shows a certificate of the first form, which all nodes accept that know any of the forms. It
-    /// accepts those nodes, and nodes that have one of `others`.
+    /// The node presents a certificate of the first form. Every node that knows any of the forms accepts it.
+    /// The node accepts those nodes, and nodes that have one of `others`.
     pub(crate) fn derive(forms: &[Keys], others: &[Keys]) -> Result<Self, IdentityError> {
         let authorities = forms.iter().chain(others).map(|keys| Ok(authority(keys)?.1));
         let authorities = authorities.collect::<Result<_, IdentityError>>()?;
@@ -348,14 +348,14 @@ impl NodeKey {
     }
 }
 
-/// Returns the node that a proof is of, or `None` if the proof is invalid.
+/// Returns the id of the node that signed a proof, or `None` if the proof is invalid.
 pub(super) fn verify_node(proof: &Proof, binding: &Binding) -> Option<NodeId> {
     let key = UnparsedPublicKey::new(&ED25519, proof.key());
     key.verify(&binding.0, proof.signature()).ok()?;
     Some(fingerprint(proof.key()))
 }
 
-/// A value that only the two ends of a connection know, as one of them signs it.
+/// A TLS channel binding: a value that only the two ends of a connection know, and that one of them signs.
 pub(super) struct Binding([u8; 32]);
 
 impl Binding {

@@ -1,4 +1,4 @@
-//! One connection to a peer: greeting, reading, and writing as long as it is the connection for sending.
+//! One connection to a peer: greets, reads, and writes while it is the peer's active connection.
 
 use std::{cell::RefCell, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -113,7 +113,7 @@ async fn exchange(
     Ok((control_out, control_in, hello))
 }
 
-/// Serves a connection until it is gone. Returns how the peer has gone, if the peer said so.
+/// Serves a connection until it closes. Returns how the peer departed, if the close reason shows that.
 pub(super) async fn run(
     local: Arc<LocalNode>,
     greeted: Greeted,
@@ -183,7 +183,7 @@ pub(super) async fn run(
     }
 }
 
-/// Returns how the peer has gone if it closed the connection for this reason. `None` if that is not certain.
+/// Maps a connection's close reason to the peer's departure. `None` if the peer may still be running.
 fn departure(reason: &ConnectionError) -> Option<Departure> {
     let ConnectionError::ApplicationClosed(close) = reason else { return None };
     match u32::try_from(close.error_code.into_inner()) {
@@ -206,7 +206,7 @@ async fn read(
             let read = packed.ok_or(gossip::Refusal::TooLong).and_then(|it| decompress(&it));
             match read.and_then(|message| local.gossip.handle(addr, peer, message)) {
                 Ok(()) => {}
-                Err(gossip::Refusal::Busy) => debug!("gossip message dropped: too many wait"),
+                Err(gossip::Refusal::Busy) => debug!("gossip message dropped: queue full"),
                 Err(refusal) => local.warnings.note(Offence::Gossip, peer.short(), refusal),
             }
             Ok(())
@@ -266,7 +266,7 @@ pub(super) enum GreetError {
 }
 
 impl GreetError {
-    /// Returns whether the peer has done something wrong. To be gone, or to have dialed itself, is not wrong.
+    /// Returns whether the peer broke the protocol. A lost connection or a self-dial does not count.
     pub(super) fn is_offence(&self) -> bool {
         match self {
             Self::Identity(_) | Self::Silent => true,

@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct News {
     /// The announcements of the live members.
     pub(crate) told: BTreeMap<NodeId, Arc<Announcement>>,
-    /// The licence papers of the live members that are under a limit.
+    /// The licence claims and tokens of the live members that have a node limit.
     pub(crate) papers: BTreeMap<NodeId, Papers>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,

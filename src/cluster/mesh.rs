@@ -69,7 +69,7 @@ const MAX_WAITING_EVENTS: usize = 1024;
 /// How long a peer may take to answer before its port is probed.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
 
-/// How long to wait until a datagram is refused.
+/// How long a probe waits for the peer's host to report that the port is closed.
 const REFUSED_WITHIN: Duration = Duration::from_millis(50);
 
 /// How peers reach a node, and how it finds them.
@@ -241,7 +241,7 @@ pub(crate) struct Mesh {
     announcement: Mutex<Announcement>,
     roster: watch::Receiver<Roster>,
     events: broadcast::Receiver<MemberEvent>,
-    /// The licence and the permit of this node, if it is under a limit.
+    /// The licence and the permit of this node, if it has a node limit.
     limit: Option<Licensed>,
     cookie_keys: Vec<[u8; 32]>,
     security: &'static str,
@@ -353,7 +353,7 @@ impl Mesh {
         self.events.resubscribe()
     }
 
-    /// Sets what answers the questions of peers from now on.
+    /// Sets the handler for questions from peers.
     pub(crate) fn set_answerer(&self, answerer: Arc<dyn Answerer>) {
         self.local.questions.set_answerer(answerer);
     }
@@ -362,7 +362,7 @@ impl Mesh {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future takes nothing back: the peer may still do what it was asked for.
+    /// Dropping the future does not cancel the request: the peer may still carry it out.
     pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
         self.local.questions.ask(peer, question).await
     }
@@ -373,7 +373,7 @@ impl Mesh {
         links.into_iter().map(|(peer, connection)| LinkStats::of(peer, &connection)).collect()
     }
 
-    /// Returns how much gossip there was.
+    /// Returns the gossip traffic counters.
     #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only `control` reads it"))]
     pub(crate) fn gossip_traffic(&self) -> GossipTraffic {
         self.local.gossip.traffic()
@@ -491,10 +491,10 @@ fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {
 /// Probes the peers whose answers clients wait for, until the node ends. The addresses of peers must be those of
 /// the system's network.
 ///
-/// A client that comes from another node waits until that node reports how far the client has read. If the node
-/// was killed, QUIC and gossip notice that only after some seconds. But its system refuses datagrams to its port
-/// at once, and tells a socket that is connected to that port. A system that is gone itself says nothing, and
-/// then the client waits as before.
+/// A client that comes from another node waits until that node reports how far the client has read. If the
+/// node was killed, QUIC and gossip notice only after some seconds. But its host refuses datagrams to the
+/// closed port at once, which a connected UDP socket sees as an error. If the host is down as well, the probe
+/// gets no answer and the client keeps waiting.
 async fn probe_awaited_peers(local: Arc<LocalNode>) {
     let LocalNode { hub, questions, .. } = &*local;
     loop {

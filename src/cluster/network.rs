@@ -29,7 +29,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// [`io::ErrorKind::AddrInUse`] if there is a socket at `addr` already.
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn Socket>>;
 
-    /// Returns how many bytes a datagram may have, if that is more than on the Internet.
+    /// Returns the maximum datagram size in bytes, if it is larger than on the Internet.
     fn longest_datagram(&self) -> Option<u16> {
         None
     }
@@ -56,7 +56,7 @@ pub trait Socket: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// An error that will not pass. All links of the node end.
+    /// A permanent error. All links of the node end.
     fn poll_receive(
         &self,
         cx: &mut Context<'_>,
@@ -83,7 +83,7 @@ impl AsyncUdpSocket for QuicSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // QUIC would end the connection, or try again at once and for ever.
+        // Hide the error from QUIC, which would end the connection or retry in a busy loop.
         if let Err(error) = self.0.send_to(transmit.contents, transmit.destination) {
             trace!(%error, to = %transmit.destination, "lost a datagram");
         }

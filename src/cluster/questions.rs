@@ -1,6 +1,6 @@
 //! Requests between nodes outside the journal: a question and its answer, on a stream of their own.
 //!
-//! Sessions need nothing that travels here, so these streams give way to all others.
+//! No session depends on these streams, so they have the lowest priority.
 
 use std::{
     collections::BTreeMap,
@@ -60,7 +60,7 @@ impl Questions {
         Self { answerer: OnceLock::new(), links: Mutex::default(), answering }
     }
 
-    /// Sets what answers from now on. Only the first call counts.
+    /// Sets the handler for questions from peers. Only the first call has an effect.
     pub(super) fn set_answerer(&self, answerer: Arc<dyn Answerer>) {
         let _ = self.answerer.set(answerer); // It fails only if there is one already.
     }
@@ -83,7 +83,7 @@ impl Questions {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future takes nothing back: the peer may still do what it was asked for.
+    /// Dropping the future does not cancel the request: the peer may still carry it out.
     pub(super) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
         if question.len() > MAX_QUESTION_BYTES {
             return Err(AskError::TooLong);

@@ -254,7 +254,7 @@ impl Access {
         })
     }
 
-    /// Returns an error if something speaks against using the file. The node still uses it if
+    /// Returns an error if the file's owner or mode exposes the secret. The node still uses the file if
     /// [`is_tolerable`](Self::is_tolerable).
     fn check(self) -> Result<(), Exposure> {
         let Self { owner, mode, reader, .. } = self;

@@ -200,7 +200,7 @@ impl Source {
             Self::File(path) => Ok(Secret::load_or_create(path)?.forms()),
             Self::Passphrase(passphrase) => {
                 let mut forms = vec![Secret::from_passphrase(passphrase, cluster)?];
-                // Each form takes time, so the only other one is the passphrase without blanks around it.
+                // Argon2id is slow, so the only other form is the passphrase with white space trimmed.
                 let plain = passphrase.trim_matches(is_blank);
                 if plain != passphrase {
                     forms.extend(Secret::from_passphrase(plain, cluster).ok());
@@ -257,7 +257,7 @@ pub(crate) struct Credentials {
     /// The keys that all nodes have. The first one seals, and any of them opens. There are none if the node
     /// has certificates and no secret.
     pub(crate) shared: Vec<Keys>,
-    /// The keys of this node's own port.
+    /// The keys for this node's QUIC endpoint.
     pub(crate) own: Keys,
     /// The certificate files to watch.
     pub(crate) files: Option<PkiFiles>,

@@ -279,7 +279,7 @@ mod tests {
         sighting.expect("a sighting within ten seconds").expect("the task runs").addr.to_string()
     }
 
-    /// The names of the tests. Only the last name server knows `slow`, and answers at the second attempt.
+    /// A fake resolver. Only the last name server knows `slow`, and answers at the second attempt.
     fn names(host: String) -> Addresses {
         Box::pin(async move {
             match &*host {
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_looks_often_and_then_less_often() {
+    fn lookups_slow_down_while_a_node_stays_alone() {
         let start = clock::now();
         let mut pace = Pace::new(start);
         let mut at = Vec::new();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_peers_looks_seldom_until_it_loses_them() {
+    fn lookups_are_rare_until_a_node_loses_its_peers() {
         let start = clock::now();
         let mut pace = Pace::new(start);
         pace.handle_peer(true, start);

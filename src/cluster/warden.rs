@@ -1,4 +1,4 @@
-//! Keeps a node to what its licences allow. It exchanges claims with the other nodes, and decides whether
+//! Enforces the licensed node limit. The warden exchanges claims with the other nodes, and decides whether
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
 use std::{
@@ -20,20 +20,20 @@ use crate::{
 /// A node's permission to serve clients.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Permit {
-    /// It is not known yet.
+    /// The decision has not been made yet.
     Pending,
     /// The node may serve clients.
     Granted,
-    /// The node may not, or no longer.
+    /// The node may not serve clients, or may no longer do so.
     Denied(Denied),
 }
 
 /// Why a node may not serve clients.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Denied {
-    /// How many nodes may.
+    /// How many nodes may be active.
     pub(crate) max: u32,
-    /// How many did before this one.
+    /// How many nodes were active before this one.
     pub(crate) active: u32,
     /// Why the licence that would have allowed it is not in force.
     pub(crate) reason: Option<NotInForce>,
@@ -51,7 +51,7 @@ pub(super) struct Licensed {
 /// How often the node warns of a licence that ends or has ended.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// One node's part in keeping to the licences.
+/// Enforces the licensed node limit on one node.
 #[derive(Debug)]
 pub(super) struct Warden {
     rule: Licensing,
@@ -60,13 +60,13 @@ pub(super) struct Warden {
     license: watch::Sender<Option<License>>,
     /// The last warning about the licence, and when it was logged.
     warned: Option<(String, Instant)>,
-    /// The papers that the nodes under the limit announce now.
+    /// The licence claims and tokens that nodes with a node limit currently announce.
     pub(super) heard: BTreeMap<NodeId, Papers>,
     /// The last papers of each node that is still there, even if gossip has lost it for a moment.
     told: BTreeMap<NodeId, Papers>,
     /// The current or last addresses of the nodes that matter to the limit.
     addrs: BTreeMap<NodeId, SocketAddr>,
-    /// The nodes that should have given way by now, and get no links, with their last addresses.
+    /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
     /// The papers that this node has announced.
     presented: Option<Papers>,
@@ -109,8 +109,8 @@ impl Warden {
         self.refused.values().any(|&at| at == Some(addr))
     }
 
-    /// Applies the limit, given the nodes that are there. For the others, `has_left` returns whether they are
-    /// gone for certain. Returns the nodes that are refused from now on.
+    /// Applies the node limit to the current members, `there`. For any other node, `has_left` returns whether
+    /// it is certainly gone. Returns the newly refused nodes.
     pub(super) fn handle_members(
         &mut self,
         there: &BTreeMap<NodeId, SocketAddr>,

@@ -24,7 +24,7 @@ pub(crate) enum Offence {
     Handshake,
     /// It is on this machine, and has another cluster name or secret.
     Neighbor,
-    /// It must not have a link with this node.
+    /// This node rejected its greeting.
     Greeting,
     /// It sent an invalid frame.
     Frame,

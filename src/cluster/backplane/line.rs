@@ -81,7 +81,7 @@ impl Datagrams {
     /// too busy, the datagram is lost.
     pub fn receive(&self, payload: impl Into<Bytes>) {
         let mut payload = payload.into();
-        // A later version may have another form, and anybody else may use the channel.
+        // Ignore unknown formats: a later version, or another program, may publish on the channel.
         let is_ours = (HEAD_BYTES..=LONGEST_MESSAGE).contains(&payload.len());
         if !is_ours || payload.get_u8() != VERSION {
             return;
@@ -142,7 +142,7 @@ pub(in crate::cluster) struct BrokerSocket {
 }
 
 impl BrokerSocket {
-    /// Returns what the broker carries to `channel`. Without a datagram, it announces this node.
+    /// Builds the broker message for `channel`. An empty `datagram` announces this node.
     fn message(&self, channel: String, datagram: &[u8]) -> Datagram {
         let mut payload = BytesMut::with_capacity(HEAD_BYTES + datagram.len());
         payload.put_u8(VERSION);
@@ -158,7 +158,7 @@ impl BrokerSocket {
         let mut pauses = EAGER.into_iter();
         while !tasks.is_cancelled() {
             let announcement = self.message(format!("{}.all", self.prefix), &[]);
-            // It waits for its turn, so that a busy node does not seem to be silent.
+            // Wait for room in the queue, so that a busy node does not seem to be silent.
             let _ = timeout(SELDOM, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(SELDOM)).await;
             let heard = health.heard.lock().unwrap_or(began);
@@ -235,7 +235,7 @@ impl Plane {
         }
         let (outgoing, to_broker) = mpsc::channel(MAX_OUTGOING);
         let (from_broker, incoming) = mpsc::channel(MAX_INCOMING);
-        // NATS gives dots, stars and blanks a meaning.
+        // Dots, asterisks and spaces are special in NATS subjects.
         let prefix = format!("exosphere.{}", encode(cluster));
         let line = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
         let broker = backplane.to_string();
@@ -268,7 +268,7 @@ impl Plane {
     }
 }
 
-/// Runs the carrier again and again.
+/// Runs the carrier, and restarts it with backoff whenever it returns.
 async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagrams: Datagrams) {
     let tasks = datagrams.scout.tasks.clone();
     let health = Arc::clone(&datagrams.health);
@@ -289,7 +289,7 @@ async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagram
     }
 }
 
-/// Returns the address that stands for a node. It is a name only, from the range for private use (RFC 4193).
+/// Returns a node's synthetic address, which only identifies it. It is a unique local address (RFC 4193).
 fn address(node: NodeId) -> SocketAddr {
     let ip = Ipv6Addr::from_bits(PRIVATE | u128::from(node.to_bits()));
     SocketAddr::new(ip.into(), FIRST_PORT)
@@ -357,7 +357,7 @@ mod tests {
 
     /// Goal: whatever somebody publishes on a node's channels does no harm.
     #[tokio::test]
-    async fn messages_of_others_are_read_with_care() {
+    async fn foreign_messages_on_a_channel_are_ignored() {
         let backplane = Backplane::url("unused://");
         assert!(Plane::new(&backplane, NodeId::from_bits(1), "chat", true).is_err());
         let (scout, mut seen, _members) = Scout::for_tests();

@@ -32,7 +32,7 @@ pub(crate) struct Redis {
 impl Redis {
     pub(crate) fn new(url: &str) -> Result<Self, BackplaneError> {
         let has_tls = url.starts_with("rediss://");
-        // TLS is done here. That of the crate panics in programs with two providers of cryptography.
+        // Set up TLS here: the `redis` crate's TLS panics in programs with two crypto providers.
         let plain = url.replacen("rediss://", "redis://", 1);
         let invalid = |source| BackplaneError::Url { url: Backplane::url(url).to_string(), source };
         let info = plain.into_connection_info().map_err(|error| invalid(error.into()))?;
@@ -107,7 +107,7 @@ pub(crate) async fn in_time<T>(
     timeout(PATIENCE, answering).await.map_err(|_| "the server does not answer")?
 }
 
-/// Publishes a datagram, and those that wait behind it, at once.
+/// Publishes a datagram and those queued after it, as one batch.
 fn publish(
     mut publisher: MultiplexedConnection,
     first: Datagram,

@@ -59,7 +59,7 @@ const SOON: Duration = Duration::from_secs(1);
 /// How many beacons are sent a second apart, including the one at 700 ms.
 const SOON_BEACONS: u32 = 11;
 
-/// The pause after all later beacons. It varies by a fifth, so that nodes do not fall into step.
+/// The pause after all later beacons. It has 20% jitter, so that nodes do not synchronize.
 const SELDOM: Duration = Duration::from_secs(10);
 
 /// The answers that a node has yet to send, and the nodes that it answered lately.
@@ -112,7 +112,7 @@ const MAX_OWED: usize = 64;
 /// How many answered nodes are remembered. At the limit, no other node is answered for a while.
 const MAX_LATELY: usize = 256;
 
-/// How long a node is not answered again after an answer.
+/// The minimum interval between two answers to the same node.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn later_pauses_differ_by_a_fifth() {
+    fn later_beacon_intervals_have_20_percent_jitter() {
         let pause = |dice| Schedule::pause(1000, dice);
         assert_eq!(pause(0), Duration::from_secs(8));
         assert_eq!(pause(999), Duration::from_secs(12));

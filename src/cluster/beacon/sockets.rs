@@ -3,8 +3,8 @@
 //! Every node of the machine listens on the same group and port. Each sends from a socket of its own,
 //! because a datagram to a single address reaches only one of several sockets.
 //!
-//! Interfaces are named wherever they can be. The loopback interface has no multicast route, so the system
-//! would choose another one, or none. Of several interfaces, it would choose one.
+//! The sockets select interfaces explicitly where possible. Loopback has no multicast route, so the OS would
+//! choose another interface, or none. It would also use only one of several interfaces.
 
 use std::{
     collections::BTreeSet,
@@ -55,7 +55,7 @@ impl Sockets {
             let own = network.bind(any)?;
             return Ok(Self { group, own, system: None });
         }
-        // The group's first: the system then never gives its port to the other socket.
+        // Bind the group socket first, so that the OS cannot assign its port to the other socket.
         let group = Arc::new(open_group()?);
         let own = Arc::new(open_own(interfaces == Interfaces::Loopback)?);
         let heard = Arc::clone(&group);
@@ -65,7 +65,7 @@ impl Sockets {
         Ok(Self { group: heard, own: spoken, system: Some(system) })
     }
 
-    /// Uses the interfaces that there are now.
+    /// Updates the sockets to use the machine's current interfaces.
     pub(super) fn rescan(&mut self) -> io::Result<()> {
         self.system.as_mut().map_or(Ok(()), System::rescan)
     }
@@ -123,7 +123,7 @@ impl System {
         for addr in found {
             match self.group.join_multicast_v4(GROUP, addr) {
                 Ok(()) => debug!(%addr, "listening for beacons"),
-                // The socket has joined already. The system forgets that only if the interface goes.
+                // The socket is in the group already. It stays there until the interface disappears.
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 Err(error) => {
                     debug!(%addr, %error, "cannot receive beacons on this interface");

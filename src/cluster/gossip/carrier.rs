@@ -100,7 +100,7 @@ pub(super) struct Activity {
     pub(super) round: Notify,
 }
 
-/// How much gossip there was since the node started, measured before compression.
+/// Gossip traffic since the node started, measured before compression.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct GossipTraffic {
     pub(crate) sent: u64,
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_farewell_is_over_once_all_members_are_notified() {
+    async fn leaving_completes_once_all_members_are_notified() {
         let (_sender, incoming) = mpsc::channel(1);
         let (outgoing, _sent) = mpsc::channel(8);
         let mut socket = Channels { incoming, outgoing, activity: Arc::default() };

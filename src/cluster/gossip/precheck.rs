@@ -41,7 +41,7 @@ use crate::{
 /// A member, as gossip names it.
 pub(super) type Member = (NodeId, SocketAddr);
 
-/// The rules for one node.
+/// Validates the gossip messages that one node receives.
 #[derive(Debug)]
 pub(super) struct Precheck {
     own: Member,
@@ -49,7 +49,7 @@ pub(super) struct Precheck {
 }
 
 impl Precheck {
-    /// Returns the rules for the node `own` of `cluster`.
+    /// Returns the validator for the node `own` of `cluster`.
     pub(super) fn new(own: Member, cluster: String) -> Self {
         Self { own, cluster }
     }
@@ -163,7 +163,7 @@ fn read_member(reader: &mut Reader<'_>) -> Result<Member, Refusal> {
     let generation = reader.u64()?;
     let ip = read_ip(&mut reader.0).ok_or(Refusal::Malformed)?;
     let addr = SocketAddr::new(ip, reader.u16()?);
-    // An id must be in its usual spelling, since chitchat compares the text.
+    // An id must be in canonical form, since chitchat compares the text.
     let sound = name == node.to_string() && generation == GENERATION;
     if sound && is_dialable(addr) { Ok((node, addr)) } else { Err(Refusal::Malformed) }
 }
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_never_takes_a_version_back() {
+    fn a_delta_that_lowers_a_version_is_refused() {
         for operations in [
             vec![about(3, 0), entry("a", "", 5), bare(4)],
             vec![about(3, 0), entry("a", "", 5), bare(6)],
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_are_short() {
+    fn empty_keys_and_oversized_entries_are_refused() {
         for (key, value) in [("", ""), (&*"k".repeat(33), ""), ("k", &*"v".repeat(1025))] {
             assert_eq!(check(&ack(&[about(3, 0), entry(key, value, 1)])), Err(Refusal::Oversized));
         }

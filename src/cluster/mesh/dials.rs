@@ -13,7 +13,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 /// Dialing in vain sends some 3 KB a second.
 const MAX_BACKOFF: Duration = Duration::from_millis(800);
 
-/// From when on a dial without an answer does not prevent another one, if the node announces itself.
+/// After this time, a pending dial no longer blocks a new one to a node that announces itself.
 const OVERDUE: Duration = Duration::from_millis(400);
 
 /// How many addresses are remembered. At the limit, new ones are dialed only once others are forgotten, which
@@ -92,7 +92,7 @@ mod tests {
     use crate::hub::clock;
 
     #[test]
-    fn an_address_is_dialed_once_at_a_time_and_ever_more_rarely() {
+    fn an_address_has_one_dial_at_a_time_with_growing_backoff() {
         let (addr, start) = (SocketAddr::from(([127, 0, 0, 1], 5701)), clock::now());
         let mut dials = Dials::default();
         assert!(dials.begin(addr, start));

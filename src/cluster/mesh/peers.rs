@@ -61,7 +61,7 @@ impl<C> Peers<C> {
         let new = established.stable_id;
         let peer = self.0.entry(node).or_insert_with(|| Peer { addr, connections: Vec::new() });
         peer.addr = addr;
-        // The newest of those that the lower id opened comes first, since an older one may be dead.
+        // Prefer the newest connection that the lower node id opened, since an older one may be dead.
         let is_preferred = established.initiator == own.min(node);
         let current = peer.connections.first();
         let rank = |other: &Established<C>| other.initiator == own.min(node);

@@ -39,11 +39,11 @@ use crate::{
 /// How long the node with the higher id waits for the other one to dial.
 const YIELD_TO_LOWER: Duration = Duration::from_millis(300);
 
-/// How long a connection that is no longer for sending stays open, for frames on their way.
+/// How long a superseded connection stays open for frames in flight.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// How long a dial may take. The first packets of a handshake are repeated ever more rarely, in the end a
-/// second apart, so dialing again is faster by then.
+/// The timeout of a dial. QUIC retransmits handshake packets with a backoff that reaches a second, so a new
+/// dial is faster by then.
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How often the node dials members without a link, as far as their backoff allows.
@@ -61,12 +61,12 @@ const DUPLICATE: u32 = 0x11;
 /// The code with which a connection is closed if the peer claims the address of another node.
 const ELSEWHERE: u32 = 0x24;
 
-/// The code with which connections are closed if their node is one too many.
+/// The close code for connections to a node that exceeds the licensed node limit.
 const ONE_TOO_MANY: u32 = 0x25;
 
 /// An event of a connection.
 enum Event {
-    /// `gone` is how the peer has gone, if it said that it ends.
+    /// A connection has closed. `gone` is how the peer departed, if the close reason shows that.
     Closed {
         peer: NodeId,
         stable_id: usize,
@@ -230,7 +230,7 @@ impl MeshTask {
                 if let Some(sending) = self.sending.get(&peer) {
                     sending.send_replace(stable_id);
                 }
-                // Only now, so that the last connection takes none of the frames with which the core starts over.
+                // Notify the core last, so that the old connection takes none of the frames that it resends.
                 self.local.hub.with(|core, now| core.handle_link_up(peer, have, now));
                 self.local.questions.set_link(peer, Some(active.connection.clone()));
                 debug!(peer = %peer.short(), stable_id, "link up");
@@ -299,7 +299,7 @@ impl MeshTask {
         self.handle_tick();
     }
 
-    /// Gives up a node that is gone for certain. Gossip notices it later.
+    /// Removes a node that is certainly gone, without waiting for gossip to notice.
     fn depart(&mut self, node: NodeId, departure: Departure) {
         self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
         self.live.remove(&node);
@@ -406,7 +406,7 @@ impl MeshTask {
         }
     }
 
-    /// Applies the limit to the current members at the current time. Must be called several times a second.
+    /// Enforces the licensed node limit on the current members. Must be called several times a second.
     async fn handle_licenses(&mut self) {
         let Some(warden) = &mut self.warden else { return };
         let mut there: BTreeMap<_, _> = self.peers.iter().collect();
@@ -432,8 +432,8 @@ impl MeshTask {
         self.depart(node, Departure::Died);
     }
 
-    /// Shows who is a member: the nodes that gossip believes to be alive, and those that have a link and that
-    /// gossip has not heard of yet.
+    /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
+    /// has not heard of yet.
     fn show(&mut self) {
         self.known.retain(|node| self.live.contains_key(node) || self.peers.has(*node));
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));

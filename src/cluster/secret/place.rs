@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_of_an_earlier_version_is_kept_when_its_place_is_emptied() {
+    fn a_secret_of_an_earlier_version_survives_clearing_the_runtime_directory() {
         let mut user = User::new();
         let released = user.released(true);
         assert_eq!(user.terminal(), vec![released.clone()]);
