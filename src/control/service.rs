@@ -62,7 +62,7 @@ impl ControlService {
     {
         let (mut parts, body) = request.into_parts();
         parts.uri = self.base.below(parts.uri);
-        // Whatever the outer server knows of its own routes must not be taken for ours.
+        // Drop the outer router's extensions, so that our router does not mistake them for its own.
         let mut kept = Extensions::new();
         parts.extensions.remove::<Slot>().into_iter().for_each(|it| drop(kept.insert(it)));
         parts.extensions.remove::<OnUpgrade>().into_iter().for_each(|it| drop(kept.insert(it)));
@@ -80,7 +80,7 @@ impl fmt::Debug for ControlService {
     }
 }
 
-/// The path below which a server has Tower Control: empty, or `/` and more without a `/` at the end.
+/// The path prefix at which Tower Control is mounted: empty, or with a leading `/` and no trailing one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Base(Arc<str>);
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_plain() {
+    fn an_invalid_base_path_is_refused() {
         for wrong in ["tower", "//", "/a//b", "/a b", "/\"><b", "/%2e", "/..", "/{x}", "/a?b"] {
             let refused = Base::parse(wrong).unwrap_err().to_string();
             assert!(refused.contains("such as /tower"), "{wrong}: {refused}");

@@ -49,8 +49,7 @@ async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next:
     if !guard::changes(&request) {
         return next.run(request).await;
     }
-    // The whole body must have arrived first, because a request that runs on alone must not wait for a
-    // client.
+    // Read the whole body first, because a request that runs in a detached task must not wait for a client.
     let (parts, body) = request.into_parts();
     let whole = Request::from_parts(parts.clone(), body).extract::<Bytes, _>().await;
     let body = match whole {

@@ -1,4 +1,4 @@
-//! Sessions that operators track step by step.
+//! Tracks sessions for operators, and reports each change of their state as a step.
 //!
 //! The tracker polls, because a node emits no events for joins, positions and waiting pushes.
 

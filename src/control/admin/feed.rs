@@ -106,7 +106,7 @@ impl Feed {
     /// Returns one event for each topic with new messages since the last call. `None` if no client follows.
     async fn published(&self, stream: &Topic) -> Option<Vec<Value>> {
         let mut counted = self.counted.lock().await;
-        // A new client joins first, and then counts under this lock.
+        // No race: a new client joins the stream before it takes this lock to set the initial counts.
         if !stream.is_read() {
             *counted = None;
             return None;

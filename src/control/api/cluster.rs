@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_that_runs_a_bridge_says_how_it_is() {
+    fn a_merged_bridge_report_has_the_state_of_the_running_node() {
         let report = |state: &str, messages| {
             let mut report = BridgeReport::default();
             (report.name, report.state, report.messages) = ("a".into(), state.into(), messages);
