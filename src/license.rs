@@ -40,7 +40,7 @@ const VERSION: &str = "EXO1";
 pub struct License {
     token: Arc<str>,
     grant: Arc<Grant>,
-    /// The keys that were accepted for it. One of them has signed it.
+    /// The vendor keys that the licence was verified against. One of them has signed it.
     vendors: Arc<[PublicKey]>,
 }
 
@@ -97,7 +97,7 @@ impl License {
         Grant::read(Token::split(&clean(token.as_ref())?)?.payload)
     }
 
-    /// Returns what it allows.
+    /// Returns what the licence allows.
     pub fn grant(&self) -> &Grant {
         &self.grant
     }
@@ -140,7 +140,7 @@ impl License {
     }
 }
 
-/// Removes what programs have added to a token on its way here.
+/// Strips what mail programs, editors and clipboards add to a token.
 fn clean(token: &[u8]) -> Result<String, InvalidLicense> {
     let text = compact(token);
     match Contents::of(token) {
@@ -235,7 +235,7 @@ pub enum InvalidLicense {
     /// None of the vendor's keys has signed it.
     #[error("this licence was changed, or no key of the vendor has signed it (keys tried: {keys})")]
     NotSigned {
-        /// How many keys there were.
+        /// How many keys were tried.
         keys: usize,
     },
     /// It is signed, and its contents are invalid.
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_licence_is_refused_with_what_helps() {
+    fn an_invalid_licence_is_refused_with_a_hint() {
         let (license, vendor) = issue();
         let token = license.to_string();
         let other = SigningKey::from_bytes([8; 32]).public_key();

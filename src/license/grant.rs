@@ -139,7 +139,7 @@ impl Validity {
         }
     }
 
-    /// Returns whether it counts when a node starts.
+    /// Returns whether a licence in this state lets further nodes start.
     pub fn allows_start(self) -> bool {
         matches!(self, Self::Valid | Self::Grace)
     }
@@ -165,7 +165,7 @@ pub(crate) struct Terms {
     pub(crate) vendors: Vec<PublicKey>,
     /// How many nodes may be active without a licence. With neither this nor a licence, any number may be.
     pub(crate) unlicensed: Option<NonZeroU32>,
-    /// True if the node waits for a free place when there is none.
+    /// True if the node waits on standby when the node limit is reached.
     pub(crate) waits: bool,
 }
 
