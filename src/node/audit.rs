@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_actions_do_not_push_out_done_ones() {
+    fn refused_actions_do_not_evict_completed_ones() {
         let log = AuditLog::default();
         let write = |done| log.write(AuditEntry { done, ..AuditEntry::default() });
         (0..=MAX_DONE).for_each(|_| write(true));

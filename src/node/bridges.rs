@@ -38,7 +38,7 @@ impl Builder {
     /// Adds a bridge between topics and a stream of a broker. May be called several times. Give all nodes the
     /// same bridges.
     ///
-    /// A node starts although the broker is away, and connects when it is there.
+    /// The node starts even if the broker is unreachable, and connects once it is reachable.
     pub fn bridge(mut self, bridge: Bridge) -> Self {
         let broker = bridge.broker();
         let plans = self.hooks.bridges.plans.get_mut();
@@ -65,8 +65,8 @@ impl Node {
         tasks.map(|task| task.report()).collect()
     }
 
-    /// Answers a node that asks for the bridges. Others ask only once if there are none, so there is no answer
-    /// before the bridges have started.
+    /// Returns the bridge reports for a peer. Fails until the bridges have started, because a peer that gets
+    /// an empty list never asks again.
     pub(super) fn answer_bridges(&self) -> Answered {
         if self.inner.hooks.bridges.tasks.get().is_none() {
             return Err("the node is starting".to_owned());
@@ -76,7 +76,7 @@ impl Node {
 
     /// Starts the bridges. What is published from now on is sent.
     ///
-    /// Waits until this node knows how far others have sent: they may be stopped as soon as it has started.
+    /// Waits for the peers' bridge positions, because peers may be stopped as soon as this node has started.
     pub(super) async fn start_bridges(&self) {
         let bridges = &self.inner.hooks.bridges;
         let hub = &self.inner.hub;
@@ -105,7 +105,7 @@ impl Node {
     }
 }
 
-/// What this node knows of the bridges of others.
+/// This node's view of its peers' bridges, from which it decides which bridges to run.
 struct Election {
     node: Node,
     tasks: Vec<Arc<BridgeTask>>,
@@ -117,8 +117,8 @@ struct Election {
     waiting: Option<Instant>,
 }
 
-/// Chooses again whenever the members of the cluster change, until the node ends. Tells `informed` when this node
-/// knows how far the others are, or has given up.
+/// Repeats the election whenever the members change, until the node ends. Signals `informed` once this node
+/// knows the peers' bridge positions, or has given up.
 async fn elect(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sender<()>) {
     let mut members = node.members();
     let ending = node.inner.hub.tasks().clone();
@@ -213,7 +213,7 @@ impl Election {
             is_waiting |= waits;
             task.choose(is_ours && !waits);
             if is_ours && task.reads_live() {
-                // Any node may have begun to run it, because it took this one for dead.
+                // Keep asking all peers: one that took this node for dead may have started the bridge.
                 self.chosen.extend(reports.iter().map(|(id, _)| *id));
             }
         }
@@ -231,12 +231,12 @@ fn weight(bridge: &str, node: NodeId) -> u64 {
     mixed ^ (mixed >> 29)
 }
 
-/// How often nodes ask those that run bridges how far they are.
+/// How often a node asks the nodes that run bridges for their positions.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// How often a node asks while it waits for another one to stop.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
-/// How long a node waits at most for another one to answer or to stop. Two that run a bridge publish each message
-/// once, except those of the emitter, which have no ids.
+/// How long a node waits for a peer to answer or to stop a bridge. If two nodes run a bridge, its messages
+/// are deduplicated, except those of the Socket.IO emitter, which have no ids.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -92,7 +92,7 @@ impl Builder {
     }
 
     /// Lets the clients of a [`route`](Self::route), which must have been added before, see who is in the
-    /// topic of their path. Of each person they see the principal, or else a name that means nothing, and
+    /// topic of their path. Of each person they see the principal, or else an opaque name, and
     /// those [attributes](crate::Session::set_attribute) that are named here. Defaults to nothing, because
     /// people may not want to be seen.
     ///
@@ -510,7 +510,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// Returns the part of the server that finds out who makes requests.
+/// Returns the part of the server that authenticates requests.
 fn reception(
     mesh: &Mesh,
     authenticate: Option<Authenticate>,

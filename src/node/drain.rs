@@ -15,8 +15,8 @@ use crate::{
 /// How long a drain waits for nodes that have just joined to announce their public URL.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a drain takes at least while clients are connected. Each proxy learns from an answer that it
-/// must not reuse a connection, and needs this long to get one.
+/// The minimum duration of a drain while clients are connected. A proxy needs this long to get a response
+/// that tells it not to reuse its connection.
 const MIN_DRAIN: Duration = Duration::from_secs(1);
 
 /// How often a drain checks whether clients are still connected.

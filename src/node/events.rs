@@ -57,7 +57,7 @@ impl Node {
 #[derive(Debug)]
 struct EventReceiver<T>(ReusableBoxFuture<'static, Received<T>>);
 
-// A panic can leave no half of an event behind: the future is replaced as a whole.
+// A panic cannot leave inconsistent state: the future is replaced as a whole.
 impl<T> UnwindSafe for EventReceiver<T> {}
 impl<T> RefUnwindSafe for EventReceiver<T> {}
 

@@ -78,7 +78,7 @@ impl Node {
         };
         for node in nodes.iter().filter(|it| it.fate == KEPT) {
             details.kept_on.push(node.node.clone());
-            // The highest count is right: no node hears of an acknowledgement that was not given.
+            // Take the highest count: a node may miss acknowledgements, but never counts too many.
             if details.kept_on.len() == 1 || node.acknowledged > details.acknowledged {
                 (details.sessions, details.acknowledged) = (node.sessions, node.acknowledged);
                 details.waiting.clone_from(&node.waiting);

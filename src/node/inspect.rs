@@ -23,13 +23,13 @@ use crate::{
     store::StoreState,
 };
 
-/// How many topics or sessions are searched before the node goes on with its work.
+/// How many topics or sessions are searched before the core's lock is released.
 const SLICE: usize = 256;
 
-/// How many of a topic's newest messages are checked for those that a session has yet to get, in a list.
+/// In lists, how many of a topic's newest messages are checked to count a session's pending ones.
 const PENDING_WITHIN: usize = 128;
 
-/// How many pairs of a message and a session are compared while the node does nothing else: 100 messages
+/// How many pairs of a message and a session are compared under the core's lock: 100 messages
 /// and 1,000 sessions take about a millisecond.
 const MAX_COMPARED: usize = 100_000;
 
@@ -293,7 +293,7 @@ const PERIOD: u32 = 5;
 /// The longest duration that counts for an inspection: a longer one was probably interrupted.
 const MAX_LOOK: Duration = Duration::from_millis(500);
 
-/// A pause up to this length is not made, but added to the next one.
+/// A pause up to this length is skipped, and added to the next one.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
 /// When the next inspection may begin. Its caller holds the lock until then.
@@ -301,7 +301,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 pub(super) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
 
 impl Node {
-    /// Inspects the node's state once it is the caller's turn. The node does nothing else meanwhile.
+    /// Waits for the inspection throttle, and then calls `look` under the core's lock.
     ///
     /// # Cancel safety
     ///

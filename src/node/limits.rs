@@ -149,7 +149,7 @@ impl Limits {
         }
     }
 
-    /// Returns the limits of the core. They are those of `before`, changed where these limits have a value.
+    /// Returns the core's limits: `before`, overridden by the values of `self`.
     pub(super) fn of_core(&self, before: &proto::Limits) -> proto::Limits {
         let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
         let log = LogLimits {

@@ -287,7 +287,7 @@ impl Node {
 #[must_use = "nobody is served until the server is awaited"]
 pub struct NodeServer {
     node: Node,
-    /// Of the standard library, because one of tokio exists only on a runtime.
+    /// A `std` listener, because a tokio listener needs a runtime.
     listener: TcpListener,
     local_addr: SocketAddr,
     serve: Serve,

@@ -18,7 +18,7 @@ use crate::{
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, recover},
 };
 
-/// How long a start may be delayed by what this node has to learn from its peers.
+/// How long a starting node waits to catch up with its peers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A store that was opened, and whose content was loaded.
@@ -115,12 +115,12 @@ async fn admit(node: &Node) -> Result<(), StartError> {
     }
 }
 
-/// Waits until this node knows what the others know, for [`CATCH_UP_TIMEOUT`] at most. A client that connected
-/// before that would get old messages as if they were new.
+/// Waits until this node has caught up with its peers, for [`CATCH_UP_TIMEOUT`] at most. A client that
+/// connected before that would get old messages as if they were new.
 async fn catch_up(hub: &Hub) {
     let caught_up = hub.until(|core| !core.is_restoring() && core.is_caught_up());
     if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
-        debug!("started before this node knew everything that its peers know");
+        debug!("started before catching up with peers");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
 };
 
-/// A question to a node, or a request, that only this node can answer or carry out.
+/// A query or command that only the addressed node can answer or carry out.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
@@ -55,7 +55,7 @@ pub(crate) enum Question {
         /// How many clients the node sends to other nodes each second, or `None` for the usual pace.
         per_second: Option<NonZeroU32>,
     },
-    /// What a client of Socket.IO needs that is connected to the node: a
+    /// A request about Socket.IO clients that are connected to the node: a
     /// [`PeerAnswer`](crate::server::socketio::PeerAnswer).
     #[cfg(feature = "socketio")]
     SocketIo(crate::server::socketio::PeerQuestion),
@@ -72,7 +72,7 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future takes nothing back: the node may still do what it was asked.
+    /// Dropping the future does not cancel the request: the node may still carry it out.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         node: NodeId,

@@ -72,7 +72,7 @@ impl Node {
     }
 }
 
-/// The other nodes, for as long as this one exists.
+/// The Socket.IO server's access to peers. It does not keep this node alive.
 struct NodePeers(Weak<Inner>);
 
 impl Peers for NodePeers {

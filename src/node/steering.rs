@@ -139,7 +139,7 @@ impl Node {
     }
 }
 
-/// A change that one node makes for itself.
+/// A change that a node applies to itself only.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Change {

@@ -69,8 +69,8 @@ impl Builder {
         self.on(socket.local_addr(), OwnSocket::Udp(Arc::new(socket)))
     }
 
-    /// Does the same with anything that carries datagrams. So a node can share the UDP port of your own QUIC
-    /// endpoint: give each side the datagrams that are for it, which their senders' addresses tell.
+    /// Sets a custom datagram socket on which this node listens for its peers. A node can thus share the UDP
+    /// port of your own QUIC endpoint: route each datagram by its sender's address.
     ///
     /// # Examples
     ///
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_may_be_text_or_anything_that_makes_one() {
+    async fn an_address_may_be_text_or_convert_into_a_socket_addr() {
         let bound = |builder: Builder| builder.mesh.bind.unwrap().to_string();
         let builder = || crate::Node::builder("test");
         assert_eq!(bound(builder().bind("0.0.0.0:5701")), "0.0.0.0:5701");

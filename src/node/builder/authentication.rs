@@ -1,4 +1,4 @@
-//! The settings by which an application says who its clients are.
+//! The settings for authenticating clients.
 
 use std::future::Future;
 

@@ -14,8 +14,7 @@ use crate::{
 /// How many filters a node may have.
 const MAX_FILTERS: usize = 64;
 
-/// Sets which messages a new node keeps for later readers, and of which topics each reader gets the latest one.
-/// Also tells it the time of day.
+/// Applies the history and last-value settings to a new node's core, and sets the core's wall-clock time.
 pub(super) fn apply_retention(hub: &Hub, retention: Retention) {
     let today = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     hub.with(|core, now| {

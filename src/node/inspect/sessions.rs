@@ -441,7 +441,7 @@ pub struct InvalidSessionFilter {
     pub why: String,
 }
 
-/// Says why a person counts with `count` sessions, the last of which counts for `left` more if its client is gone.
+/// Explains a person's presence with `count` sessions. `left` is the grace period left after a disconnect.
 fn presence_sentence(
     count: usize,
     left: Option<Duration>,
