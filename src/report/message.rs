@@ -232,13 +232,13 @@ pub struct ScheduleReport {
     pub name: String,
     /// When it is published next.
     pub due_ms: u64,
-    /// The time between two of its turns. None if it is published once.
+    /// The interval at which the message repeats. None if it is published once.
     pub period_ms: Option<u64>,
     /// How often it has been published.
     pub published: u64,
 }
 
-/// An exclusive subscription, of which one node of the cluster reads.
+/// An exclusive subscription, which only one node of the cluster reads.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]

@@ -29,7 +29,7 @@ pub struct NodeReport {
     pub limits: LimitsReport,
     /// The links to other nodes.
     pub links: Vec<LinkReport>,
-    /// The node's journal, and what it has of others'.
+    /// The node's journal, and how far the node has replicated other journals.
     pub journal: JournalReport,
     /// How much the node keeps.
     pub usage: UsageReport,
@@ -104,31 +104,31 @@ pub struct FilterReport {
 #[serde(default)]
 #[non_exhaustive]
 pub struct LimitsReport {
-    /// The most messages of a topic.
+    /// Maximum number of messages in a topic.
     pub topic_messages: usize,
-    /// The most bytes of a topic.
+    /// Maximum size of a topic, in bytes.
     pub topic_bytes: usize,
     /// How long a message is kept for sessions that have not fetched it.
     pub unread_for_ms: u64,
-    /// The most bytes of all topics.
+    /// Maximum size of all topics together, in bytes.
     pub node_bytes: usize,
     /// How long people count as present once their last client is gone.
     pub presence_grace_ms: u64,
     /// How long a session is kept once its client is gone.
     pub session_kept_ms: u64,
-    /// The most sessions.
+    /// Maximum number of sessions.
     pub sessions: usize,
-    /// The most topics.
+    /// Maximum number of topics.
     pub topics: usize,
     /// How well a client's message is stored before it is acknowledged.
     pub durability: String,
     /// What happens to a client that reads too slowly.
     pub slow_consumers: String,
-    /// The most clients that are connected to the node.
+    /// Maximum number of clients connected to the node.
     pub connections: usize,
-    /// The most plain long polls that wait.
+    /// Maximum number of waiting plain long polls.
     pub parked_polls: usize,
-    /// The most bytes of bodies that are being posted.
+    /// Maximum total size of request bodies in progress, in bytes.
     pub posted_bytes: usize,
     /// How often the node sends heartbeats to clients that connect from now on.
     pub heartbeat_ms: u64,
@@ -136,7 +136,7 @@ pub struct LimitsReport {
     pub idle_connection_ms: u64,
 }
 
-/// A node's journal, and what it has of others'.
+/// A node's journal, and how far the node has replicated other journals.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -333,16 +333,16 @@ pub struct WarningReport {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LimitsPatch {
-    /// The most messages of a topic, at least one.
+    /// Maximum number of messages in a topic, at least one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_messages: Option<usize>,
-    /// The most bytes of a topic, at least one.
+    /// Maximum size of a topic in bytes, at least one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_bytes: Option<usize>,
     /// How long a message is kept for sessions that have not fetched it, from a second to a day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unread_for_ms: Option<u64>,
-    /// The most bytes of all topics.
+    /// Maximum size of all topics together, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_bytes: Option<usize>,
     /// How long people count as present once their last client is gone, up to an hour.
@@ -351,19 +351,19 @@ pub struct LimitsPatch {
     /// How long a session is kept once its client is gone, from a second to a day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session_kept_ms: Option<u64>,
-    /// The most sessions.
+    /// Maximum number of sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions: Option<usize>,
-    /// The most topics.
+    /// Maximum number of topics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topics: Option<usize>,
-    /// The most clients that are connected to a node.
+    /// Maximum number of clients connected to a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<usize>,
-    /// The most plain long polls that wait.
+    /// Maximum number of waiting plain long polls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked_polls: Option<usize>,
-    /// The most bytes of bodies that are being posted.
+    /// Maximum total size of request bodies in progress, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub posted_bytes: Option<usize>,
     /// How long a connection stays open without a request, from a second to a day.
@@ -389,13 +389,13 @@ pub struct BridgeReport {
     pub state: String,
     /// The id of the node that runs the bridge. None if no node does.
     pub node: Option<String>,
-    /// How many messages were taken across.
+    /// How many messages the bridge has forwarded.
     pub messages: u64,
     /// How many messages one side did not accept. They were left out.
     pub refused: u64,
     /// How often messages were gone before the bridge had read them.
     pub gaps: u64,
-    /// How many messages were gone, as far as the source tells.
+    /// How many messages were lost, as far as the source reports it.
     pub lost: u64,
     /// The last error or loss.
     pub last_error: Option<String>,
@@ -482,7 +482,7 @@ pub struct BrowserCount {
 pub struct ReasonCount {
     /// The reason.
     pub reason: String,
-    /// The number.
+    /// How many ended for this reason.
     pub total: u64,
 }
 
@@ -498,7 +498,7 @@ pub struct TimesReport {
     pub mean_ms: Option<f64>,
     /// The median duration: the upper bound of a bucket.
     pub p50_ms: Option<f64>,
-    /// The duration that 99 of 100 did not exceed: the upper bound of a bucket.
+    /// The 99th percentile: the upper bound of a bucket.
     pub p99_ms: Option<f64>,
 }
 

@@ -81,11 +81,11 @@ pub struct PresenceReport {
     pub person: String,
     /// The topic. None for the whole cluster.
     pub topic: Option<String>,
-    /// When the node looked.
+    /// When the report was made.
     pub at_ms: u64,
-    /// Whether the person counts.
+    /// Whether the person counts as present.
     pub present: bool,
-    /// When the person stops to count, if no session is connected there any more and none comes back.
+    /// When the person's presence ends, if no session is connected there any more and none reconnects.
     pub until_ms: Option<u64>,
     /// The answer and its reason, as a sentence for people.
     pub sentence: String,
