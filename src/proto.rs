@@ -65,6 +65,7 @@ mod roster;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod saved_text;
 mod session;
+mod shared_map;
 mod snapshot;
 mod subscriptions;
 mod testimony;
@@ -111,6 +112,7 @@ pub use session::{
     Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
     Session, SessionState, Stamp,
 };
+pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
 pub use testimony::{InTopic, Kept, Step, Testimony, What};

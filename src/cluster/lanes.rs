@@ -106,6 +106,9 @@ pub(super) async fn send(
         };
         let stream = stream.insert(open_stream);
         stream.write_all_chunks(&mut gather(frames)).await?;
+        if lane == Lane::Snapshot {
+            tokio::task::yield_now().await; // The stream accepts megabytes before a write has to wait.
+        }
     }
 }
 

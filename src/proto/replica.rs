@@ -42,7 +42,7 @@ use std::{
 
 use super::{
     Attributes, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op,
-    OpenPush, Position, Records, Session, SessionState, Stamp, TopicKey, Topics,
+    OpenPush, Position, Records, Session, SessionState, SharedMap, Stamp, TopicKey, Topics,
     published_keys::PublishedKeys, withdrawals::Withdrawals,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName};
@@ -189,7 +189,7 @@ pub struct Replica {
     applied: Position,
     known: Position,
     /// Snapshots that are being sent share these entries. An entry that changes in the meantime is copied.
-    sessions: BTreeMap<SessionId, Arc<KnownSession>>,
+    sessions: SharedMap<SessionId, Arc<KnownSession>>,
     owners: BTreeMap<NodeId, usize>,
     /// The highest number of an attribute that this node has heard of.
     last_attribute: u64,
@@ -221,7 +221,7 @@ impl Replica {
         Self {
             applied: Position::new(),
             known: Position::new(),
-            sessions: BTreeMap::new(),
+            sessions: SharedMap::default(),
             owners: BTreeMap::new(),
             last_attribute: 0,
             topics: Topics::new(own, limits),
@@ -420,8 +420,8 @@ impl Replica {
     }
 
     /// Returns everything that is known of each session, by id, to be shared.
-    pub(super) fn shared(&self) -> impl Iterator<Item = &Arc<KnownSession>> {
-        self.sessions.values()
+    pub(super) fn shared(&self) -> &SharedMap<SessionId, Arc<KnownSession>> {
+        &self.sessions
     }
 
     /// Returns the sessions after `after`, by id, or all of them for `None`.

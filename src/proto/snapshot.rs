@@ -14,7 +14,7 @@
 //!
 //! # Cost with a million sessions
 //!
-//! A snapshot shows one instant. Making it takes some nanoseconds for each session: it shares
+//! A snapshot shows one instant. Making it visits each topic and message, but no session. It shares
 //! sessions, memberships and messages with the replica, which copies those that change in the
 //! meantime. Parts are encoded only when they are asked for. So neither a peer nor the disk keeps
 //! the node busy for long, and no encoded part has to be kept.
@@ -29,6 +29,7 @@ use std::{
 use super::{
     Entry, Membership, Position, Replica,
     replica::KnownSession,
+    shared_map::Frozen,
     wire::{Encoded, SnapshotPart},
 };
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
@@ -41,7 +42,7 @@ pub struct Snapshot {
     index: u32,
     /// The next parts: the rest of a session.
     next: VecDeque<SnapshotPart>,
-    sessions: vec::IntoIter<Arc<KnownSession>>,
+    sessions: Frozen<SessionId, Arc<KnownSession>>,
     /// For each topic, by its key, the members whose sessions are still to come.
     members: Vec<Option<Members>>,
     closed: vec::IntoIter<SnapshotPart>,
@@ -55,7 +56,7 @@ pub struct Snapshot {
 #[derive(Debug)]
 struct Members {
     topic: TopicName,
-    members: vec::IntoIter<(SessionId, Arc<Membership>)>,
+    members: Frozen<SessionId, Arc<Membership>>,
 }
 
 /// The messages that are kept of a topic, and what is lost.
@@ -83,8 +84,7 @@ impl Snapshot {
                 members.resize_with(key.0 + 1, || None);
             }
             let name = &topic.name;
-            let of_topic: Vec<_> = topic.members.iter().map(|(&id, it)| (id, it.clone())).collect();
-            members[key.0] = Some(Members { topic: name.clone(), members: of_topic.into_iter() });
+            members[key.0] = Some(Members { topic: name.clone(), members: topic.members.freeze() });
             let lost = Some(topic.log.lost()).filter(|lost| **lost != Position::new()).cloned();
             let lacking = topic.log.iter().filter(|entry| !have.covers(entry.id()));
             let entries: Vec<_> = lacking.cloned().collect();
@@ -99,7 +99,7 @@ impl Snapshot {
             number,
             index: 0,
             next: VecDeque::new(),
-            sessions: replica.shared().cloned().collect::<Vec<_>>().into_iter(),
+            sessions: replica.shared().freeze(),
             members,
             closed: closed.collect::<Vec<_>>().into_iter(),
             logs: logs.into(),
@@ -118,7 +118,7 @@ impl Snapshot {
 
     fn next_part(&mut self) -> Option<SnapshotPart> {
         if self.next.is_empty()
-            && let Some(known) = self.sessions.next()
+            && let Some((_, known)) = self.sessions.next()
         {
             self.begin_session(&known);
         }

@@ -9,7 +9,7 @@
 //!    to time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map},
+    collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
     time::{Duration, Instant},
@@ -17,7 +17,7 @@ use std::{
 
 use super::{
     Accounting, DropCause, Ending, Entry, History, LogLimits, Membership, NodeEvent, Pattern,
-    Position, Recipients, Selection, Stamp, TopicLog, forgotten_topics::ForgottenTopics,
+    Position, Recipients, Selection, SharedMap, Stamp, TopicLog, forgotten_topics::ForgottenTopics,
     ledger::Ledger,
 };
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
@@ -83,7 +83,7 @@ impl Topics {
         self.slots[key.0] = Some(Topic {
             name: name.clone(),
             log,
-            members: BTreeMap::new(),
+            members: SharedMap::default(),
             leaving: BTreeSet::new(),
         });
         self.names.insert(name.clone(), key);
@@ -481,7 +481,7 @@ pub struct Topic {
     pub log: TopicLog,
     /// The sessions that read it, on any node. Snapshots that are being sent share these entries.
     /// An entry that changes in the meantime is copied.
-    pub members: BTreeMap<SessionId, Arc<Membership>>,
+    pub members: SharedMap<SessionId, Arc<Membership>>,
     /// The members that have left, and still get what was published before.
     leaving: BTreeSet<SessionId>,
 }
@@ -513,7 +513,7 @@ impl Topic {
 
     /// Returns the members that have left, and have received everything that they were still to get.
     pub fn departed(&self, applied: &Position) -> Vec<(SessionId, Stamp)> {
-        let left = self.leaving.iter().filter_map(|id| self.members.get_key_value(id));
+        let left = self.leaving.iter().filter_map(|id| Some((id, self.members.get(id)?)));
         let over = left.filter(|&(&session, member)| self.is_over(session, member, applied));
         over.map(|(&session, member)| (session, member.stamp)).collect()
     }
@@ -530,12 +530,12 @@ impl Topic {
 
     /// Adds a membership, or merges more knowledge of it.
     pub(super) fn admit(&mut self, session: SessionId, member: Membership) {
-        let has_left = match self.members.entry(session) {
-            btree_map::Entry::Occupied(mut here) => {
-                Arc::make_mut(here.get_mut()).merge(member);
-                here.get().until.is_some()
+        let has_left = match self.members.get_mut(&session) {
+            Some(here) => {
+                Arc::make_mut(here).merge(member);
+                here.until.is_some()
             }
-            btree_map::Entry::Vacant(none) => none.insert(Arc::new(member)).until.is_some(),
+            None => self.members.get_or_insert_with(session, || Arc::new(member)).until.is_some(),
         };
         if has_left {
             self.leaving.insert(session)

@@ -162,9 +162,8 @@ impl Replica {
         let SessionState { session, memberships, departed, attributes } = state;
         let id = session.id;
         let is_new = !self.sessions.contains_key(&id);
-        let known = self.sessions.entry(id);
-        let known = known.or_insert_with(|| Arc::new(KnownSession::new(session.clone())));
-        let known = Arc::make_mut(known);
+        let new = || Arc::new(KnownSession::new(session.clone()));
+        let known = Arc::make_mut(self.sessions.get_or_insert_with(id, new));
         let ready = known.session.ready || session.ready;
         let before = known.session.claim;
         if session.claim == before && session.presence != Presence::Attached {

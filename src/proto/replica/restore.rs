@@ -246,7 +246,7 @@ impl Replica {
         let mut named = named.iter().peekable();
         let mut gone = Vec::new();
         let mut others = Vec::new();
-        for (id, known) in &self.sessions {
+        for (id, known) in self.sessions.iter() {
             while named.next_if(|named| *named < id).is_some() {}
             if named.peek() == Some(&id) {
                 continue;

@@ -87,7 +87,7 @@ impl World {
         let mut now = BTreeMap::new();
         let nothing = Position::new();
         for (_, topic) in self.core(node).replica().topics().iter() {
-            for (&session, member) in &topic.members {
+            for (&session, member) in topic.members.iter() {
                 let key = (session, topic.name.clone());
                 let new = &member.acknowledged;
                 let old = match before.get(&key) {

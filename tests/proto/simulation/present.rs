@@ -15,7 +15,8 @@ impl World {
         for node in self.alive() {
             let (core, topic) = (self.core(node), &self.topics[0]);
             let (replica, topics) = (core.replica(), core.replica().topics());
-            let members = topics.find(topic).into_iter().flat_map(|key| &topics.get(key).members);
+            let members =
+                topics.find(topic).into_iter().flat_map(|key| topics.get(key).members.iter());
             let is_connected = |id: &SessionId| {
                 replica.session(*id).is_some_and(|it| it.presence == Presence::Attached)
             };
