@@ -96,7 +96,7 @@ pub(super) enum ConnTransport {
     /// Not at all: another node has taken the connection over.
     Moved { to: NodeId, since: Instant },
     /// Not at all. `last` still answers one poll.
-    Ended { last: Option<&'static str>, since: Instant },
+    Ended { why: End, last: Option<&'static str>, since: Instant },
 }
 
 /// The heartbeat of a connection: the node sends a ping, and the client answers.
@@ -322,9 +322,12 @@ impl Conn {
     ///
     /// # Errors
     ///
-    /// [`End`]: the connection must end.
+    /// [`End`]: the connection must end, or another task has ended it.
     pub(super) fn write(&self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, End> {
         let mut state = self.state.lock();
+        if let ConnTransport::Ended { why, .. } = state.carrier {
+            return Err(why);
+        }
         let State { out, channels, writer, .. } = &mut *state;
         match writer {
             Some(writer) => writer.clone_from(cx.waker()),
@@ -366,7 +369,7 @@ impl Conn {
             return;
         }
         debug!(?why, "connection of Socket.IO ended");
-        state.carrier = ConnTransport::Ended { last, since: clock::now() };
+        state.carrier = ConnTransport::Ended { why, last, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
         state.is_parked = false;
         state.asked.clear();

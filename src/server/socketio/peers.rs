@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{
     Endpoint,
     channel::DirectPacket,
-    conn::{Conn, ConnTransport, End},
+    conn::{Conn, ConnTransport},
     packet::EnginePacket,
     polling::{PollId, Refused},
 };
@@ -240,12 +240,12 @@ impl Endpoint {
                     let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
                     let answered = PeerQuestion::Answered { ticket, answer };
                     if endpoint.ask_peer(from, answered).await.is_err() {
-                        conn.end(End::Silent, None); // The answer is lost.
+                        conn.handle_lost_poll();
                     }
                 });
             }),
             PeerQuestion::Dropped { request } => {
-                self.find(&request).map(|conn| conn.end(End::Silent, None))
+                self.find(&request).map(|conn| conn.handle_lost_poll())
             }
             PeerQuestion::Post { request, body } => return self.post_of_peer(&request, body).await,
             PeerQuestion::Probe { request } => self.find(&request).and_then(|it| it.probe()),

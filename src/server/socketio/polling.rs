@@ -201,6 +201,14 @@ impl Conn {
         Ok(())
     }
 
+    /// Ends the connection because a forwarded poll or its answer is lost. That may become known seconds later. A
+    /// client that has upgraded meanwhile has all answers, and keeps its connection.
+    pub(super) fn handle_lost_poll(&self) {
+        if self.is_polling() {
+            self.end(End::Silent, None);
+        }
+    }
+
     fn is_polling(&self) -> bool {
         matches!(self.state.lock().carrier, ConnTransport::Polled | ConnTransport::Probed { .. })
     }
