@@ -22,7 +22,7 @@ pub(super) const OWNER_UNKNOWN: &str =
 pub(super) const NO_SESSION: &str =
     "which session this is: no node that answered has known it in the last ten minutes";
 pub(super) const NO_SUCH: &str =
-    "which message this is: its node has not come so far, so there is no message with this id";
+    "which message this is: its node has not used this number, so there is no message with this id";
 pub(super) const NO_SUCH_NODE: &str =
     "which message this is: no node that answered remembers the node that its id names";
 pub(super) const NOT_REMEMBERED: &str =
@@ -36,7 +36,7 @@ pub(super) const NOT_TAKEN: &str =
     "it is on the session's node, and the session's connection has not taken it yet";
 pub(super) const NOT_THERE: &str = "it has not reached the session's node yet";
 
-/// Returns the sentence for an outcome, if there is no more to say.
+/// Returns the default sentence for an outcome.
 pub(super) fn of(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Acknowledged => "the session's client has it",
