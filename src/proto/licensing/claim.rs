@@ -9,8 +9,8 @@ use crate::id::NodeId;
 /// A node's place among all nodes. The smallest place is the oldest.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Seniority {
-    /// When the lineage that the node joined began, in milliseconds since 1970. So clocks are
-    /// compared only between clusters that did not know of each other.
+    /// When the node's lineage (the cluster that it joined) began, in milliseconds since 1970. So
+    /// clocks are compared only between clusters that did not know of each other.
     lineage: u64,
     /// One more than the highest number of the nodes that had joined before.
     seq: u64,
@@ -30,7 +30,7 @@ pub struct Claim {
     pub(super) seq: u64,
     /// The highest `seq` that the node has heard of.
     pub(super) highest: u64,
-    /// The nodes that this node has lost and whose places are kept.
+    /// The nodes with which this node has lost contact, and whose places are reserved.
     pub(super) held: BTreeSet<NodeId>,
 }
 
@@ -53,7 +53,7 @@ impl Claim {
         Self { lineage, seq: 0, highest: 0, held: BTreeSet::new() }
     }
 
-    /// Returns the place of `node`, if this is its claim.
+    /// Returns the place that this claim gives `node`, if it has one.
     pub(super) fn place(&self, node: NodeId) -> Option<Seniority> {
         (self.seq > 0).then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
     }
@@ -68,7 +68,7 @@ impl Claim {
         let claim = Self { lineage, seq, highest, held: held.ok()? };
         let is_sound = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
         let is_short = claim.held.len() <= Self::MAX_HELD;
-        // Only one spelling of a claim is valid.
+        // Only the canonical encoding of a claim is valid.
         (is_sound && is_short && claim.to_string() == text).then_some(claim)
     }
 }

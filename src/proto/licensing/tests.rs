@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// How often every node takes its steps, in milliseconds.
+/// The tick interval of every node, in milliseconds.
 const TICK: u64 = 50;
 
 /// The longest delay of an announcement, and the longest time until a death is noticed, in
@@ -12,7 +12,7 @@ const TICK: u64 = 50;
 const SLOWEST: u64 = 800;
 const DETECTED: u64 = 2_000;
 
-/// Numbers that look random and are always the same for the same seed (splitmix64).
+/// A deterministic pseudo-random number generator (splitmix64).
 struct Dice(u64);
 
 impl Dice {
@@ -277,7 +277,7 @@ fn an_active_node_may_stay_in_the_place_of_one_that_died() {
 }
 
 #[test]
-fn the_end_of_a_licence_lets_active_nodes_stay_and_only_the_first_node_join() {
+fn an_expired_licence_keeps_active_nodes_and_admits_a_node_only_to_an_empty_cluster() {
     let mut world = World::new(4, 4);
     for _ in 0..3 {
         world.join();
@@ -296,7 +296,7 @@ fn the_end_of_a_licence_lets_active_nodes_stay_and_only_the_first_node_join() {
 }
 
 #[test]
-fn only_a_node_that_does_not_give_way_is_refused_by_the_others() {
+fn peers_refuse_only_a_node_that_stays_active_over_the_limit() {
     let mut world = World::new(5, 2);
     world.join();
     world.join();
