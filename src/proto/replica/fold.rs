@@ -157,7 +157,7 @@ impl Replica {
         }
     }
 
-    /// Adds a session, or merges more knowledge of it.
+    /// Adds a session, or merges `state` into the known one.
     pub(super) fn upsert(&mut self, state: SessionState) {
         let SessionState { session, memberships, departed, attributes } = state;
         let id = session.id;
@@ -322,7 +322,7 @@ impl Replica {
         known.or_else(|| self.tombstones.get(&session).map(|tombstone| &tombstone.attributes))
     }
 
-    /// Returns the number for an attribute that is set now.
+    /// Returns the version number for an attribute that is set now.
     pub fn next_attribute(&self) -> u64 {
         self.last_attribute.saturating_add(1)
     }
@@ -332,8 +332,8 @@ impl Replica {
         &self.records
     }
 
-    /// Returns the message that was published in a topic for this cause before. If the cause is a push, that
-    /// is known until the handler has returned.
+    /// Returns the message that was already published in a topic for this cause. If the cause is a
+    /// push, the message is remembered until the handler has returned.
     pub fn effect(&self, topic: &TopicName, cause: &Cause, now: Instant) -> Option<MessageId> {
         match cause.published_key() {
             Some(key) => self.keys.get(topic, key, now),
@@ -341,7 +341,7 @@ impl Replica {
         }
     }
 
-    /// Returns the keys of the last messages that were published with one, by topic.
+    /// Returns the deduplication keys of recently published messages, by topic.
     pub(in crate::proto) fn published_keys(
         &self,
     ) -> impl Iterator<Item = (&TopicName, &PushKey, MessageId)> {

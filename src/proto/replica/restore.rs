@@ -24,7 +24,7 @@ use crate::{
 pub(in crate::proto) struct Restoring {
     /// Everything that its sender knew.
     view: Position,
-    /// The same without the origins that were retired here when the merge began.
+    /// `view` without the origins that were retired here when the merge began.
     news: Position,
     parts: Peekable<btree_map::IntoValues<u32, SnapshotPart>>,
     /// The sessions in the parts that were merged so far.
@@ -124,7 +124,7 @@ impl Replica {
                 }
             }
             SnapshotPart::Record { name, number, by, age, value } => {
-                // What this node knew and no longer has is over: its removal may be forgotten.
+                // A record that this node knew and no longer has was removed. Its tombstone may be gone.
                 let is_over = !self.records.contains(&name) && self.known.covers(by);
                 if !name.is_empty() && !is_over {
                     let since = now.checked_sub(age).unwrap_or(now);
@@ -146,7 +146,7 @@ impl Replica {
         named.sort_unstable();
         self.drop_absent(&named, &restoring.view, now);
         if !restoring.records.is_empty() {
-            // Nodes of earlier versions know none, not even the one without a name.
+            // Earlier versions send no records, not even the unnamed marker record.
             let view = &restoring.view;
             let gone = self.records.drop_absent(&restoring.records, |by| view.covers(by));
             self.changes.extend(gone.into_iter().map(Change::RecordSet));
@@ -160,7 +160,7 @@ impl Replica {
         self.check();
     }
 
-    /// Records as lost what another node had lost, unless it was here before.
+    /// Records the sender's lost messages as lost here too, except those that this node has applied.
     fn restore_lost(&mut self, topic: &TopicName, lost: Position) {
         let missing = self.not_applied(lost);
         for (origin, before) in missing.iter() {
@@ -169,7 +169,7 @@ impl Replica {
         self.tell_of_missing(topic, missing);
     }
 
-    /// Records which messages another node had dropped because everybody had them, unless they were here before.
+    /// Records the messages that the sender dropped as settled, except those that this node has applied.
     fn restore_passed(&mut self, topic: &TopicName, passed: Position) {
         let missing = self.not_applied(passed);
         if missing != Position::new() {
@@ -240,8 +240,8 @@ impl Replica {
         changes.extend(news.map(|push| Change::Pushed { session, key: push.key.clone() }));
     }
 
-    /// Removes the sessions that the snapshot could contain and does not. For other missing
-    /// sessions, the sender knew no pushes.
+    /// Removes the sessions that the snapshot lacks although its sender knew their claims. Other
+    /// sessions that it lacks are merged with an empty inbox.
     fn drop_absent(&mut self, named: &[SessionId], view: &Position, now: Instant) {
         let mut named = named.iter().peekable();
         let mut gone = Vec::new();
