@@ -61,7 +61,7 @@ fn a_full_log_loses_its_oldest_message_and_records_it() {
 }
 
 #[test]
-fn only_messages_that_all_have_are_dropped_after_the_floor() {
+fn only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age() {
     let begin = start();
     let mut kept = Kept::new(10, 4, begin);
     let later = begin + LogLimits::default().floor;
@@ -73,7 +73,7 @@ fn only_messages_that_all_have_are_dropped_after_the_floor() {
 }
 
 #[test]
-fn a_history_keeps_messages_that_all_have_by_number_bytes_and_age() {
+fn a_history_keeps_settled_messages_within_its_count_byte_and_age_limits() {
     let begin = start();
     let mut kept = Kept::new(10, 8, begin);
     let kept_for = Duration::from_secs(60);
@@ -134,7 +134,7 @@ fn every_message_is_counted_by_how_it_ended() {
 }
 
 #[test]
-fn a_dropped_message_has_the_limit_as_its_ending() {
+fn the_ledger_records_which_limit_dropped_a_message() {
     let mut kept = Kept::new(10, 3, start());
     kept.0.limits.bytes = NonZeroUsize::new(kept.0.bytes()).unwrap();
     kept.push(3, start());
