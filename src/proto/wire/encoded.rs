@@ -50,7 +50,7 @@ impl Encoded {
         Self::plain(kind::RELEASED, released)
     }
 
-    /// Encodes the frame that hands on a client's post. This node calls the post `number`.
+    /// Encodes the frame that forwards a client's post. `number` is this node's id for the post.
     pub fn post(number: u64, post: &Post) -> Self {
         let confirmed = post.confirmed.map(|(series, mark)| (series, mark.get()));
         let pushes = post.pushes.iter();
@@ -66,7 +66,7 @@ impl Encoded {
         Self::assemble(kind::POST, 0, &header, payload)
     }
 
-    /// Encodes the frame that returns the result of a post. Its receiver calls the post `number`.
+    /// Encodes the frame that returns the result of a post. `number` is the receiver's id for the post.
     pub fn posted(number: u64, posted: &Posted) -> Self {
         let stored = match posted {
             Posted::Stored(stored) => Some(stored),
@@ -157,7 +157,7 @@ impl Encoded {
                 frame(kind::SNAPSHOT_LOST, array(&(topic, before)))
             }
             SnapshotPart::Keys { topic, keys } => {
-                // Earlier versions read it as a loss of nothing.
+                // Earlier versions decode this as an empty `Lost` part.
                 let header = [array(&(topic, Position::new())), array(keys)].concat();
                 frame(kind::SNAPSHOT_LOST, header)
             }
@@ -266,7 +266,7 @@ impl Encoded {
     }
 }
 
-/// The topic in a part of a snapshot that earlier versions take for the loss of nothing.
+/// The placeholder topic of a snapshot part that earlier versions decode as an empty `Lost` part.
 const NO_TOPIC: &str = "-";
 
 /// Encodes the state of a session, and its attributes if there are any.

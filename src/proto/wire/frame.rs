@@ -20,7 +20,7 @@ use crate::{
 pub enum Frame {
     /// A fleeting message, for clients that are connected to this node.
     Fleeting(Fleeting),
-    /// The peer leaves on purpose.
+    /// The peer is shutting down gracefully.
     Goodbye,
     /// The peer has stored everything before this position.
     Have(Position),
@@ -42,7 +42,7 @@ pub enum Frame {
         /// The post.
         post: Post,
     },
-    /// The result of a post that was handed on.
+    /// The result of a forwarded post.
     Posted {
         /// The receiver's number for the post.
         number: u64,
@@ -56,13 +56,13 @@ pub enum Frame {
         /// The first operation that it needs.
         from: Seq,
     },
-    /// The peer's knowledge of a session when another node claimed it.
+    /// The peer's handover of a session that another node has claimed.
     Released(Released),
     /// A report of how far the peer's sessions have read a topic.
     Report(Report),
     /// A part of a snapshot of everything that the peer knows.
     Snapshot {
-        /// The snapshot's number with its sender. Later snapshots have higher numbers.
+        /// The sender's number for the snapshot. Later snapshots have higher numbers.
         number: u64,
         /// The index of the part.
         index: u32,
@@ -221,7 +221,7 @@ fn read_part(
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
-            // Each later kind of part appends an array, so that earlier versions read a loss of nothing.
+            // Each newer kind of part appends an array, so earlier versions decode an empty `Lost` part.
             let Some(keys) = header.read_further() else {
                 return Ok(SnapshotPart::Lost { topic, before });
             };
@@ -316,14 +316,14 @@ pub enum SnapshotPart {
         /// The operations of every origin that the sender knew when it made the snapshot.
         view: Position,
     },
-    /// The memory of what a session's client has pushed, except for open pushes.
+    /// The deduplication state of a session's inbox, without its open pushes.
     Inbox {
         /// The session.
         session: SessionId,
-        /// The memory.
+        /// The deduplication state.
         memory: InboxMemory,
     },
-    /// The keys of messages that were published with one.
+    /// The deduplication keys of published messages.
     Keys {
         /// The topic.
         topic: TopicName,
@@ -362,7 +362,7 @@ pub enum SnapshotPart {
     Record {
         /// The name of the record.
         name: Arc<str>,
-        /// The number of the value.
+        /// The version number of the value.
         number: u64,
         /// The operation that set it.
         by: MessageId,

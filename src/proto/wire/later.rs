@@ -1,5 +1,5 @@
-//! Frames that a later version of this protocol may send, for tests. A test starts a node that sends
-//! them next to others, to check that those read them as chapter 11 of proto-notes.md demands.
+//! Frames that a later version of this protocol may send, for tests. One node of a test cluster
+//! sends them, to check that its peers read them as chapter 11 of proto-notes.md demands.
 
 use bytes::Bytes;
 
