@@ -41,8 +41,8 @@ impl Accounting {
         self.stored.unaccounted().max(self.published.unaccounted())
     }
 
-    /// Applies `count` to the counts of stored messages. If the node published the message, it also
-    /// applies it to the published ones.
+    /// Applies `count` to the `stored` tally, and also to the `published` tally if this node
+    /// published the message.
     pub(super) fn count(&mut self, is_own: bool, count: impl Fn(&mut Tally)) {
         count(&mut self.stored);
         if is_own {
@@ -76,7 +76,7 @@ pub struct Tally {
     /// Messages that every recipient has, except for sessions that have ended: see
     /// [`Ending::Acknowledged`].
     pub acknowledged: u64,
-    /// Messages that are still kept: a session has yet to get them, or they are too young to be dropped.
+    /// Messages that are still kept: a session has yet to get them, or they are too recent to drop.
     pub pending: u64,
     /// Messages that waited too long for a session to fetch them: see [`Ending::Expired`].
     pub expired: u64,
@@ -85,7 +85,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Returns how many messages ended in none of the other ways, or in two.
+    /// Returns the difference between `accepted` and the sum of all other counts.
     pub fn unaccounted(&self) -> u64 {
         let ended = self.acknowledged + self.expired + self.dropped.total();
         self.accepted.abs_diff(self.pending + ended)

@@ -16,8 +16,8 @@ pub enum MemberState {
     /// The node sends its clients to other nodes, accepts no new ones, and then leaves. See
     /// [`Node::drain`](crate::Node::drain).
     Draining,
-    /// The node may not serve clients yet: it does not know yet if there is a licensed place for
-    /// it, or it waits for one. See [`Builder::standby`](crate::Builder::standby).
+    /// The node may not serve clients yet: it does not know yet whether the licence has a free
+    /// place, or it waits for one. See [`Builder::standby`](crate::Builder::standby).
     Joining,
 }
 
@@ -88,7 +88,7 @@ fn is_word(word: &str) -> bool {
     (1..=Announcement::MAX_WORD_BYTES).contains(&word.len()) && word.bytes().all(is_plain)
 }
 
-/// Returns whether this is the URL of a whole server, to which clients append a path.
+/// Returns whether `url` is a server's base URL, to which clients append a path.
 fn is_url(url: &str) -> bool {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte);

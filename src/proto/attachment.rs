@@ -1,12 +1,12 @@
-//! Attachments: the live connections of sessions. An attachment knows what it was given to write,
-//! and what its client has.
+//! Attachments: the live connections of sessions. An attachment tracks which messages were handed
+//! to its transport, and which of them its client has confirmed.
 //!
 //! For each topic of its session, an attachment has a reader. It consists of a cursor into this
-//! node's log, and the position up to which it was given the messages. Live delivery, catching up
-//! and a slow consumer are the same reader at different speeds.
+//! node's log, and the position up to which messages were handed to the transport. Live delivery,
+//! catching up and a slow consumer are the same reader at different speeds.
 //!
-//! Given messages are not acknowledged yet. A transport asks for a mark, and lets its client confirm the
-//! mark in whatever way it can. Then the transport acknowledges the mark. At most one mark is under way.
+//! A message that was handed out is not acknowledged yet. The transport requests a mark, has its client
+//! confirm the mark in whatever way it can, and then acknowledges it. At most one mark is outstanding.
 
 use std::{sync::Arc, time::Instant};
 
@@ -66,7 +66,7 @@ impl Attachments {
     }
 }
 
-/// A gap: messages that a session was to get are gone, and it continues behind them.
+/// A gap: messages for a session were dropped, and the session continues after them.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -88,16 +88,16 @@ pub struct Batch {
     pub fleeting: Vec<Arc<Entry>>,
     /// The gaps of which the client must be notified.
     pub gaps: Vec<Gap>,
-    /// The client's pushes that are stored.
+    /// The acknowledgements to send for the client's stored pushes.
     pub acknowledged: Vec<Acknowledgement>,
     /// A frame that shows the client who is present. The runtime adds it.
     pub presence: Option<Arc<str>>,
-    /// The mark behind the messages, and what it stands for in one topic. The runtime adds it.
+    /// The mark that follows the messages, and the position it confirms in one topic. The runtime adds it.
     pub mark: Option<(Mark, Option<Position>)>,
     /// True if there may be more messages, which exceed the budget.
     pub more: bool,
-    /// True if only some topics were read, because the session's last owner is still to report how far the client has
-    /// read the others.
+    /// True if some topics were skipped, because the session's previous owner has not yet reported
+    /// the client's position in them.
     pub is_partial: bool,
     /// True if there is a gap because the connected client was too slow.
     pub(super) is_late: bool,
@@ -114,13 +114,13 @@ impl Batch {
     }
 }
 
-/// The most that a transport takes at once.
+/// The size limits of one batch.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "any value is right")]
 pub struct Budget {
-    /// The most messages.
+    /// The maximum number of messages.
     pub messages: usize,
-    /// The limit of bytes. After the message that reaches it, no more are taken.
+    /// The byte limit. The message that reaches it is the last one of the batch.
     pub bytes: usize,
 }
 
@@ -130,7 +130,7 @@ impl Budget {
         self.messages > 0 && self.bytes > 0
     }
 
-    /// Counts a message that is taken.
+    /// Deducts a message from the budget.
     pub(super) fn spend(&mut self, entry: &Entry) {
         self.messages = self.messages.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(entry.message().len());
@@ -160,7 +160,7 @@ struct Reader {
     cursor: Cursor,
     sent: Position,
     until: Option<Position>,
-    /// True if the client has reported how far it has read, so no other node knows that better.
+    /// True if the client has reported its own position, so no other node has a more exact one.
     is_told: bool,
 }
 
@@ -168,22 +168,22 @@ struct Reader {
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) session: SessionId,
-    /// The epoch in which this node claimed the session for it.
+    /// The epoch in which this node claimed the session for this attachment.
     pub(super) epoch: Epoch,
     readers: Vec<Reader>,
-    /// The reader that comes first. It changes, so that a busy topic does not block the others.
+    /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
     first: usize,
-    /// The positions that `last_mark` confirms, while it is under way.
+    /// The positions that `last_mark` confirms, while that mark is outstanding.
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
-    /// How many messages lie before the mark under way, and how many were given since then.
+    /// How many messages the outstanding mark covers, and how many were handed out after it.
     marked_messages: u64,
     unmarked_messages: u64,
-    /// True if something was given since the last mark.
+    /// True if a message or a gap was handed out since the last mark.
     unmarked: bool,
-    /// The value of `unmarked` before the last batch was given.
+    /// The value of `unmarked` before the last batch was handed out.
     was_unmarked: bool,
-    /// True if readers have passed messages for other sessions since the last mark.
+    /// True if readers have skipped messages for other sessions since the last mark.
     skipped: bool,
     /// True if the transport waits to be woken.
     pub(super) waiting: bool,
@@ -192,26 +192,26 @@ pub(super) struct Attachment {
     pub(super) acknowledged: Vec<Acknowledgement>,
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(super) unstored: usize,
-    /// True if a client that comes back on any node thereby confirms the mark under way.
+    /// True if the client's return to any node implicitly confirms the outstanding mark.
     pub(super) implied: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(super) away: bool,
-    /// What the session's last owner knew of its client, once it has said so.
+    /// How the client left the session's previous owner, once that node has reported it.
     pub(super) parting: Option<Parting>,
     /// The client's series of requests to which the marks belong, if it confirms them in posts.
     pub(super) series: Option<u64>,
     /// The position at which the session begins to read a topic that it has not joined yet, as its
     /// client requested.
     pub(super) resumes: Option<Box<(TopicName, Position)>>,
-    /// The time until which its pushes wait for earlier ones, if the client was connected before.
+    /// Until when the pushes of a reconnected client wait for missing earlier pushes.
     pub(super) patient_until: Option<Instant>,
 }
 
-/// How a client left the node that had its session before.
+/// How a client left the previous owner of its session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Parting {
-    /// As far as the node knew, the client had received everything that was on its way.
+    /// As far as that node knew, the client had received everything in flight.
     Whole,
     /// The client had lost its connection.
     Lost,
@@ -244,13 +244,13 @@ impl Attachment {
         }
     }
 
-    /// Begins to read `topic` behind what its client has acknowledged. If the topic is read
-    /// already, updates the reader from `member`.
+    /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic
+    /// has a reader already, updates it from `member`.
     pub(super) fn follow(&mut self, topic: TopicKey, member: &Membership) {
         match self.readers.iter_mut().find(|reader| reader.topic == topic) {
             Some(reader) => {
                 if reader.until != member.until {
-                    // The session may have joined again, and then needs messages that were passed over.
+                    // The session may have joined again, and then needs messages that were skipped.
                     (reader.until, reader.cursor) = (member.until.clone(), Cursor::default());
                 }
                 reader.sent.merge(&member.acknowledged);
@@ -291,7 +291,7 @@ impl Attachment {
         self.readers.iter().map(|reader| reader.topic)
     }
 
-    /// Returns whether a fleeting message is for this client. `topic` is `None` if it is for its session alone.
+    /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
     pub(super) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
         let reads = |topic| self.readers.iter().any(|it| it.topic == topic && it.until.is_none());
         topic.is_none_or(reads) && entry.to().include(self.session)
@@ -302,7 +302,7 @@ impl Attachment {
         self.readers.iter().any(|reader| reader.is_overtaken(topic(reader.topic)))
     }
 
-    /// Returns the topics that have messages behind those that were read.
+    /// Returns the topics that have unread messages.
     pub(super) fn unread<'a>(
         &self,
         topic: impl Fn(TopicKey) -> &'a Topic,
@@ -311,13 +311,13 @@ impl Attachment {
         self.readers.iter().filter(has_more).map(|it| it.topic)
     }
 
-    /// Returns whether messages are gone that were still to be read.
+    /// Returns whether unread messages were lost.
     pub(super) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a Topic) -> bool {
         self.readers.iter().any(|it| !it.sent.includes(topic(it.topic).log.lost()))
     }
 
-    /// Adds the next messages to `batch`, up to `budget`. If `only_told`, these are only messages of topics of
-    /// which the client has reported how far it has read them.
+    /// Adds the next messages to `batch`, up to `budget`. If `only_told` is set, reads only the
+    /// topics in which the client has reported its position.
     pub(super) fn read<'a>(
         &mut self,
         topic: impl Fn(TopicKey) -> &'a Topic,
@@ -345,8 +345,8 @@ impl Attachment {
         batch.more |= !left.has_room();
     }
 
-    /// Creates a mark behind all given messages. Returns `None` if a mark is under way or there is
-    /// nothing new.
+    /// Creates a mark that covers all messages handed out so far. Returns `None` if a mark is
+    /// outstanding or there is nothing new.
     pub(super) fn mark(&mut self) -> Option<Mark> {
         if self.marked.is_some() || !self.unmarked {
             return None;
@@ -363,26 +363,26 @@ impl Attachment {
         self.last_mark
     }
 
-    /// Returns the position in `topic` that the mark under way confirms.
+    /// Returns the position in `topic` that the outstanding mark confirms.
     pub(super) fn marked(&self, topic: TopicKey) -> Option<&Position> {
         let positions = self.marked.as_ref()?;
         positions.iter().find(|(key, _)| *key == topic).map(|(_, position)| position)
     }
 
-    /// Returns the position in `topic` up to which the attachment was given the messages.
+    /// Returns the position in `topic` up to which messages were handed to the transport.
     pub(super) fn given(&self, topic: TopicKey) -> Option<&Position> {
         self.readers.iter().find(|reader| reader.topic == topic).map(|reader| &reader.sent)
     }
 
-    /// Ends `mark`, if it is under way. Returns how many messages it confirms, and what the client has now.
+    /// Confirms `mark` if it is outstanding. Returns the number of messages it covers, and its positions.
     pub(super) fn confirm(&mut self, mark: Mark) -> Option<(u64, Vec<(TopicKey, Position)>)> {
         let positions = self.marked.take_if(|_| mark == self.last_mark)?;
         Some((self.marked_messages, positions))
     }
 
-    /// Returns what the client has without confirming it: it has confirmed everything that it was
-    /// given, and the messages that were passed over since are not for it. The list is empty if
-    /// something is still to be confirmed.
+    /// Returns the positions that can be acknowledged without a mark: the client has confirmed
+    /// everything handed out, and the messages skipped since were for other sessions. The list is
+    /// empty if something is still unconfirmed.
     pub(super) fn skip(&mut self) -> Vec<(TopicKey, Position)> {
         if self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
             self.sent()
@@ -391,7 +391,7 @@ impl Attachment {
         }
     }
 
-    /// Returns the same after it turned out that nothing in the last batch was for the client.
+    /// Like `skip`, for when nothing in the last batch turned out to be for the client.
     pub(super) fn forgo(&mut self) -> Vec<(TopicKey, Position)> {
         (self.unmarked, self.skipped) = (self.was_unmarked, true);
         self.skip()
@@ -403,14 +403,14 @@ impl Attachment {
 }
 
 impl Reader {
-    /// Returns whether messages in front of the cursor were dropped. A reader that has just begun
-    /// is not affected: it begins with what there is.
+    /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
+    /// not affected: it starts at the oldest kept message.
     fn is_overtaken(&self, topic: &Topic) -> bool {
         let is_begun = self.cursor != Cursor::default();
         is_begun && self.cursor < topic.log.start() && !self.sent.includes(topic.log.lost())
     }
 
-    /// Adds the next messages to `batch`. Returns whether it passed messages that are not for this
+    /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
     /// session.
     fn read(
         &mut self,
@@ -436,12 +436,12 @@ impl Reader {
             let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.id()));
             let is_gap = !has_left && !self.sent.covers(entry.id()) && entry.is_gap();
             if is_gap && batch.entries.len() > given {
-                batch.more = true; // The gaps of a batch come first, and this one lies behind its messages.
+                batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
             self.cursor = next;
             if has_left {
-                continue; // It may join again and then need this message.
+                continue; // The session may join again and then need this message.
             }
             if is_gap {
                 let from = self.sent.clone();

@@ -1,7 +1,7 @@
 //! The attributes of a session: small values that the application sets, and that every node knows.
 //!
-//! Each value has a number, which is higher than any that its author knew. So it replaces what the author
-//! could see. Of two values that were set at the same time, all nodes keep the same one.
+//! Each value has a version number, higher than any that the writing node knew, so it replaces
+//! every value that node had seen. Of two concurrent values, all nodes keep the same one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,16 +14,16 @@ use crate::id::NodeId;
 #[serde(from = "Vec<Row>", into = "Vec<Row>")]
 pub struct Attributes(BTreeMap<Arc<str>, Attribute>);
 
-/// An attribute as it is written for other nodes: name, number, author and value.
+/// The wire format of an attribute: name, version number, writing node and value.
 type Row = (Arc<str>, u64, NodeId, Option<Arc<str>>);
 
 /// One attribute, which may have been removed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[expect(clippy::exhaustive_structs, reason = "any values are right")]
 pub struct Attribute {
-    /// The number of the value. The highest one counts.
+    /// The version number of the value. The highest one wins.
     pub number: u64,
-    /// The node that set it. Of two values with the same number, that of the higher node counts.
+    /// The node that set the value. If two values have the same number, the higher node id wins.
     pub node: NodeId,
     /// The value as JSON, or `None` if the attribute was removed.
     pub value: Option<Arc<str>>,
@@ -37,7 +37,7 @@ impl Attributes {
     /// removed first is forgotten, or else the one that was set first.
     const MAX_NAMES: usize = 64;
 
-    /// Returns attributes with only this one.
+    /// Creates a set with a single attribute.
     pub fn of(name: Arc<str>, attribute: Attribute) -> Self {
         Self(BTreeMap::from([(name, attribute)]))
     }
@@ -72,7 +72,7 @@ impl Attributes {
         self.0.iter().filter_map(|(name, attribute)| Some((name, attribute.value.as_ref()?)))
     }
 
-    /// Returns whether nothing is known of any attribute.
+    /// Returns whether there are no attributes, not even removed ones.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

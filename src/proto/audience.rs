@@ -4,9 +4,9 @@
 //! while one of their sessions is attached, and for a grace time after that. So a page that is loaded again
 //! does not make anybody leave.
 //!
-//! An audience is an index over the replica. It is built when somebody first asks for it, follows each
-//! change of the replica, and is forgotten once nobody uses it. So nodes never ask each other who is
-//! present, and a join costs as much in a large audience as in a small one.
+//! An audience is an index over the replica. It is built on first use, updated on each change of
+//! the replica, and dropped once it is unused. So nodes never ask each other who is present, and a
+//! join costs as much in a large audience as in a small one.
 //!
 //! # Invariants
 //!
@@ -23,10 +23,10 @@ use std::{
 use super::Attributes;
 use crate::id::{Principal, SessionId, TopicName};
 
-/// How long an audience is kept once nobody uses it, as somebody may soon ask again.
+/// How long an unused audience stays cached, in case it is requested again soon.
 const UNUSED_FOR: Duration = Duration::from_secs(60);
 
-/// The key of an audience, or of a watch of some people, on one node.
+/// The node-local key of an audience, or of a watch on selected principals.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct AudienceKey(u64);
 
@@ -47,8 +47,8 @@ pub struct Person {
     pub principal: Option<Principal>,
     /// The person's connected sessions. If the last one has just lost its client, it is still listed.
     pub sessions: Vec<SessionId>,
-    /// The attributes of the person's sessions, by name, as JSON. Where sessions differ, the value that was
-    /// set last counts.
+    /// The attributes of the person's sessions, by name, as JSON. Where sessions differ, the value
+    /// that was set last wins.
     pub attributes: BTreeMap<Arc<str>, Arc<str>>,
 }
 
@@ -63,7 +63,7 @@ impl Person {
     }
 }
 
-/// One session as the replica has it now, as far as an audience is concerned.
+/// The part of a session's current state in the replica that an audience needs.
 #[derive(Clone, Debug)]
 pub(super) struct SeenSession {
     pub(super) session: SessionId,
@@ -83,13 +83,13 @@ pub struct Audience {
     people: BTreeMap<Identity, Attendance>,
     /// How many callers use this audience.
     users: usize,
-    /// When it is forgotten, while nobody uses it.
+    /// When the audience is dropped. Set only while it has no users.
     forgotten_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Attendance {
-    /// The attached sessions, sorted. If there is none left, the last one.
+    /// The attached sessions, sorted. If none is attached, the session that was attached last.
     sessions: Vec<SessionId>,
     /// When the person leaves, if no session is attached.
     leaves_at: Option<Instant>,
@@ -113,8 +113,8 @@ impl Audience {
         self.people.contains_key(&Identity::Principal(principal.clone()))
     }
 
-    /// Returns the connected sessions with which a person is present, or the last one and when the person leaves.
-    /// Returns `None` if the person is absent.
+    /// Returns a person's connected sessions. During the grace time, returns the last session and
+    /// the end of that time. Returns `None` if the person is absent.
     #[cfg(feature = "node")]
     pub(crate) fn stay(&self, identity: &Identity) -> Option<(&[SessionId], Option<Instant>)> {
         let Attendance { sessions, leaves_at, .. } = self.people.get(identity)?;
@@ -126,8 +126,8 @@ impl Audience {
         self.people_with(usize::MAX).map(|(person, _)| person)
     }
 
-    /// Returns who is present as [`people`](Self::people) does, with at most so many sessions of each person, and the
-    /// number of all of them.
+    /// Like [`people`](Self::people), but lists at most `at_most` sessions of each person, and adds
+    /// the person's total session count.
     pub fn people_with(&self, at_most: usize) -> impl Iterator<Item = (Person, usize)> {
         self.people.iter().map(move |(identity, attendance)| {
             (attendance.describe(identity, at_most), attendance.sessions.len())
@@ -154,21 +154,21 @@ impl Attendance {
 struct PeopleWatch {
     audience: AudienceKey,
     people: BTreeSet<Principal>,
-    /// Those that may have come or gone since the caller last looked.
+    /// The principals whose presence may have changed since the last `take_watched`.
     changed: BTreeSet<Principal>,
 }
 
-/// The audiences of which callers of this node have asked.
+/// The audiences that callers on this node have requested.
 #[derive(Debug, Default)]
 pub(super) struct Audiences {
     last: AudienceKey,
     /// The audiences by topic. `None` is the whole cluster.
     topics: BTreeMap<Option<TopicName>, AudienceKey>,
     audiences: BTreeMap<AudienceKey, Audience>,
-    /// The times at which people leave. Without an identity, the audience itself is forgotten.
+    /// The times at which people leave. An entry without an identity expires the audience itself.
     dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
     watches: BTreeMap<AudienceKey, PeopleWatch>,
-    /// Who is watched in which audience, and by which watch.
+    /// An index of the watches: audience, watched principal, and key of the watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
     pub(super) changed: BTreeSet<AudienceKey>,
 }
@@ -213,8 +213,8 @@ impl Audiences {
         audience.users == 0
     }
 
-    /// Watches some principals in an audience, which the caller must have [entered](Self::enter). It is left
-    /// with the watch.
+    /// Watches some principals in an audience, which the caller must have [entered](Self::enter).
+    /// Ending the watch also leaves the audience.
     pub(super) fn watch(
         &mut self,
         audience: AudienceKey,
@@ -310,7 +310,7 @@ impl Audiences {
         self.dues.first().map(|&(due, ..)| due)
     }
 
-    /// Lets the people go whose grace time is over, and forgets unused audiences.
+    /// Removes the people whose grace time is over, and drops unused audiences.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some((due, ..)) = self.dues.first()
             && *due <= now
@@ -333,7 +333,7 @@ impl Audiences {
         self.last
     }
 
-    /// Records that somebody has come or gone.
+    /// Marks the audience, and each watch on this person, as changed.
     fn report(&mut self, key: AudienceKey, identity: &Identity) {
         self.changed.insert(key);
         if let Identity::Principal(principal) = identity {

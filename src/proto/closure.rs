@@ -1,4 +1,4 @@
-//! The open or closed state of topics. Of two decisions about a topic the later one holds, on every
+//! The open or closed state of topics. Of two decisions about a topic the later one wins, on every
 //! node, in whatever order they arrive.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::id::{MessageId, TopicName};
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[non_exhaustive]
 pub struct Closure {
-    /// How many earlier decisions about the topic the author of this one knew.
+    /// How many earlier decisions about the topic the deciding node knew.
     pub turn: u64,
     /// The operation that made the decision.
     pub by: MessageId,
@@ -42,7 +42,7 @@ impl Closures {
         }
         self.0.insert(topic.clone(), closure);
         if self.0.len() > Self::MAX {
-            // An open topic needs no entry. No node that knows all decisions closes one topic too many.
+            // An open topic needs no entry. A node that knows all decisions never closes more than `MAX`.
             let least = self.0.iter().min_by_key(|(_, it)| (it.is_closed, **it));
             let least = least.map(|(name, _)| name.clone()).expect("the limit is exceeded");
             self.0.remove(&least);

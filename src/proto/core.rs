@@ -114,7 +114,7 @@ pub struct Core {
     live: BTreeSet<NodeId>,
     /// The dead nodes, and since when each has been dead.
     dead: BTreeMap<NodeId, Instant>,
-    /// The nodes that are heard of although membership does not know them, and since when.
+    /// The nodes that this node has heard of but the membership protocol does not list, and since when.
     strangers: BTreeMap<NodeId, Instant>,
     attachments: Attachments,
     attached: BTreeMap<SessionId, AttachmentKey>,
@@ -140,18 +140,18 @@ pub struct Core {
     schedules: Schedules,
     next_sweep: Option<Instant>,
     next_repeat: Option<Instant>,
-    /// When the next reports may be made.
+    /// The earliest time for the next progress reports.
     reports_at: Option<Instant>,
     large: LargeTopics,
     snapshots_made: u64,
-    /// The end of what is on this node's disk of its own journal. `None` without a working disk.
+    /// How far this node's own journal is stored on its disk. `None` without a working disk.
     durable: Option<Seq>,
     /// The records that wait for the disk.
     recorder: Option<Recorder>,
     watches: Watches,
-    /// Who is present, where somebody has asked.
+    /// The presence indexes that callers have requested.
     audiences: Audiences,
-    /// The recent events that explanations need.
+    /// The flight recorder: recent events, used to explain what became of a message.
     flight: Flight,
     /// The last message that was published here, until [`take_published`](Self::take_published) returns it.
     published: Option<MessageId>,
@@ -250,10 +250,10 @@ impl Core {
         check_message(&message, &to)?;
         self.check_topic(topic)?;
         let effect = cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
-        // An effect that a snapshot contains counts only once the whole snapshot is restored.
+        // A duplicate that is known only from a snapshot counts once the whole snapshot is restored.
         let is_known = |id: &MessageId| self.replica.known().covers(*id);
         if let Some(id) = effect.filter(|id| self.restoring.is_none() || is_known(id)) {
-            // On every node, what the handler does next and its return must come after this message.
+            // Every node must apply the handler's next operations, and `Handled`, after this message.
             if !self.replica.is_retired(id.origin) {
                 self.follow_journal(id.origin, id.seq.next(), now);
             }
@@ -265,7 +265,7 @@ impl Core {
     /// Records that messages for a topic were lost before they came to this cluster. Each reader of the topic
     /// gets a gap at this place. A gap that was recorded with the same key, on any node, counts once.
     ///
-    /// Nodes of earlier versions show their readers nothing.
+    /// Nodes of earlier versions do not report this gap to their readers.
     ///
     /// # Errors
     ///
@@ -386,8 +386,8 @@ impl Core {
         Ok(())
     }
 
-    /// Sets the time of what happens next, for later explanations. Reading and acknowledging take no time of
-    /// their own.
+    /// Sets the flight recorder's timestamp for the next events. The methods that read and
+    /// acknowledge have no `now` argument.
     pub fn set_now(&mut self, now: Instant) {
         self.flight.set_now(now);
     }
@@ -466,9 +466,9 @@ impl Core {
         self.schedule_trim(now);
     }
 
-    /// Returns the epoch in which this node decides whether a session reads a topic. Of two decisions in one
-    /// epoch, the one of the node with the higher id holds. So if such a node made the last decision, this
-    /// one takes a later epoch.
+    /// Returns the epoch with which this node stamps a join or a leave. Within one epoch, the
+    /// decision of the node with the higher id wins. So if such a node made the last decision, this
+    /// node uses the next epoch.
     fn epoch_for(&self, session: SessionId, topic: &TopicName) -> Result<Epoch, Refused> {
         let claimed = self.replica.session(session).ok_or(Refused::NoSession)?.claim.epoch;
         let member = self.replica.membership(session, topic).map(|member| member.stamp);
@@ -483,9 +483,9 @@ impl Core {
         self.replica.membership(session, topic).is_some_and(|member| member.until.is_none())
     }
 
-    /// Returns the position from which a joining session reads. That is the end of what this node knows, or before
-    /// the topic's latest message, with two exceptions. A session that left, and has not received everything from
-    /// before, continues with that. A client that [reported](Self::resume_at) a position continues from it.
+    /// Returns the position from which a joining session reads: the end of what this node knows, or
+    /// before the topic's latest message. A session that left with unread messages continues with
+    /// those instead. A client that [reported](Self::resume_at) a position continues from it.
     fn start_of(&self, session: SessionId, topic: &TopicName) -> Position {
         if let Some(member) = self.replica.membership(session, topic) {
             return member.acknowledged.clone();
@@ -517,7 +517,7 @@ impl Core {
         }
     }
 
-    /// Returns how many live nodes come before this one for the duty `name`. Each duty has another order.
+    /// Returns how many live nodes rank before this one for the duty `name`. Each duty has its own ranking.
     fn rank(&self, name: &str) -> u32 {
         let place = SessionId::from_bits(hash(name).into());
         let own = weight(place, self.id);

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-/// Numbers that look random and are always the same for the same seed (splitmix64).
+/// A deterministic pseudo-random number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -12,7 +12,7 @@ impl Dice {
         Self(seed ^ 0x5851_f42d_4c95_7f2d)
     }
 
-    /// Returns any number.
+    /// Returns the next pseudo-random number.
     pub fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -43,7 +43,7 @@ impl Dice {
         half + Duration::from_nanos(self.roll() % nanos)
     }
 
-    /// Returns true in this many of a thousand cases.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.roll() % 1_000 < per_mille
     }

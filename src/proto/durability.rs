@@ -27,7 +27,7 @@ pub enum Durability {
 }
 
 impl Durability {
-    /// Returns how many further nodes must store a push, if there are so many.
+    /// Returns how many peers must store a push, if the cluster has that many.
     pub(super) const fn peers(self) -> usize {
         match self {
             Self::Local => 0,

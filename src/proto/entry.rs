@@ -27,7 +27,7 @@ impl Entry {
         9 + cfg!(feature = "grpc") as usize + 2 * cfg!(feature = "socketio") as usize;
 
     /// How much memory every entry takes in addition to its contents, in bytes. The forms that are
-    /// encoded for clients are not counted. Each form that is read takes as much again.
+    /// encoded for clients are not counted. Each form in use is another copy of the message.
     const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
 
     /// Creates the entry of message `id`, published to `topic` for the recipients `to`.
@@ -37,7 +37,7 @@ impl Entry {
 
     /// Creates the entry of a [fleeting](super::Fleeting) message, which has no id of its own.
     pub(super) fn fleeting(topic: TopicName, to: Recipients, message: Message) -> Self {
-        // No journal reaches the last number.
+        // No real operation ever gets this sequence number.
         let id = MessageId::new(NodeId::from_bits(0), Seq::new(u64::MAX));
         Self::new(id, topic, to, message)
     }
@@ -47,13 +47,13 @@ impl Entry {
         self.id.seq == Seq::new(u64::MAX)
     }
 
-    /// Returns the entry with the push that made a handler publish it.
+    /// Sets the entry's cause: the push that made a handler publish it.
     #[must_use]
     pub fn caused_by(self, cause: Option<Cause>) -> Self {
         Self { cause, ..self }
     }
 
-    /// Returns the entry without its message and for nobody. It keeps its place in the log.
+    /// Returns a copy without payload and recipients, which keeps the entry's place in the log.
     pub(super) fn emptied(&self) -> Self {
         let nothing = Message::binary(Bytes::new());
         let emptied = Self::new(self.id, self.topic.clone(), Recipients::only([]), nothing);
@@ -65,7 +65,7 @@ impl Entry {
     pub fn is_gap(&self) -> bool {
         let key = self.cause.as_ref().and_then(Cause::published_key);
         let is_named = |key: &PushKey| matches!(key, PushKey::Named(it) if it.starts_with(GAP_KEY));
-        // Of two nodes that report the same gap, one has its entry emptied.
+        // If two nodes publish the same gap, the duplicate entry is emptied and is no gap.
         self.to.are_none() && !self.message.is_empty() && key.is_some_and(is_named)
     }
 
@@ -111,7 +111,7 @@ impl Entry {
     }
 }
 
-/// The beginning of the key of an entry that [is a gap](Entry::is_gap).
+/// The key prefix of an entry that [is a gap](Entry::is_gap).
 pub(super) const GAP_KEY: &str = "exosphere-gap:";
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl Explanation {
     }
 }
 
-/// The testimonies, and the one that matters most.
+/// All testimonies about one message and session, with the session owner's singled out.
 struct Evidence<'a> {
     message: MessageId,
     all: &'a [Testimony],
@@ -123,7 +123,7 @@ type Decision = (Outcome, String);
 const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
 
 impl Evidence<'_> {
-    /// Answers the questions in an order in which each answer makes the later questions needless.
+    /// Decides the outcome. The checks run in order of precedence, and the first match wins.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
             return self.certain(Outcome::Acknowledged);
@@ -137,7 +137,7 @@ impl Evidence<'_> {
         if !self.all.iter().any(is_heard) {
             return self.unheard();
         }
-        // The node that delivered it knew of a join that others may not know, or of no leave.
+        // A delivery proves membership: that node knew of a join that others may lack, or of no leave.
         let is_given = self.has_step(What::Given);
         let in_topic = if is_given { InTopic::In } else { self.in_topic() };
         let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
@@ -238,8 +238,7 @@ impl Evidence<'_> {
             && self.all.iter().any(|it| it.closed.is_some())
     }
 
-    /// Decides the outcome for a session that was in the topic and was not notified that the
-    /// message is gone.
+    /// Decides the outcome for a session that was in the topic and was not notified of a gap.
     fn owed(&self) -> Decision {
         let is_kept = self.all.iter().any(|it| it.kept == Kept::Still);
         let owner = self.owner;
@@ -249,13 +248,13 @@ impl Evidence<'_> {
         let is_let_pass =
             self.all.iter().all(|it| it.remembers_withheld) || self.has_step(What::Given);
         match (is_past, loss) {
-            // This owner never had the message. A node that did not know the session may have dropped it.
+            // The owner never had the message. A node unaware of the session may have dropped it.
             (true, _) if owner.is_some_and(|it| !is_heard(it)) => {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
             (true, _) if is_certain => self.certain(Outcome::Acknowledged),
-            // A node that is gone may have notified it: a message reported as gone counts as received.
+            // A node that is gone may have sent the session a gap, which also advances its position.
             (true, None) if self.all.iter().any(|it| it.is_lost) || self.misses_an_owner() => {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
@@ -270,13 +269,13 @@ impl Evidence<'_> {
             (false, _) if owner.is_some_and(|it| it.is_lost) => self.certain(Outcome::Gap),
             (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
             (false, _) if is_kept => self.on_its_way(),
-            // A node dropped it as received by all, without knowing this session or all that it lacks.
+            // A node dropped the message as acknowledged, unaware of this session or of what it lacks.
             (false, _) if owner.is_some() => self.certain(Outcome::Gap),
             (false, _) => self.unknown(sentence::OWNER_UNKNOWN),
         }
     }
 
-    /// Returns whether everything is known that the session was given since the message was stored:
+    /// Returns whether the session's delivery history is complete since the message was stored:
     /// each node that owned the session since then reports that it remembers everything.
     fn has_all_of(&self, owner: &Testimony) -> bool {
         let is_told = |node| self.all.iter().any(|it| it.node == node && it.is_complete);
@@ -284,7 +283,7 @@ impl Evidence<'_> {
         owner.is_complete && !joined_behind(owner) && others.all(is_told)
     }
 
-    /// Returns whether a node that owned the session since the message was stored does not testify.
+    /// Returns whether any owner of the session since the message was stored has sent no testimony.
     fn misses_an_owner(&self) -> bool {
         self.other_owners().any(|node| self.all.iter().all(|it| it.node != node))
     }

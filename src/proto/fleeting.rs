@@ -1,7 +1,7 @@
-//! Fleeting messages, such as typing indicators and cursors: only the moment needs them.
+//! Fleeting messages: ephemeral data, such as typing indicators and cursors.
 //!
-//! They are in no journal and in no log. Nobody acknowledges them, and they have no position. What still waits
-//! for a slow client or peer is replaced by the next message of the same client, and dropped at a limit.
+//! They are in no journal or log, are never acknowledged, and have no position. A message queued for a
+//! slow client or peer is replaced by the next one from the same sending client, or dropped at a limit.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Fleeting {
         Self { from, entry: Arc::new(Entry::fleeting(topic, to, message)) }
     }
 
-    /// Returns whether an earlier message is out of date because of this one.
+    /// Returns whether this message supersedes an earlier one.
     fn replaces(&self, earlier: &Self) -> bool {
         let new = &self.entry;
         let old = &earlier.entry;
@@ -49,8 +49,8 @@ pub(super) type ClientQueue = FleetingQueue<32, { 64 << 10 }>;
 /// The fleeting messages that wait for one peer. They are for all of its clients, in all topics.
 pub(super) type PeerQueue = FleetingQueue<1_024, { 2 << 20 }>;
 
-/// At most `MAX` fleeting messages, with at most `MAX_BYTES` if they are several. At a limit, the first one is
-/// dropped.
+/// A queue of at most `MAX` fleeting messages and `MAX_BYTES` bytes, though a single message may be
+/// larger. At a limit, the oldest message is dropped.
 #[derive(Debug, Default)]
 pub(super) struct FleetingQueue<const MAX: usize, const MAX_BYTES: usize>(Vec<Fleeting>);
 
@@ -70,7 +70,7 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
         (before + 1 - self.0.len()) as u64
     }
 
-    /// Removes and returns the next messages, as far as `left` allows, which becomes less.
+    /// Dequeues as many messages as the budget `left` allows, and deducts them from it.
     pub(super) fn take(&mut self, left: &mut Budget) -> impl Iterator<Item = Fleeting> {
         let fits = |message: &&Fleeting| {
             let is_room = left.has_room();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_message_of_each_client_waits_and_all_of_the_application() {
+    fn a_queue_keeps_the_latest_message_per_client_and_all_application_messages() {
         let (mut queue, all) = (ClientQueue::default(), || Recipients::Everyone);
         assert_eq!(queue.push(said(Some(1), all(), "1")), 0);
         queue.push(said(Some(2), all(), "2"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn little_waits_however_much_is_sent() {
+    fn a_queue_stays_within_its_message_and_byte_limits() {
         let mut queue = ClientQueue::default();
         let dropped: u64 = (0..100)
             .map(|number| queue.push(said(None, Recipients::Everyone, &number.to_string())))

@@ -27,11 +27,11 @@ use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
     reason = "every value is valid, and a new limit breaks no caller"
 )]
 pub struct FlightLimits {
-    /// How many events of sessions: they came, went, joined and left topics, had gaps, and ended.
-    /// An event takes about 100 bytes. Defaults to 32,768.
+    /// How many session events are kept: connects, disconnects, joins, leaves, gaps and closes. An
+    /// event takes about 100 bytes. Defaults to 32,768.
     pub sessions: usize,
-    /// How many deliveries to connections, and confirmations of clients. Each takes 48 bytes.
-    /// Defaults to 65,536.
+    /// How many deliveries and client confirmations are kept. Each takes 48 bytes. Defaults to
+    /// 65,536.
     pub deliveries: usize,
 }
 
@@ -55,7 +55,7 @@ const _: () = assert!(size_of::<TimedEvent>() <= 64);
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Deliveries {
-    /// Messages that were taken for connections.
+    /// Messages that were handed to connections.
     pub given: u64,
     /// The given messages that a filter withheld.
     pub withheld: u64,
@@ -80,12 +80,12 @@ pub(super) struct Flight {
     began: Option<Instant>,
     sessions: VecDeque<TimedEvent>,
     deliveries: VecDeque<Delivery>,
-    /// The time since when all joins, leaves and gaps are remembered. `None` if none was ever missed.
+    /// The time since which the record of joins, leaves and gaps is complete. `None` if it always was.
     since: Option<Instant>,
     /// The time of the newest forgotten delivery, and of the newest forgotten one that a filter withheld.
     forgotten: Option<Instant>,
     forgotten_withheld: Option<Instant>,
-    /// The counters. They stand still while counting is off.
+    /// The counters. They do not change while `is_counting` is false.
     pub(super) counted: Deliveries,
     pub(super) is_counting: bool,
 }
@@ -135,7 +135,7 @@ impl Flight {
         }
     }
 
-    /// Records that messages which a session's attachment was given are not written to it after all.
+    /// Records that a filter withheld messages that had been handed to a session's attachment.
     pub(super) fn withhold(
         &mut self,
         session: SessionId,
@@ -161,7 +161,7 @@ impl Flight {
         self.deliver(Delivery::new(DeliveryKind::Confirmed, session, nothing, mark, at));
     }
 
-    /// Counts a connected client that was too slow for what is kept.
+    /// Counts a connected client that read so slowly that the log dropped its unread messages.
     pub(super) fn overtake(&mut self) {
         self.counted.slow += u64::from(self.is_counting);
     }
@@ -177,23 +177,23 @@ impl Flight {
         }
     }
 
-    /// Records that some events until now were missed.
+    /// Records that events were missed, so the record is complete only from now on.
     pub(super) fn handle_missed(&mut self) {
         self.since = self.now;
     }
 
-    /// Returns whether all joins, leaves and gaps are remembered that this node heard of since `then`.
+    /// Returns whether the recorder has every join, leave and gap that this node heard of since `then`.
     pub(super) fn covers(&self, then: Instant) -> bool {
         self.since.is_none_or(|since| since < then)
     }
 
-    /// Returns whether everything is remembered that this node's sessions were given since `then`.
+    /// Returns whether the recorder still has every delivery to this node's sessions since `then`.
     pub(super) fn covers_given(&self, then: Instant) -> bool {
         self.forgotten.is_none_or(|forgotten| forgotten < then)
     }
 
-    /// Returns whether everything is remembered that was withheld from this node's sessions since
-    /// `then`. For `None`, nothing may ever have been forgotten.
+    /// Returns whether the recorder still has every message withheld from this node's sessions
+    /// since `then`. `None` means since the start.
     pub(super) fn covers_withheld(&self, then: Option<Instant>) -> bool {
         self.forgotten_withheld.is_none_or(|forgotten| then.is_some_and(|then| forgotten < then))
     }
@@ -245,7 +245,7 @@ pub(super) struct Delivered {
     pub(super) given: Instant,
     /// When the client confirmed the message, if it has.
     pub(super) confirmed: Option<Instant>,
-    /// True if the message was not written after all.
+    /// True if a filter withheld the message.
     pub(super) is_withheld: bool,
 }
 
@@ -297,7 +297,7 @@ impl Delivery {
 
     /// Finds the last delivery of a message to a session, and when its client confirmed it. The
     /// search begins at the newest entry. A client confirms one mark after the other. So the first
-    /// confirmation on the same connection of a mark behind the message is the one that counts.
+    /// confirmation on the same connection of a mark after the message is the one that counts.
     fn find<'a>(
         from_last: impl Iterator<Item = &'a Self>,
         session: SessionId,
@@ -342,8 +342,8 @@ pub(super) enum Happened {
 
 const _: () = assert!(size_of::<Happened>() <= 32);
 
-/// Adds an item to a ring of at most `limit` items. Returns the item that is forgotten for that, which is the
-/// new one if the limit is zero.
+/// Adds an item to a ring of at most `limit` items. Returns the evicted item, which is the new one
+/// if the limit is zero.
 fn push_within<T>(ring: &mut VecDeque<T>, limit: usize, item: T) -> Option<T> {
     if limit == 0 {
         return Some(item);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_mark_behind_a_message_confirms_it() {
+    fn the_first_mark_after_a_message_confirms_it() {
         let (mut flight, begin) = flight(0, 100);
         let at = |milli| begin + Duration::from_millis(milli);
         let later = |flight: &mut Flight, milli| flight.set_now(at(milli));

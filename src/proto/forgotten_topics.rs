@@ -1,13 +1,13 @@
-//! A memory of topics that were forgotten: up to where messages of each are gone.
+//! Remembers, for topics that were removed as idle, up to which position their messages were dropped.
 
 use std::collections::BTreeMap;
 
 use super::Position;
 use crate::id::{NodeId, TopicName};
 
-/// Losses of topics that had no sessions left, as far as this node knew. A session on a node that
-/// was not heard of may have been in such a topic all the same. It must be notified when the topic
-/// is opened again.
+/// The losses of topics that had no sessions left, as far as this node knew. A session on a node
+/// that this node had not heard from may still have been a member. That session must get a gap when
+/// the topic is opened again.
 ///
 /// Private topics are not remembered: they disappear with their sessions.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl ForgottenTopics {
     /// How many topics are remembered. At the limit, the topic that was forgotten first is dropped.
     const MAX: usize = 4_096;
 
-    /// Remembers what is gone of a topic that is forgotten now.
+    /// Saves the drop positions of a topic that is being removed.
     pub(super) fn remember(&mut self, topic: &TopicName, gone: Gone) {
         if gone.is_nothing() || topic.private_session().is_some() {
             return;
@@ -38,7 +38,7 @@ impl ForgottenTopics {
         }
     }
 
-    /// Removes and returns what is gone of a topic that is opened.
+    /// Removes and returns the drop positions of a topic that is being opened.
     pub(super) fn take(&mut self, topic: &TopicName) -> Gone {
         let Some((turn, gone)) = self.topics.remove(topic) else {
             return Gone::default();
@@ -47,14 +47,14 @@ impl ForgottenTopics {
         gone
     }
 
-    /// Changes what is gone of a topic, without opening it.
+    /// Changes the drop positions of a topic, without opening it.
     pub(super) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut Gone)) {
         let mut gone = self.take(topic);
         change(&mut gone);
         self.remember(topic, gone);
     }
 
-    /// Returns what is gone of each topic.
+    /// Returns the drop positions of each topic.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&TopicName, &Gone)> {
         self.topics.iter().map(|(topic, (_, gone))| (topic, gone))
     }
@@ -72,21 +72,21 @@ impl ForgottenTopics {
     }
 }
 
-/// Up to where messages of a topic are gone.
+/// The drop positions of a topic: up to where its messages were dropped, by reason.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Gone {
-    /// Messages that were dropped although some session may have lacked them lie below this.
+    /// The upper bound of the messages that were dropped although some session may have lacked them.
     pub(super) lost: Position,
-    /// Messages that were dropped because all sessions had them, as far as this node knew, lie below this.
+    /// The upper bound of the messages dropped because all sessions that this node knew had them.
     pub(super) settled: Position,
-    /// Messages that other nodes had dropped before this node had them lie below this.
+    /// The upper bound of the messages that other nodes dropped before this node received them.
     pub(super) absent: Position,
     /// True if any message was dropped. This remains known when its origin is forgotten.
     pub(super) is_cut: bool,
 }
 
 impl Gone {
-    /// Returns the position below which something is gone, for whatever reason.
+    /// Returns the upper bound of all dropped messages, whatever the reason.
     pub(super) fn passed(&self) -> Position {
         let mut passed = self.lost.clone();
         passed.merge(&self.settled);
@@ -94,25 +94,25 @@ impl Gone {
         passed
     }
 
-    /// Records that other nodes have dropped messages before `before`, which everybody had.
+    /// Records that other nodes have dropped settled messages below `before`.
     pub(super) fn handle_passed(&mut self, before: &Position) {
         self.absent.merge(before);
         self.is_cut = true;
     }
 
-    /// Returns whether a reader on this node that has everything before `given` misses a message. Either it was
+    /// Returns whether a local reader at position `given` misses a message. Either the message was
     /// lost, or other nodes dropped it before this node had it.
     pub(super) fn lacks_after(&self, given: &Position) -> bool {
         !given.includes(&self.lost) || !given.includes(&self.absent)
     }
 
-    /// Moves a position behind all messages that are missing here.
+    /// Advances a position past all messages that are missing on this node.
     pub(super) fn skip_missing(&self, given: &mut Position) {
         given.merge(&self.lost);
         given.merge(&self.absent);
     }
 
-    /// Returns whether nothing is gone.
+    /// Returns whether no message was dropped.
     pub(super) fn is_nothing(&self) -> bool {
         !self.is_cut && self.passed() == Position::new()
     }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_holds_and_a_forgotten_origin_leaves_nothing() {
+    fn the_table_is_bounded_and_forgetting_an_origin_removes_its_entries() {
         let mut forgotten = ForgottenTopics::default();
         for number in 0..=ForgottenTopics::MAX {
             forgotten.remember(&topic(number), lost(7));

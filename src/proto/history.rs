@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Entry, History, Position, Recipients, Topics};
 use crate::id::{SessionId, TopicName};
 
-/// What is older than a page of history.
+/// Whether there are messages older than a page of history.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Older {
@@ -21,9 +21,9 @@ pub enum Older {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum HistoryReader {
-    /// The application. It reads the messages that are not for named sessions only.
+    /// The application. It reads all messages except those addressed only to named sessions.
     Application,
-    /// The client of a session. It reads what was also for that session.
+    /// The client of a session. It reads the messages whose recipients include that session.
     Session(SessionId),
 }
 
@@ -46,12 +46,12 @@ pub struct Page {
     pub start: Position,
     /// The position at which the page ends.
     pub end: Position,
-    /// What is older than this page.
+    /// Whether there are messages older than this page.
     pub older: Older,
 }
 
 impl Topics {
-    /// Returns the last messages of a topic before `end`, at most `at_most` and about `bytes` of them.
+    /// Returns the last messages of a topic before `end`: up to `at_most` messages and about `bytes` bytes.
     pub(super) fn page(
         &self,
         topic: &TopicName,

@@ -52,7 +52,7 @@ const NAMED_FOR: Duration = Duration::from_secs(600);
 /// The pushes of one run of a client.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Run {
-    /// The number after all accepted ones.
+    /// One more than the highest accepted number.
     next: u64,
     /// The lower numbers that this node has not heard of.
     missing: BTreeSet<u64>,
@@ -105,7 +105,7 @@ impl Inbox {
         }
     }
 
-    /// Records an accepted push. Returns whether it is open now. It is not if it was accepted before.
+    /// Records an accepted push and opens it. Returns false if it is a duplicate.
     pub fn accept(&mut self, push: OpenPush, now: Instant) -> bool {
         let is_news = self.remember(&push.key, now);
         if is_news {
@@ -122,7 +122,7 @@ impl Inbox {
         self.remember(key, now);
     }
 
-    /// Returns the position at which a node knows of all pushes that were handled since the last call.
+    /// Takes the position that covers the `Handled` operations recorded since the last call.
     pub fn take_handled(&mut self) -> Position {
         std::mem::take(&mut self.handled)
     }
@@ -132,7 +132,7 @@ impl Inbox {
         self.handled.forget(origin);
     }
 
-    /// Records an operation that was made for a push.
+    /// Records an operation that the handler made while handling a push.
     pub fn note(&mut self, cause: &Cause, id: MessageId) {
         if let Some(push) = self.find_mut(&cause.key) {
             push.effects.entry(cause.index).or_insert(id);
@@ -157,7 +157,7 @@ impl Inbox {
         Some(push)
     }
 
-    /// Returns whether the same run of the client has lower numbers that were not heard of.
+    /// Returns whether an earlier push of the same client run is still missing on this node.
     pub fn lacks_before(&self, key: &PushKey) -> bool {
         let PushKey::Counted { epoch, number } = key else {
             return false;
@@ -179,7 +179,7 @@ impl Inbox {
         self.open.is_empty()
     }
 
-    /// Returns what must be remembered in addition to the open pushes.
+    /// Returns the deduplication state: the keys of the accepted pushes.
     pub fn memory(&self) -> InboxMemory {
         InboxMemory {
             runs: self.runs.iter().map(|(&epoch, run)| (epoch, run.clone())).collect(),
@@ -311,7 +311,7 @@ impl Run {
     }
 }
 
-/// The memory of an inbox, without its open pushes.
+/// The deduplication state of an inbox, without its open pushes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct InboxMemory {

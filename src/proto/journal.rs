@@ -21,9 +21,9 @@ use crate::id::Seq;
     reason = "every value is valid, and a new limit breaks no caller"
 )]
 pub struct TailLimits {
-    /// The most operations. Defaults to 65,536.
+    /// The maximum number of operations. Defaults to 65,536.
     pub ops: NonZeroUsize,
-    /// The most bytes. Defaults to 32 MiB.
+    /// The maximum size in bytes. Defaults to 32 MiB.
     pub bytes: NonZeroUsize,
     /// How many operations are kept for nodes that come back, although every live node has stored
     /// them. Defaults to 4,096.

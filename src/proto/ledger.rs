@@ -17,8 +17,8 @@ use crate::id::{MessageId, NodeId, TopicName};
 /// They take 120 bytes each, or 8 MiB together.
 const MAX_ENDED: usize = 65_536;
 
-/// How many sessions a message may name if its recipients are to be remembered after it has ended.
-/// They take 16 bytes each, or 4 MiB if all messages name so many.
+/// The most sessions that a message may name for its recipient list to be kept after it has ended.
+/// Each takes 16 bytes, or 4 MiB in total if all messages name that many.
 const MAX_NAMED: usize = 4;
 
 /// The ledger's entry for one message.
@@ -30,7 +30,7 @@ pub(super) struct LedgerLine {
     pub(super) ending: Option<Ending>,
     /// When this node stored the message.
     pub(super) stored: Instant,
-    /// When the message ended, if it has. The time is that of the last look at the clock.
+    /// When the message ended, if it has. This is the last time passed to `set_now` before that.
     pub(super) ended: Option<Instant>,
     /// The recipients, if the message has ended and they are remembered.
     pub(super) to: Option<Recipients>,
@@ -48,13 +48,13 @@ pub(super) struct Ledger {
     pub(super) bytes: usize,
     lines: BTreeMap<MessageId, LedgerLine>,
     ended: VecDeque<MessageId>,
-    /// The messages whose end somebody waits for.
+    /// The messages for whose ending a caller waits.
     pub(super) watched: BTreeSet<MessageId>,
     /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
     news: Vec<(MessageId, Ending)>,
     /// The time of the last event.
     now: Option<Instant>,
-    /// The events for applications that follow this node.
+    /// The queue of node events for the application.
     pub(super) events: EventQueue,
 }
 
@@ -104,12 +104,12 @@ impl Ledger {
         self.bytes -= entry.cost();
     }
 
-    /// Updates the memory count when a message in a log is replaced by its remainder.
+    /// Updates the memory count when a withdrawal replaces a log's `entry` with `left`.
     pub(super) fn replace(&mut self, entry: &Entry, left: &Entry) {
         self.bytes = self.bytes - entry.cost() + left.cost();
     }
 
-    /// Records how a message ended that is no longer kept.
+    /// Records the ending of a message that has left its log.
     pub(super) fn end(&mut self, entry: &Entry, how: Ending) {
         let id = entry.id();
         self.total.count(self.is_own(id), |tally| tally.end(how));
@@ -127,16 +127,16 @@ impl Ledger {
         while self.ended.len() > MAX_ENDED
             && let Some(oldest) = self.ended.pop_front()
         {
-            // A message may have come back with an origin that was forgotten. Then its line has no
-            // ending.
+            // The message may have been stored again when its retired origin came back. Then its
+            // line has no ending.
             if self.lines.get(&oldest).is_some_and(|line| line.ending.is_some()) {
                 self.lines.remove(&oldest);
             }
         }
     }
 
-    /// Corrects messages of `topic` that ended as acknowledged too soon: those behind `from` and
-    /// before `upto` count as dropped from now on. Returns the ones that are remembered.
+    /// Reclassifies messages of `topic` that were counted as acknowledged too soon: those between
+    /// `from` and `upto` now count as dropped. Returns the ones that the ledger still has.
     pub(super) fn revoke(
         &mut self,
         topic: &TopicName,

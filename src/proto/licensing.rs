@@ -50,11 +50,11 @@ pub const PROBATION: Duration = Duration::from_secs(1);
 /// How long the place of a lost node is kept. A node that announces its departure frees its place at once.
 pub const HOLD: Duration = Duration::from_secs(60);
 
-/// How long an active node may be over the limit before it gives way.
+/// How long an active node may be over the limit before it must give up its place.
 pub const GRACE: Duration = Duration::from_secs(30);
 
-/// How much longer than [`GRACE`] the other nodes tolerate it, while its clients move to other
-/// nodes.
+/// How much longer than [`GRACE`] the other nodes tolerate a node over the limit, while its clients
+/// move to other nodes.
 pub const MARGIN: Duration = Duration::from_secs(5);
 
 /// How long a refused node that is gone stays refused.
@@ -66,7 +66,7 @@ pub const REFUSED_FOR: Duration = Duration::from_secs(10 * 60);
 pub struct Allowance {
     /// The limit for nodes that want to become active.
     pub joining: NonZeroU32,
-    /// The limit for nodes that are active already. The end of a licence does not lower it.
+    /// The limit for nodes that are active already. The expiry of a licence does not lower it.
     pub staying: NonZeroU32,
 }
 
@@ -97,14 +97,14 @@ pub enum Standing {
         /// How many nodes ranked before it.
         active: u32,
     },
-    /// The node was active, and gives way.
+    /// The node was active, but is over the limit and gives up its place.
     Exceeded {
         /// How many nodes ranked before it.
         active: u32,
     },
 }
 
-/// One node's part in the licence rule.
+/// One node's state machine for enforcing the licensed node count.
 #[derive(Debug)]
 pub struct Licensing {
     own: NodeId,
@@ -173,7 +173,7 @@ impl Licensing {
         for (&node, claim) in live.iter().filter(|&(&node, _)| node != own) {
             self.hear(node, claim);
         }
-        // A node that hears of others late gets the full time to hear of all of them.
+        // Restart the timer at the first contact, so that there is time to hear of all other nodes.
         if knew_nobody && !self.others.is_empty() && !self.is_decided() {
             self.since = now;
         }
@@ -195,7 +195,7 @@ impl Licensing {
         let may_join = active < self.allowance.joining.get();
         match self.standing {
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
-            // Not earlier: a node that ranked before this one may just have given up.
+            // Decide only after the probation: a node that ranked before this one may give up until then.
             Standing::Joining if now >= self.since + PROBATION => {
                 if may_join {
                     self.standing = Standing::Active
@@ -225,7 +225,7 @@ impl Licensing {
         self.standing
     }
 
-    /// Returns the nodes that should have given way by now and have not. No node may talk to them.
+    /// Returns the nodes that have stayed active over the limit for too long. No node may talk to them.
     pub fn refused(&self, now: Instant) -> BTreeSet<NodeId> {
         let refused = self.others.iter().filter(|(_, other)| other.is_refused(now));
         refused.map(|(&node, _)| node).collect()

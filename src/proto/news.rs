@@ -1,4 +1,4 @@
-//! Events of a node that wait for the applications that follow it.
+//! The queue of node events for applications that subscribe to them.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,14 @@ use crate::id::{NodeId, SessionId, TopicName};
 /// How many events may wait to be reported. At the limit, further events are only counted.
 const MAX_WAITING: usize = 1_024;
 
-/// How many combinations of topic and ending are counted separately. At the limit, further ones
-/// count for the last.
+/// How many combinations of topic and ending are counted separately. At the limit, further ones are
+/// added to the last counter.
 const MAX_KINDS: usize = 64;
 
 /// How long drops are gathered and then reported together.
 const GATHER_FOR: Duration = Duration::from_secs(1);
 
-/// The events that wait to be reported, if any application follows this node.
+/// The events that wait to be reported. Events are queued only while an application subscribes.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
     is_followed: bool,
@@ -27,7 +27,7 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    /// Sets whether any application follows this node. Waiting events are forgotten if none does.
+    /// Sets whether any application subscribes to the events. If none does, the queue is cleared.
     pub(super) fn set_followed(&mut self, is_followed: bool) {
         if !is_followed {
             *self = Self::default();
@@ -84,8 +84,8 @@ impl EventQueue {
 
 /// An event of a node, for applications that [follow](crate::proto::Core::set_followed) it.
 ///
-/// An event of another node's session is reported when this node hears of it. Events of topics show
-/// what this node has of them.
+/// An event of another node's session is reported when this node hears of it. Topic events describe
+/// this node's copy of the topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum NodeEvent {
@@ -118,7 +118,7 @@ pub enum NodeEvent {
         /// The reason.
         reason: CloseReason,
     },
-    /// A client of this node was notified that messages which it was to get are gone.
+    /// A client of this node was notified of a gap: messages for it were dropped.
     Gap {
         /// The client's session.
         session: SessionId,

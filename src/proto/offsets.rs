@@ -1,7 +1,7 @@
-//! The offsets by which clients of Socket.IO say what they have.
+//! The offsets with which Socket.IO clients report what they have received.
 //!
-//! A client reads several topics, and names one offset for all of them. So it gets what one node has published in the
-//! order of that node's journal, whatever the topics.
+//! A client reads several topics, but has a single offset for all of them. So it must get each
+//! node's messages in the order of that node's journal, across topics.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -39,7 +39,7 @@ pub(crate) fn in_order(entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
                 sorted.extend(take(topic, 0, &mut expected));
             }
         }
-        // Two topics may have taken the messages of two nodes in different orders. That of each node counts.
+        // Two topics may interleave two nodes' messages differently. Each node's journal order wins then.
         if sorted.len() == before {
             let find = |topic: &VecDeque<_>| topic.iter().position(|it| is_next(it, &expected));
             let found = topics.iter().enumerate().find_map(|(n, topic)| Some((n, find(topic)?)));
@@ -50,7 +50,7 @@ pub(crate) fn in_order(entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
     sorted
 }
 
-/// The messages of each node that are still to be sorted, the first one last.
+/// The sequence numbers of each node that are still to be sorted, in descending order.
 type Expected = BTreeMap<NodeId, Vec<Seq>>;
 
 fn is_next(entry: &Arc<Entry>, expected: &Expected) -> bool {
@@ -68,23 +68,23 @@ fn take(
     Some(entry)
 }
 
-/// The offsets of a client, which fade: what the client received long ago, no node keeps.
+/// The offsets of a client. Old entries expire, because no node keeps those messages any more.
 #[derive(Debug)]
 pub(crate) struct Offsets {
-    /// What the client has received recently, or a little earlier, or both.
+    /// What the client has received in the current period (`recent`), the one before, or both (`whole`).
     whole: Position,
     recent: Position,
     earlier: Position,
-    /// What it has received while other messages, perhaps earlier ones, were still to be read.
+    /// What the client has received while other messages, perhaps earlier ones, were still unread.
     ahead: Position,
     faded: Option<Instant>,
-    /// What this node had applied and what the client had when it came, if the client had more.
+    /// This node's applied position and the client's position when it connected, if the client was ahead.
     head_start: Option<Box<(Position, Position)>>,
 }
 
 impl Offsets {
-    /// How long an offset keeps naming a message at least. By then the message is gone by default, so that no
-    /// node sends it again, even one that never heard that the client has it.
+    /// The minimum time for which an offset covers a message. By then the message is gone by
+    /// default, so that no node sends it again, even one that never heard that the client has it.
     const KEPT: Duration = Duration::from_secs(300);
 
     /// Creates the offsets of a client that has everything before `had`.
@@ -95,8 +95,8 @@ impl Offsets {
         Self { whole: had.clone(), recent: had, earlier, ahead, faded: None, head_start: None }
     }
 
-    /// Creates the offsets of a client that comes to a node which has `applied` perhaps less than the client `had`.
-    /// The rest is left out when it arrives.
+    /// Creates the offsets of a resuming client, whose position `had` may be ahead of this node's
+    /// `applied`. The messages in between are skipped when they arrive.
     pub(crate) fn resumed(had: Position, applied: &Position) -> Self {
         let head_start =
             (!applied.includes(&had)).then(|| Box::new((applied.clone(), had.clone())));
@@ -146,7 +146,7 @@ impl Offsets {
         self.whole.token()
     }
 
-    /// Forgets what was received long ago.
+    /// Starts a new period if `KEPT` has passed, and forgets what was received before the last one.
     pub(crate) fn fade(&mut self, now: Instant) {
         if self.faded.is_none_or(|faded| now >= faded + Self::KEPT) {
             self.earlier = std::mem::take(&mut self.recent);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_names_nothing_that_may_still_be_unread() {
+    fn an_offset_never_covers_messages_that_may_be_unread() {
         let mut offsets = Offsets::new(Position::new());
         let read = |token: String| Position::parse_token(&token).unwrap();
         assert_eq!(read(offsets.after(id(1, 7), false, false)), Position::new());

@@ -30,13 +30,13 @@ pub enum Op {
         session: SessionId,
         /// The name of the attribute.
         name: Arc<str>,
-        /// The number of the value: see [`Attribute::number`](super::Attribute::number).
+        /// The version of the value: see [`Attribute::number`](super::Attribute::number).
         number: u64,
         /// The value as JSON, or `None` if the attribute was removed.
         value: Option<Arc<str>>,
     },
-    /// A session has received everything that it was still to get of a topic that it left, so it is
-    /// no longer a member. Only the node that owns the session writes this.
+    /// A session that left a topic has received all messages from before the leave, so it is no
+    /// longer a member. Only the node that owns the session writes this.
     Departed {
         /// The session.
         session: SessionId,
@@ -45,11 +45,11 @@ pub enum Op {
         /// When the session left. If it has joined again since, it stays a member.
         left: Stamp,
     },
-    /// The author of the following operations in this journal knew another operation, and no node
-    /// applies them before that one. So readers get what a client publishes before and after it
-    /// moved in that order.
+    /// A causal dependency: no node applies the following operations of this journal before
+    /// `after`. So readers get a client's messages in order, even if the client moved to another
+    /// node between them.
     Follows {
-        /// The other operation, mostly of another journal.
+        /// The operation to wait for, usually of another journal.
         after: MessageId,
     },
     /// The handler has returned from a push.
@@ -59,7 +59,7 @@ pub enum Op {
         /// The client's key for it.
         key: PushKey,
     },
-    /// A session reads a topic, from a position on.
+    /// A session joined a topic, and reads it from a position on.
     Joined {
         /// The session.
         session: SessionId,
@@ -70,7 +70,7 @@ pub enum Op {
         /// The position at which it begins.
         from: Position,
     },
-    /// A session reads a topic up to a position, and no further.
+    /// A session left a topic, and reads it only up to a position.
     Left {
         /// The session.
         session: SessionId,
@@ -107,7 +107,7 @@ pub enum Op {
     RecordSet {
         /// The name of the record.
         name: Arc<str>,
-        /// The number of the value: see [`Record::number`](super::Record::number).
+        /// The version of the value: see [`Record::number`](super::Record::number).
         number: u64,
         /// The value, or `None` if the record was removed.
         value: Option<Bytes>,
@@ -128,7 +128,7 @@ pub enum Op {
         /// The reason.
         why: Detachment,
     },
-    /// The handler has had its first call for a session, and needs no second one.
+    /// The handler's `ready` has returned for a session, and need not be called again.
     SessionReady {
         /// The session.
         session: SessionId,
@@ -138,12 +138,12 @@ pub enum Op {
     TopicClosure {
         /// The topic.
         topic: TopicName,
-        /// How many earlier decisions about the topic the author knew.
+        /// How many earlier decisions about the topic the deciding node knew.
         turn: u64,
         /// True if the topic is closed.
         is_closed: bool,
     },
-    /// A message was taken back: it is no longer for some sessions that have not received it yet.
+    /// A message was withdrawn from some sessions that have not received it yet.
     Withdrawn {
         /// The topic of the message.
         topic: TopicName,

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_go_one_after_the_other() {
+    fn a_drain_sends_clients_away_at_even_intervals() {
         let second = Duration::from_secs(1);
         let ten = Pace::PerSecond(NonZeroU32::new(10).unwrap());
         assert_eq!(
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn all_clients_go_in_time_however_many_there_are() {
+    fn a_drain_fits_into_its_grace_time_for_any_number_of_clients() {
         let second = Duration::from_secs(1);
         for (grace, total) in [(20, 1), (20, 5_700), (20, 100_000), (25, 1_000_000), (1, 3)] {
             let last = Pace::Grace(second * grace).turn(total - 1, total);

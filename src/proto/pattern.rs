@@ -84,8 +84,8 @@ impl fmt::Display for Pattern {
     }
 }
 
-/// Returns whether `pieces` match the whole of `text`. Each further `*` begins a search that replaces the one
-/// before it, because text that an earlier `*` has passed over need not be searched again.
+/// Returns whether `pieces` match the whole of `text`. Only the latest `*` is backtracked, because
+/// text that an earlier `*` has consumed need not be searched again.
 fn matches(pieces: &[Piece], text: &str) -> bool {
     let mut at = pieces;
     let mut rest = text;

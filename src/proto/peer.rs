@@ -1,4 +1,4 @@
-//! A peer, as this node sees it: what it has, what this node must send it, and the posts handed on to it.
+//! The state of a peer: what it has stored, what this node must send it, and the posts forwarded to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,11 +33,11 @@ impl Lane {
     pub const ALL: [Self; 4] = [Self::Control, Self::Progress, Self::Journal, Self::Snapshot];
 }
 
-/// A snapshot for a peer. Until the peer has it, or it is lost, its contents are not sent in any
+/// A snapshot in transit to a peer. Until it is applied or lost, its contents are not sent in any
 /// other way.
 #[derive(Debug)]
 pub(super) struct Offer {
-    /// The peer's knowledge once it has the snapshot.
+    /// The peer's position once it has applied the snapshot.
     pub(super) view: Position,
     /// When a part of it was sent last.
     pub(super) since: Instant,
@@ -50,47 +50,47 @@ pub(super) struct Offer {
 /// A peer.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// True if there is a link to it.
+    /// True if there is a link to the peer.
     pub(super) linked: bool,
     /// When that link began.
     pub(super) linked_at: Option<Instant>,
     /// True if its process is gone, although the link has not ended yet.
     pub(super) unreachable: bool,
-    /// The position up to which it has reported everything as stored.
+    /// The position up to which the peer has reported everything as stored.
     pub(super) have: Position,
     /// How much of this node's journal it had stored when that was last checked.
     pub(super) stored_before: Option<Seq>,
-    /// The journals that it receives, each with the next operation: this node's own, and those that
-    /// it asked for.
+    /// The journals that are sent to the peer, each with the next operation to send: this node's
+    /// own, and those that the peer has requested.
     pub(super) sending: BTreeMap<NodeId, Seq>,
-    /// The last snapshot for it.
+    /// The last snapshot offered to the peer.
     pub(super) offer: Option<Offer>,
     pub(super) control: VecDeque<Encoded>,
-    /// The parts of the last snapshot for it that are still to be sent.
+    /// The unsent parts of that snapshot.
     pub(super) snapshot: Option<Snapshot>,
-    /// The results of posts that it has handed on.
+    /// The results to send for posts that the peer has forwarded to this node.
     pub(super) posted: VecDeque<Encoded>,
     pub(super) handed_on: HandedOn,
     pub(super) fleeting: PeerQueue,
-    /// True if it must receive at once what this node has stored.
+    /// True if this node must send the peer its stored position at once.
     pub(super) have_due: bool,
-    /// True if it must receive at once how much of its own journal this node has stored.
+    /// True if this node must confirm at once how much of the peer's journal it has stored.
     pub(super) confirmation_due: bool,
-    /// When it must receive that at the latest.
+    /// The deadline for sending the peer this node's stored position.
     pub(super) have_at: Option<Instant>,
     pub(super) reports_due: BTreeSet<TopicKey>,
-    /// The topics on which it has had no report since the link began.
+    /// The topics for which the peer has received no progress report since the link began.
     pub(super) unreported: Vec<TopicKey>,
-    /// The latest report on each topic that is made and not sent yet.
+    /// The latest unsent progress report for each topic.
     pub(super) reports: BTreeMap<TopicKey, Encoded>,
-    /// Reports from it about operations that this node does not have yet.
+    /// The peer's reports that are held back, because they refer to operations that this node lacks.
     pub(super) held_reports: BTreeMap<TopicName, Report>,
-    /// Its newest snapshot, while the parts arrive.
+    /// The newest snapshot from the peer, while its parts arrive.
     pub(super) arriving: Option<Arriving>,
 }
 
 impl Peer {
-    /// Returns whether reports must be made for it.
+    /// Returns whether progress reports are due for the peer.
     pub(super) fn awaits_reports(&self) -> bool {
         !self.reports_due.is_empty() || !self.unreported.is_empty()
     }
@@ -102,13 +102,13 @@ impl Peer {
     }
 }
 
-/// How many posts a peer may have to answer at a time. At the limit, the client must post again later.
+/// How many forwarded posts may await a peer's answer. At the limit, the client must post again later.
 const MAX_HANDED_ON: usize = 256;
 
 /// How many bytes of posts may wait to be sent to a peer. At the limit, the client must post again later.
 const MAX_HANDED_ON_BYTES: usize = 8 << 20;
 
-/// The posts that were handed on to a peer and whose results are awaited.
+/// The posts that were forwarded to a peer and whose results are awaited.
 #[derive(Debug, Default)]
 pub(super) struct HandedOn {
     /// The posts that the peer has not answered.
@@ -143,7 +143,7 @@ impl HandedOn {
         Some(frame)
     }
 
-    /// Returns whether one more post may be handed on.
+    /// Returns whether one more post may be forwarded.
     pub(super) fn has_room(&self) -> bool {
         self.unanswered.len() < MAX_HANDED_ON && self.waiting_bytes < MAX_HANDED_ON_BYTES
     }

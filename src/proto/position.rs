@@ -18,13 +18,13 @@ use thiserror::Error;
 
 use crate::id::{MessageId, NodeId, Seq};
 
-/// The next operation of each origin that was not seen yet. By default, nothing was seen.
+/// A version vector: the next unseen operation of each origin. By default, nothing was seen.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct Position(Vec<(NodeId, Seq)>);
 
 impl Position {
-    /// The most origins that a position from outside may name.
+    /// The most origins that a position from a peer or a client may name.
     pub const MAX_ORIGINS: usize = 256;
 
     /// The longest token, in characters: enough for 48 origins with a trillion operations each.
@@ -98,7 +98,7 @@ impl Position {
         id.seq < self.get(id.origin)
     }
 
-    /// Returns whether everything was seen that `other` has seen.
+    /// Returns whether this position covers everything that `other` covers.
     pub fn includes(&self, other: &Self) -> bool {
         other.0.iter().all(|&(origin, next)| self.get(origin) >= next)
     }

@@ -32,8 +32,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The most sessions that a report lists one by one. If more are behind, `common` is as low as
-    /// the others need.
+    /// The most sessions that a report lists one by one. If more are behind, `common` is lowered to
+    /// hold for the unlisted ones.
     pub const MAX_BEHIND: usize = 64;
 
     /// Creates the report of a node that has seen `as_of` about its sessions in `topic`. Returns
@@ -65,7 +65,7 @@ impl Report {
         Self { as_of, topic, common, behind }
     }
 
-    /// Returns whether this report is at least as far as `other` of the same sender, for every session.
+    /// Returns whether this report supersedes `other` of the same sender: no session's position is lower.
     pub(super) fn replaces(&self, other: &Self) -> bool {
         let is_as_far = |session| self.listed(session).includes(other.listed(session));
         self.as_of.includes(&other.as_of)

@@ -1,9 +1,9 @@
 //! The keys of published messages. A message that is published again with the same key counts once.
 //!
-//! Every node folds the keys out of the journals, so it recognizes them even if the node that published first
-//! is dead. Two nodes may publish with one key before either has heard of the other. Then each node delivers
-//! the message that reached it first, and empties the other one. A node that knows a key only from a snapshot,
-//! and never had the message, delivers the next one: somebody may lack it.
+//! Every node folds the keys out of the journals, so it recognizes them even if the node that published
+//! first is dead. Two nodes may publish with one key before either has heard of the other. Then each
+//! node delivers the message that reached it first, and empties the other one. A node that knows a key
+//! only from a snapshot, and never had the message, delivers the next one: a session may lack it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,7 +18,7 @@ const MAX_KEYS: usize = 65_536;
 /// How long a key is remembered.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// What is known of a key.
+/// The message that was published with a key, and when this node learned of it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KnownKey {
     since: Instant,
@@ -51,7 +51,7 @@ impl PublishedKeys {
         known.id == id
     }
 
-    /// Remembers a key, of whichever node, unless it is known.
+    /// Remembers a key if it is new, whether or not this node has its message.
     pub(super) fn learn(
         &mut self,
         topic: &TopicName,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_never_was_here_does_not_empty_the_next_one() {
+    fn a_key_known_only_from_a_snapshot_does_not_suppress_the_next_message() {
         let (mut keys, now) = (PublishedKeys::default(), start());
         let (topic, key) = (TopicName::parse("/a").unwrap(), PushKey::Named("k".into()));
         keys.learn(&topic, &key, id(1), now);

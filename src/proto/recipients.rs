@@ -23,12 +23,12 @@ impl Recipients {
     /// The most sessions that a message can name. For more recipients, use a topic of their own.
     pub const MAX_NAMED: usize = 1_000;
 
-    /// Creates recipients that are all sessions except these.
+    /// Creates a recipient set of all sessions except these.
     pub fn except(sessions: impl IntoIterator<Item = SessionId>) -> Self {
         Self::Except(ascending(sessions))
     }
 
-    /// Creates recipients that are only these sessions, as far as they are in the topic.
+    /// Creates a recipient set of only these sessions. Those that are not in the topic get nothing.
     pub fn only(sessions: impl IntoIterator<Item = SessionId>) -> Self {
         Self::Only(ascending(sessions))
     }

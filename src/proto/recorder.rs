@@ -37,23 +37,23 @@ use crate::id::Seq;
 /// checkpoint is taken. A message that must be on disk waits longer then.
 pub(super) const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// How much is stored after a checkpoint before the next one is taken, in bytes. If twice the size
-/// of the last checkpoint is more, that counts.
+/// How many bytes are stored after a checkpoint before the next one is taken. The threshold is
+/// twice the size of the last checkpoint if that is larger.
 const CHECKPOINT_EVERY_BYTES: u64 = 64 << 20;
 
 /// How long acknowledgements are gathered before they are stored. If a whole cluster is killed, it
-/// delivers again what its clients acknowledged within this time before.
+/// delivers again what its clients acknowledged during the last interval.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// Something to store.
+/// A batch of writes for the disk.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Work {
     /// Records of what happened, in order. They follow the records stored last, and precede the
     /// checkpoint.
     pub records: Vec<Encoded>,
-    /// Everything that this node knows, including the records. It is stored while later records are
-    /// stored, too.
+    /// A snapshot of everything that this node knows, including `records`. It is written
+    /// concurrently with later records.
     pub checkpoint: Option<Snapshot>,
     /// The point that is durable once the records are stored.
     pub up_to: Recorded,
@@ -82,7 +82,7 @@ pub(super) struct Recorder {
     waiting_bytes: usize,
     /// True if records were dropped since the last checkpoint was taken, or none was taken yet.
     is_broken: bool,
-    /// True if the disk has failed and is not tried at the moment.
+    /// True if the disk has failed and is not being retried yet.
     is_suspended: bool,
     checkpoint: Option<OpenCheckpoint>,
     /// How many bytes were handed out since the last checkpoint was taken.
@@ -132,7 +132,7 @@ impl Recorder {
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
     }
 
-    /// Notes that the disk has failed. Nothing on it is certain, and nothing more is handed out for now.
+    /// Notes that the disk has failed. Nothing counts as durable, and no work is handed out until `resume`.
     pub(super) fn suspend(&mut self) {
         self.interrupt();
         self.is_suspended = true;
@@ -151,8 +151,8 @@ impl Recorder {
         self.topics.insert(topic);
     }
 
-    /// Takes the topics whose acknowledgements must be stored now. `is_last` means that there will
-    /// be no other time.
+    /// Takes the topics whose acknowledgements must be stored now. `is_last` marks the final call,
+    /// which ignores the interval.
     pub(super) fn poll_progress(&mut self, is_last: bool, now: Instant) -> BTreeSet<TopicKey> {
         let is_due = is_last || self.next_progress.is_none_or(|due| due <= now);
         if !is_due || self.topics.is_empty() || self.is_broken {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_checkpoint_closes_a_gap_behind_the_last() {
+    fn records_dropped_during_a_checkpoint_are_durable_after_the_next_one() {
         let mut recorder = Recorder::new();
         recorder.poll(Seq::FIRST, snapshot).unwrap();
         recorder.interrupt();

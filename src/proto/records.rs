@@ -1,8 +1,8 @@
-//! Records: small facts about the cluster as a whole that every node knows, by name.
+//! Records: small named values that are replicated to every node of the cluster.
 //!
-//! Each record has a number, which is higher than any that its author knew. So it replaces what the author could
-//! see. Of two records that were set at the same time, all nodes keep the same one. A node can also update a
-//! record. Whatever is set meanwhile replaces the updates.
+//! Each record has a version number, higher than any that the writing node knew, so it replaces
+//! every value that node had seen. Of two concurrent values, all nodes keep the same one. A node
+//! can also update a record instead of setting it. A concurrent set wins over updates.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,19 +15,19 @@ use bytes::Bytes;
 
 use crate::id::MessageId;
 
-/// What the name of each record begins with that is a message to be published later.
+/// The name prefix of the records that hold scheduled messages.
 pub(super) const SCHEDULE: &str = "schedule ";
 
-/// What the name of each record begins with that belongs to an exclusive subscription.
+/// The name prefix of the records of exclusive subscriptions.
 pub(super) const SUBSCRIPTION: &str = "subscription ";
 
 /// A record, which may have been removed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[expect(clippy::exhaustive_structs, reason = "any values are right")]
 pub struct Record {
-    /// The number of the value. The highest one counts.
+    /// The version number of the value. The highest one wins.
     pub number: u64,
-    /// The operation that set it. Of two values with the same number, that of the higher node counts.
+    /// The operation that set the value. If two values have the same number, the higher node id wins.
     pub by: MessageId,
     /// When it was set, by the clock of this node.
     pub since: Instant,
@@ -40,38 +40,38 @@ pub struct Record {
 pub struct Records {
     known: BTreeMap<Arc<str>, Record>,
     last_number: u64,
-    /// How many bytes the messages take that wait to be published.
+    /// The total size of the scheduled messages, in bytes.
     bytes: usize,
-    /// The records that were removed by an update, as a message was published, and when that was.
+    /// The records that an update removed because their scheduled message was published, and when.
     finished: VecDeque<(Instant, Arc<str>)>,
-    /// The records that were removed by a decision of the application.
+    /// The records that the application has cancelled.
     cancelled: VecDeque<(Instant, Arc<str>)>,
-    /// When to look for records that nobody uses.
+    /// When to check next for unused subscription records.
     expire_at: Option<Instant>,
 }
 
 impl Records {
-    /// How many bytes the messages may take together that wait. At the limit, this node accepts no further ones.
+    /// The limit for the total size of scheduled messages. At the limit, this node accepts no more.
     const MAX_BYTES: usize = 64 << 20;
 
     /// How much memory a record takes in addition to its name and value, in bytes.
     const OVERHEAD_BYTES: usize = 256;
 
-    /// How many updates of a record a node can make without hearing that another one has set the record.
+    /// How many updates of a record are certain to lose against a concurrent set on another node.
     const UPDATES: u64 = 0xffff;
 
-    /// How long it is remembered that a message was published, in case that has overtaken the record.
+    /// How long the tombstone of a published schedule is kept, in case it has overtaken the record.
     const FINISHED_FOR: Duration = Duration::from_secs(600);
 
-    /// How many removals of each kind are remembered. At the limit, the oldest one is forgotten. A cancellation
-    /// has no other end: during a partition, the other side may update the record for any time.
+    /// How many tombstones of each kind are kept. At the limit, the oldest is dropped. Cancellations never
+    /// expire by time: during a partition, the other side may keep updating the record indefinitely.
     const MAX_REMOVED: usize = 16_384;
 
-    /// How long an exclusive subscription is remembered that nobody has. Its reader updates the record
-    /// more often.
+    /// How long the record of an exclusive subscription without a reader is kept. An active reader
+    /// updates the record more often than this.
     const UNUSED_FOR: Duration = Duration::from_secs(30 * 86_400);
 
-    /// How often to look for those.
+    /// How often to check for unused subscription records.
     const EXPIRE_EVERY: Duration = Duration::from_secs(3_600);
 
     /// Merges what another node knows of a record. Returns whether that changed anything.
@@ -81,7 +81,7 @@ impl Records {
         if let Some(known) = self.known.get_mut(name)
             && order(&record) <= order(known)
         {
-            // A node hears of a record after it was set, so the earliest time is the best one.
+            // A node hears of a record after it was set, so the earliest time is the most accurate.
             let is_earlier = order(&record) == order(known) && record.since < known.since;
             if is_earlier {
                 known.since = record.since;
@@ -112,7 +112,7 @@ impl Records {
         Some((record, record.value.as_ref()?))
     }
 
-    /// Returns whether a record is known, or its removal.
+    /// Returns whether a record or its tombstone is known.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.known.contains_key(name)
     }
@@ -122,8 +122,8 @@ impl Records {
         self.known.iter()
     }
 
-    /// Returns the records of one kind that were not removed, each with the rest of its name. They begin behind
-    /// the one with the rest `after`.
+    /// Returns the live records whose names have the prefix `kind`, each with its name without the
+    /// prefix. The list starts after the name `after`.
     pub(super) fn of_kind(
         &self,
         kind: &'static str,
@@ -146,12 +146,12 @@ impl Records {
         self.known.get(name).map_or(1, |it| it.number.saturating_add(1))
     }
 
-    /// Returns whether there is room for a further message with this many bytes.
+    /// Returns whether there is room for another scheduled message of this size.
     pub(super) fn have_room(&self, bytes: usize) -> bool {
         self.bytes + Self::OVERHEAD_BYTES + bytes <= Self::MAX_BYTES
     }
 
-    /// Forgets removals that can no longer have overtaken a record, and subscriptions that nobody has.
+    /// Drops tombstones that are too old to have overtaken a record, and unused subscription records.
     pub(super) fn sweep(&mut self, now: Instant) {
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
         while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
@@ -168,15 +168,15 @@ impl Records {
         }
     }
 
-    /// Forgets a removal, unless the record was set again since.
+    /// Drops a tombstone, unless the record was set again since.
     fn forget_removal(&mut self, since: Instant, name: &Arc<str>) {
         if self.known.get(name).is_some_and(|it| it.value.is_none() && it.since <= since) {
             self.forget(name);
         }
     }
 
-    /// Removes the records that another node, which `knew` the operations that set them, no longer has. Returns
-    /// their names.
+    /// Removes the records that a peer's snapshot has not `named`, although the peer `knew` the
+    /// operations that set them. Returns their names.
     pub(super) fn drop_absent(
         &mut self,
         named: &BTreeSet<Arc<str>>,
@@ -195,7 +195,7 @@ impl Records {
     }
 }
 
-/// Returns how many bytes a record takes if it is a message that waits.
+/// Returns the size in bytes of a scheduled message's record, or 0 for any other record.
 fn cost(name: &str, record: &Record) -> usize {
     let value = record.value.as_ref().filter(|_| name.starts_with(SCHEDULE));
     value.map_or(0, |value| Records::OVERHEAD_BYTES + name.len() + value.len())
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_published_message_is_remembered_for_a_while() {
+    fn the_tombstone_of_a_published_schedule_is_kept_for_a_while() {
         let (now, name) = (start(), Arc::from("schedule a"));
         let mut records = Records::default();
         records.merge(&name, record(2, 1, None, now));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_that_nobody_has_expires_and_a_message_that_waits_does_not() {
+    fn an_unused_subscription_expires_but_a_scheduled_message_does_not() {
         let (now, mut records) = (start(), Records::default());
         for name in ["schedule a", "subscription a"] {
             records.merge(&name.into(), record(1, 1, Some("1"), now));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_node_knew_and_no_longer_has_is_gone() {
+    fn a_record_is_removed_if_a_peer_knew_it_and_no_longer_has_it() {
         let (now, [a, b]) = (start(), ["a", "b"].map(Arc::from));
         let mut records = Records::default();
         records.merge(&a, record(1, 1, Some("1"), now));

@@ -61,8 +61,8 @@ struct Tombstone {
     since: Instant,
 }
 
-/// How many unknown sessions are remembered that a message was sent to, and how many other
-/// operations on unknown sessions. At the limit, the oldest are forgotten.
+/// The capacity of `early` and of `early_ops`, which hold messages and other operations for
+/// sessions that are not known yet. At the limit, the oldest are forgotten.
 const MAX_EARLY: usize = 1_024;
 
 /// How many closes are remembered. At the limit the oldest are forgotten.
@@ -137,7 +137,7 @@ pub enum Change {
 /// that restart within `dead_kept`.
 const MAX_RETIRED: usize = 64;
 
-/// How many topics are remembered that a session has departed from. At the limit, the first one is
+/// How many departures from topics are remembered for each session. At the limit, the oldest is
 /// forgotten.
 const MAX_DEPARTED: usize = 16;
 
@@ -191,7 +191,7 @@ pub struct Replica {
     /// Snapshots that are being sent share these entries. An entry that changes in the meantime is copied.
     sessions: SharedMap<SessionId, Arc<KnownSession>>,
     owners: BTreeMap<NodeId, usize>,
-    /// The highest number of an attribute that this node has heard of.
+    /// The highest version number of any attribute that this node has seen.
     last_attribute: u64,
     topics: Topics,
     tombstones: BTreeMap<SessionId, Tombstone>,
@@ -199,7 +199,7 @@ pub struct Replica {
     early: VecDeque<(SessionId, MessageId)>,
     /// Other operations on sessions that are not known yet.
     early_ops: VecDeque<(SessionId, MessageId, Op)>,
-    /// The keys of the last messages that the application has published with one.
+    /// The deduplication keys of recently published messages.
     keys: PublishedKeys,
     records: Records,
     /// The last messages that were taken back.
@@ -285,7 +285,7 @@ impl Replica {
         })
     }
 
-    /// Forgets closes that can no longer have overtaken a claim.
+    /// Drops tombstones that are too old to have overtaken a claim.
     pub fn sweep_tombstones(&mut self, now: Instant) {
         self.records.sweep(now);
         while let Some(&(since, session)) = self.tombstone_order.front()
@@ -335,9 +335,9 @@ impl Replica {
         true
     }
 
-    /// Takes back an origin that was believed dead and is alive. It continues where it was when it
-    /// was forgotten: its earlier operations were applied then, and are complete. Returns whether
-    /// it was forgotten.
+    /// Reinstates a retired origin that has turned out to be alive. Its journal continues where it
+    /// was at its retirement: all earlier operations were applied then. Returns whether the origin
+    /// was retired.
     pub fn recall(&mut self, origin: NodeId) -> bool {
         let was_forgotten = self.is_retired(origin);
         if was_forgotten {
@@ -378,7 +378,7 @@ impl Replica {
         &self.known
     }
 
-    /// Returns whether this node knows everything within `view`, or will never get the rest.
+    /// Returns whether this node knows everything within `view`, ignoring retired origins.
     pub fn knows(&self, view: &Position) -> bool {
         view.iter().all(|(origin, next)| self.known.get(origin) >= next || self.is_retired(origin))
     }
@@ -436,7 +436,7 @@ impl Replica {
         self.tombstones.get(&id).map(|tombstone| tombstone.closed)
     }
 
-    /// Returns when a session left a topic, if it has received everything of it since.
+    /// Returns the stamp of a session's leave, if the session has since departed from the topic.
     pub fn departed(&self, id: SessionId, topic: &TopicName) -> Option<Stamp> {
         let departed = &self.sessions.get(&id)?.departed;
         departed.iter().find(|(name, _)| name == topic).map(|&(_, left)| left)
@@ -473,9 +473,8 @@ impl Replica {
         self.known_mut(session)?.inbox.begin()
     }
 
-    /// Returns the position at which a node knows which pushes of a session were handled, as far as
-    /// it is new since the last call. Snapshots report handled pushes without their operations, so
-    /// their whole view is included.
+    /// Takes the position that covers a session's `Handled` operations since the last call.
+    /// Snapshots report handled pushes without their operations, so their whole view is included.
     pub fn take_handled(&mut self, session: SessionId) -> Position {
         let mut handled = std::mem::take(&mut self.told);
         if let Some(known) = self.known_mut(session) {
@@ -563,7 +562,7 @@ impl Replica {
         }
     }
 
-    /// Returns a session, to be changed.
+    /// Returns a session mutably. It is copied first if a snapshot shares it.
     fn known_mut(&mut self, session: SessionId) -> Option<&mut KnownSession> {
         self.sessions.get_mut(&session).map(Arc::make_mut)
     }

@@ -9,7 +9,7 @@ use crate::id::NodeId;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Member {
-    /// The node's name, which is new at each start.
+    /// The node's id, which is new at each start.
     pub id: NodeId,
     /// The address at which its peers reach it.
     pub addr: SocketAddr,
@@ -137,7 +137,7 @@ impl fmt::Display for Roster {
     }
 }
 
-/// An event of a node of the cluster, as another node sees it.
+/// A membership event of one node, as another node sees it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum MemberEvent {

@@ -13,7 +13,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
         [0xef, 0xbb, 0xbf, text @ ..] => str::from_utf8(text).ok().map(Cow::Borrowed),
         [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Some programs write UTF-16 without a mark. Every other byte of ASCII text is zero then.
+        // Some programs write UTF-16 without a BOM. Every other byte of ASCII text is zero then.
         text if is_every_other_zero(text, 1) => utf16(text, u16::from_le_bytes),
         text if is_every_other_zero(text, 0) => utf16(text, u16::from_be_bytes),
         text => str::from_utf8(text).ok().map(Cow::Borrowed),

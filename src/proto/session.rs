@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use super::{Attributes, Position};
 use crate::id::{BrowserId, Epoch, MessageId, NodeId, Principal, Seq, SessionId, TopicName};
 
-/// The time of a decision about a session. Of two decisions, the later stamp wins on every node.
+/// The logical time of a decision about a session. The later stamp wins on every node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[non_exhaustive]
 pub struct Stamp {
@@ -54,7 +54,7 @@ impl Stamp {
     }
 }
 
-/// The presence of a session's client.
+/// Whether a session's client is connected.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "u8", into = "u8")]
 #[non_exhaustive]
@@ -92,9 +92,9 @@ pub struct Session {
     pub id: SessionId,
     /// The owner, and when it claimed the session.
     pub claim: Stamp,
-    /// The presence of its client.
+    /// Whether its client is connected.
     pub presence: Presence,
-    /// True if the handler has had its first call for the session.
+    /// True if the handler's `ready` has returned for the session.
     pub ready: bool,
     /// The path that its client requested. It determines the handler.
     pub path: Arc<str>,
@@ -234,7 +234,7 @@ impl From<CloseReason> for u8 {
     }
 }
 
-/// The offset on the wire from a [`Detachment`] to the reason of a session whose client did not come back.
+/// The wire code of `CloseReason::Abandoned` is this offset plus the code of its [`Detachment`].
 const ABANDONED: u8 = 16;
 
 /// Why a session's client is disconnected. If it does not come back in time, this is also why its
@@ -312,7 +312,7 @@ impl Holder {
         Self { principal, browser }
     }
 
-    /// Returns whether a client that presents `shown` may use what belongs to this holder.
+    /// Returns whether a client that presents `shown` may use this holder's session.
     ///
     /// The principals must be equal, or both be missing: a user who signs in or out begins a new
     /// session. The browser counts only if the session has one, because programs keep no cookies.
@@ -322,14 +322,14 @@ impl Holder {
     }
 }
 
-/// A node's last knowledge of a session that another node has claimed. After sending it, the node
-/// does nothing more for the session.
+/// The handover message that a session's previous owner sends to the node that has claimed it.
+/// After sending it, the previous owner does nothing more for the session.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Released {
     /// The session.
     pub session: SessionId,
-    /// The epoch of the claim to which the node gives way.
+    /// The epoch of the new owner's claim.
     pub epoch: Epoch,
     /// The next operation of the sender's journal. Everything that the sender did for the session
     /// lies before it. `None` if the sender itself still waited for operations of an earlier owner.
@@ -391,7 +391,7 @@ impl Close {
     }
 }
 
-/// The beginning of the reason of a close that sends a client to another node. A URL follows.
+/// The prefix of a close reason that redirects the client to another node. A URL follows.
 const GO_TO: &str = "go to ";
 
 /// The kind of a close. It determines whether the client should come back.
@@ -405,17 +405,17 @@ pub enum CloseCode {
     Normal = 1000,
     /// The node is going away. The client should come back, to any node.
     GoingAway = 1001,
-    /// The client's data does not follow the protocol. The client may come back if it can do better.
+    /// The client's data violates the protocol. The client may reconnect and send valid data.
     Protocol = 1002,
-    /// The client's data is marked as text and is not text. The client may come back if it can do better.
+    /// The client's data is marked as text but is not UTF-8. The client may reconnect and send valid data.
     NotText = 1007,
-    /// The client's data breaks a rule of the application. The client may come back if it can do better.
+    /// The client's data breaks a rule of the application. The client may reconnect and send valid data.
     Policy = 1008,
-    /// The client's data is too large. The client may come back if it can do better.
+    /// The client's data is too large. The client may reconnect and send less.
     TooLarge = 1009,
     /// Something went wrong on the node. The client should come back later.
     Internal = 1011,
-    /// The client may not have what it asked for. It should not come back.
+    /// The client is not allowed to access what it requested. It should not come back.
     Forbidden = 4403,
     /// The client read too slowly, and some messages are dropped by now. It should come back.
     SlowConsumer = 4408,

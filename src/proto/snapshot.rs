@@ -40,7 +40,7 @@ pub struct Snapshot {
     number: u64,
     /// The index of the next part.
     index: u32,
-    /// The next parts: the rest of a session.
+    /// The remaining parts of the current session, which come next.
     next: VecDeque<SnapshotPart>,
     sessions: Frozen<SessionId, Arc<KnownSession>>,
     /// For each topic, by its key, the members whose sessions are still to come.
@@ -59,7 +59,7 @@ struct Members {
     members: Frozen<SessionId, Arc<Membership>>,
 }
 
-/// The messages that are kept of a topic, and what is lost.
+/// A topic's kept messages, and the position below which it has lost messages.
 #[derive(Debug)]
 struct Log {
     topic: TopicName,
@@ -68,8 +68,8 @@ struct Log {
 }
 
 impl Snapshot {
-    /// Creates a snapshot for a node that has `have`. `number` must be larger than that of every
-    /// earlier snapshot of this node. Without `now`, records seem to be new.
+    /// Creates a snapshot for a node at position `have`. `number` must be larger than that of every
+    /// earlier snapshot of this node. Without `now`, all records get an age of zero.
     pub(super) fn new(
         replica: &Replica,
         number: u64,
@@ -193,7 +193,7 @@ fn keys_of(replica: &Replica) -> Vec<SnapshotPart> {
     parts
 }
 
-/// Returns the parts behind the messages.
+/// Returns the parts that follow the messages.
 fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let lost = replica.topics().forgotten_lost();
     let lost =
@@ -216,7 +216,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         age: now.map_or(Duration::ZERO, |now| now.saturating_duration_since(record.since)),
         value: record.value.clone(),
     });
-    // Nodes of earlier versions know no records. This one shows that the others are all that there are.
+    // This unnamed marker shows that the list of records is complete. Earlier versions send no records.
     let mark = SnapshotPart::Record {
         name: "".into(),
         number: 0,
@@ -237,7 +237,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
 /// A snapshot that a peer is sending. Its parts may arrive in any order.
 #[derive(Debug)]
 pub(super) struct Arriving {
-    /// The snapshot's number with its sender. Parts of two snapshots do not mix, even if both have
+    /// The sender's number for the snapshot. Parts of two snapshots do not mix, even if both have
     /// the same state.
     pub(super) number: u64,
     pub(super) parts: BTreeMap<u32, SnapshotPart>,

@@ -51,11 +51,11 @@ pub enum StartAt {
     Now,
     /// With the oldest message that this node still keeps.
     Oldest,
-    /// Behind the messages that lie before this position, as an earlier subscription has reported it.
+    /// With the first message after this position, which an earlier subscription has reported.
     Position(Position),
 }
 
-/// What a subscription reads.
+/// An item that a subscription yields: a message or a gap.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Reading {
@@ -63,27 +63,27 @@ pub enum Reading {
     Message {
         /// The message.
         entry: Arc<Entry>,
-        /// The position behind it.
+        /// The position after the message.
         position: Position,
     },
     /// Some messages of a topic are gone.
     Gap {
         /// The gap.
         gap: Gap,
-        /// The position behind it.
+        /// The position after the gap.
         position: Position,
     },
     /// Some messages were lost before they came to a topic: see [`Entry::is_gap`].
     Missed {
         /// The gap.
         gap: Gap,
-        /// The position behind it.
+        /// The position after the gap.
         position: Position,
     },
 }
 
 impl Reading {
-    /// Moves the position behind everything that the subscription has read.
+    /// Sets the item's position to `read`, which covers everything that the subscription has read.
     fn move_to(&mut self, read: &Position) {
         let (Self::Message { position, .. }
         | Self::Gap { position, .. }
@@ -114,11 +114,11 @@ struct Subscription {
     cursors: BTreeMap<TopicKey, Cursor>,
     /// The gaps to report before anything else.
     gaps: VecDeque<Gap>,
-    /// The topics of which other nodes have dropped messages, up to a position. Some may be older than this
-    /// subscription.
+    /// The topics of which other nodes have dropped messages, up to a position. Some of these
+    /// messages may be older than this subscription.
     missing: Vec<(TopicName, Position)>,
     causes: RecentCauses,
-    /// True if it began with the next message.
+    /// True if the subscription began with `StartAt::Now`.
     is_from_now: bool,
     /// True if the subscriber waits to be woken.
     is_waiting: bool,
@@ -131,9 +131,9 @@ struct Subscription {
 struct Exclusivity {
     /// Everything before this was handled, on this node or on another.
     handled: Position,
-    /// True if it is this subscription that reads.
+    /// True if this subscription is the active reader.
     is_ours: bool,
-    /// True until somebody has read. The subscription is then still where it has begun.
+    /// True until any node has read. Until then, the subscription is still at its start position.
     is_first: bool,
 }
 
@@ -199,7 +199,7 @@ impl Subscription {
         if read.is_empty()
             && let Some(exclusive) = &mut self.exclusive
         {
-            exclusive.handled.clone_from(&self.given); // What was passed over is not for subscribers.
+            exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
         }
         read
     }
@@ -302,21 +302,21 @@ impl Subscription {
         }
     }
 
-    /// Returns the position before which the subscription has everything of a topic. Returns `None` if it
-    /// has everything that there is.
+    /// Returns the position from which a topic must keep its messages for this subscription.
+    /// Returns `None` if the subscription needs none.
     fn holds(&self, topic: TopicKey) -> Option<&Position> {
         let handled = self.exclusive.as_ref().map(|exclusive| &exclusive.handled);
         handled.or_else(|| self.lacks(topic))
     }
 
-    /// Returns the same without what was read and is still being handled.
+    /// Like `holds`, but ignores messages that were read and are still being handled.
     fn lacks(&self, topic: TopicKey) -> Option<&Position> {
         let is_grown = self.grown.contains(&topic);
         let reader = self.round.get(&topic).map(|reader| &reader.given);
         reader.or_else(|| is_grown.then_some(&self.goal))
     }
 
-    /// Handles that a topic is closed, and its log gone. Returns whether there is something to report.
+    /// Drops the state for a topic that is being closed. Returns whether there is a gap to report.
     fn handle_closed(&mut self, key: TopicKey, topic: &Topic) -> bool {
         let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
         self.round.remove(&key);
@@ -351,7 +351,7 @@ impl RecentCauses {
     /// How many causes are remembered. At the limit, the first one is forgotten.
     const MAX: usize = 1_024;
 
-    /// Remembers a cause. Returns false if it was known. No cause is always new.
+    /// Remembers a cause. Returns false if it was known. `None` always counts as new.
     fn remember(&mut self, cause: Option<&Cause>) -> bool {
         let Some(cause) = cause else { return true };
         let is_news = self.known.insert(cause.clone());
@@ -412,8 +412,8 @@ impl Subscriptions {
         }
     }
 
-    /// Returns what a subscription reads next, up to `budget`, or `None` if there is no such subscription.
-    /// If that is nothing, the subscriber is woken when there is something.
+    /// Returns a subscription's next items, up to `budget`, or `None` if there is no such
+    /// subscription. If the list is empty, the subscriber is woken once there are more.
     pub(super) fn read(
         &mut self,
         key: SubscriptionKey,
@@ -438,7 +438,7 @@ impl Subscriptions {
         }
     }
 
-    /// Does the same for a subscription that will not begin where it is now, and so needs nothing from before.
+    /// Like `suspend`, but also drops pending gaps, as the subscription will resume at another position.
     pub(super) fn wait(&mut self, key: SubscriptionKey, handled: Position) {
         self.suspend(key, handled);
         if let Some(it) = self.all.get_mut(&key) {
@@ -447,7 +447,7 @@ impl Subscriptions {
         }
     }
 
-    /// Lets an exclusive subscription read: from a position on, or from where it has begun. Returns the position.
+    /// Activates an exclusive subscription at `from`, or else at its start position. Returns that position.
     pub(super) fn resume(
         &mut self,
         key: SubscriptionKey,
@@ -474,18 +474,18 @@ impl Subscriptions {
         handled
     }
 
-    /// Returns up to where everything was handled, if it is this exclusive subscription that reads.
+    /// Returns the handled position of an exclusive subscription, if it is the active reader.
     pub(super) fn reading_from(&self, key: SubscriptionKey) -> Option<&Position> {
         let exclusive = self.all.get(&key)?.exclusive.as_ref()?;
         exclusive.is_ours.then_some(&exclusive.handled)
     }
 
-    /// Returns up to where an exclusive subscription needs nothing, whether it reads or not.
+    /// Returns the handled position of an exclusive subscription, whether it is the active reader or not.
     pub(super) fn handled(&self, key: SubscriptionKey) -> Option<&Position> {
         Some(&self.all.get(&key)?.exclusive.as_ref()?.handled)
     }
 
-    /// Gives an exclusive subscription nothing more. Returns `None` if it does not read now.
+    /// Stops delivering to an exclusive subscription. Returns `None` if it is not the active reader.
     pub(super) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
         let it = self.all.get_mut(&key)?;
         let exclusive = it.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
@@ -494,12 +494,12 @@ impl Subscriptions {
         Some(Vec::new())
     }
 
-    /// Returns whether a subscriber waits for more, so that it has handled everything.
+    /// Returns whether a subscriber waits for more, which implies that it has handled everything.
     pub(super) fn is_waiting(&self, key: SubscriptionKey) -> bool {
         self.all.get(&key).is_some_and(|it| it.is_waiting)
     }
 
-    /// Handles that a topic has new messages, or has lost some.
+    /// Wakes the subscribers of a topic that has new messages, or has lost some.
     pub(super) fn handle_change(&mut self, key: TopicKey, name: &TopicName) {
         for subscription in self.of(key, name) {
             if let Some(it) = self.all.get_mut(&subscription) {
@@ -509,7 +509,7 @@ impl Subscriptions {
         }
     }
 
-    /// Handles that other nodes have dropped messages of a topic that is not open here.
+    /// Notifies subscriptions that other nodes have dropped messages of a topic that is not open here.
     pub(super) fn handle_missing(&mut self, topic: &TopicName, before: &Position) {
         for (key, it) in &mut self.all {
             if it.topics.includes(topic) {
@@ -521,7 +521,7 @@ impl Subscriptions {
         }
     }
 
-    /// Handles that a topic is about to be closed.
+    /// Notifies subscriptions that a topic is about to be closed.
     pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &Topic) {
         for subscription in self.of(key, &topic.name) {
             let it = self.all.get_mut(&subscription);
@@ -531,8 +531,8 @@ impl Subscriptions {
         }
     }
 
-    /// Handles that this node has joined a cluster, in which everything before `known` had happened. Whoever
-    /// began with the next message needs none of that.
+    /// Advances the subscriptions that began with `StartAt::Now` to `known`, after this node has
+    /// joined a cluster. They need nothing that happened there before.
     pub(super) fn handle_joined(&mut self, known: &Position) {
         for it in self.all.values_mut().filter(|it| it.is_from_now) {
             it.given.merge(known);
@@ -547,8 +547,8 @@ impl Subscriptions {
         keys.into_iter().for_each(|key| self.wake(key));
     }
 
-    /// Lowers `settled`, the position up to which everybody has the messages of a topic, to what all
-    /// subscriptions have.
+    /// Lowers `settled`, the position up to which all sessions have a topic's messages, to what all
+    /// subscriptions have read.
     pub(super) fn hold(
         &self,
         key: TopicKey,

@@ -10,7 +10,7 @@ use crate::id::{MessageId, NodeId, SessionId, TopicName};
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Testimony {
-    /// The node that testifies.
+    /// The node that reports this.
     pub node: NodeId,
     /// The message.
     pub message: MessageId,
@@ -29,7 +29,7 @@ pub struct Testimony {
     /// True if the message was for this session, provided that it was in the topic. `None` if that
     /// is not known.
     pub is_for: Option<bool>,
-    /// True if this node knows the node in the message's id.
+    /// True if this node knows the message's origin.
     pub knows_origin: bool,
     /// True if the message was taken back from the session, as far as this node remembers.
     pub is_withdrawn: bool,
@@ -51,13 +51,13 @@ pub struct Testimony {
     pub is_lost: bool,
     /// True if this node remembers all joins, leaves and gaps since it stored the message.
     pub is_complete: bool,
-    /// The time since when it remembers them, in milliseconds since the Unix epoch.
+    /// The time since which that record is complete, in milliseconds since the Unix epoch.
     pub complete_ms: Option<u64>,
     /// True if this node remembers all deliveries to its sessions since it stored the message.
     pub remembers_given: bool,
     /// True if this node remembers everything that filters withheld from its sessions since then.
     pub remembers_withheld: bool,
-    /// The events that matter and are remembered, in order. There are at most 100.
+    /// The relevant events that the node remembers, in order. There are at most 100.
     pub steps: Vec<Step>,
 }
 
@@ -115,7 +115,7 @@ pub struct Step {
 pub enum What {
     /// The node stored the message, which was published there.
     Accepted,
-    /// The node stored the message, which came from another.
+    /// The node stored the message, which came from another node.
     Stored,
     /// The node dropped the message.
     Ended(Ending),

@@ -37,11 +37,11 @@ use crate::{
 pub(super) struct Withdrawal {
     /// The remaining recipients.
     to: Recipients,
-    /// All sessions from which it is taken back then.
+    /// All sessions from which the message is withdrawn, including earlier withdrawals.
     from: Recipients,
-    /// How many sessions must be named to describe this.
+    /// The length of the longer session list of `to` and `from`.
     pub(super) named: usize,
-    /// True if more sessions than before lose the message, and not too many must be named.
+    /// True if the withdrawal affects additional sessions, and `named` is within the limit.
     pub(super) is_news: bool,
 }
 
@@ -57,9 +57,9 @@ pub struct TopicLog {
     start: Cursor,
     bytes: usize,
     pub(super) gone: Gone,
-    /// The last `settled` that a late reader had not seen completely, and what all such readers had.
+    /// `gone.settled` when a late reader was last found behind it, and the minimum position of such readers.
     late: Option<(Position, Position)>,
-    /// The counts of the messages, except for the pending ones, which the entries tell.
+    /// The message counts, except for `pending`, which is computed from the entries.
     counted: Accounting,
     /// How many entries this node has published itself.
     own: u64,
@@ -71,7 +71,7 @@ pub struct TopicLog {
 }
 
 impl TopicLog {
-    /// Creates the empty log of a topic with earlier losses.
+    /// Creates an empty log. `gone` holds the topic's earlier losses.
     pub(super) fn new(limits: LogLimits, history: History, gone: Gone) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -99,7 +99,7 @@ impl TopicLog {
     }
 
     /// Takes a message back from the sessions in `from`. The entry keeps its place, so that readers
-    /// continue behind it, and loses these recipients. If none are left, it also loses its body.
+    /// continue after it, and loses these recipients. If none are left, it also loses its body.
     /// Returns whether that changed anything.
     pub(super) fn withdraw(
         &mut self,
@@ -115,7 +115,7 @@ impl TopicLog {
         let (_, entry) = kept.expect("`withdrawal` has found it");
         let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
         if has_key && entry.to.are_none() && from != Recipients::Everyone {
-            return false; // The second message with one key is for nobody, but not withdrawn from all.
+            return false; // An emptied duplicate has no recipients, but is not withdrawn from all.
         }
         let message =
             if to.are_none() { Message::binary(Bytes::new()) } else { entry.message.clone() };
@@ -176,15 +176,15 @@ impl TopicLog {
         self.check();
     }
 
-    /// Returns how many messages and bytes the log may have. A history that is as long as that has some room
-    /// above it, so that it is trimmed before the log is full, and nothing counts as lost.
+    /// Returns how many messages and bytes the log may hold. That is at least a quarter more than the
+    /// history, so that the history is trimmed before the log is full, and nothing counts as lost.
     fn capacity(&self) -> (usize, usize) {
         let with_room = |history: usize| history.saturating_add(history / 4);
         let messages = self.limits.messages.get().max(with_room(self.history.messages));
         (messages, self.limits.bytes.get().max(with_room(self.history.bytes)))
     }
 
-    /// Returns whether the oldest message is kept for later readers.
+    /// Returns whether the oldest message is within the limits of the history.
     fn is_history(&self, now: Instant) -> bool {
         let History { messages, bytes, kept_for } = self.history;
         let oldest = self.entries.front();
@@ -193,7 +193,7 @@ impl TopicLog {
         self.entries.len() <= messages && self.bytes <= bytes && oldest.is_some_and(is_young)
     }
 
-    /// Returns whether all messages are kept for later readers only, as far as their age tells.
+    /// Returns whether all messages are kept only as history, judging by their age.
     pub(super) fn is_at_rest(&self, now: Instant) -> bool {
         const UNREAD_FOR: Duration = Duration::from_secs(10);
         let newest = self.entries.back();
@@ -202,8 +202,8 @@ impl TopicLog {
         self.is_history(now) && newest.is_some_and(is_old)
     }
 
-    /// Drops messages that everybody has, until the rest takes `bytes` or less, even if they are kept for
-    /// later readers.
+    /// Drops messages that all readers and nodes have, even from the history, until the rest takes
+    /// `bytes` or less.
     pub(super) fn release(
         &mut self,
         (settled, stable): (Option<&Position>, &Position),
@@ -221,7 +221,7 @@ impl TopicLog {
         }
     }
 
-    /// Drops the messages of a dead origin, and those that are older. Whoever lacks one gets a gap.
+    /// Drops the messages of a dead origin, and all older ones. A reader that lacks one gets a gap.
     pub(super) fn give_up(
         &mut self,
         origin: NodeId,
@@ -305,8 +305,8 @@ impl TopicLog {
         }
     }
 
-    /// Notes a session that reads this topic from `from` on, and that this node learns of only now.
-    /// Messages that were dropped as settled may have been for that session too. They count as lost then.
+    /// Handles a late reader: a session that reads from `from` on, and that this node learns of only
+    /// now. Messages dropped as settled may have been for that session too. They count as lost then.
     pub(super) fn handle_late_reader(
         &mut self,
         topic: &TopicName,
@@ -332,14 +332,14 @@ impl TopicLog {
         self.late = Some((self.gone.settled.clone(), all));
     }
 
-    /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor behind it.
+    /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.
     pub fn read(&self, cursor: Cursor) -> Option<(&Arc<Entry>, Cursor)> {
         let at = cursor.max(self.start);
         let index = usize::try_from(at.0 - self.start.0).ok()?;
         self.entries.get(index).map(|(_, entry)| (entry, Cursor(at.0 + 1)))
     }
 
-    /// Returns the cursor behind the newest entry.
+    /// Returns the cursor after the newest entry.
     pub fn end(&self) -> Cursor {
         Cursor(self.start.0 + self.entries.len() as u64)
     }
@@ -421,9 +421,9 @@ impl TopicLog {
     reason = "every value is valid, and a new limit breaks no caller"
 )]
 pub struct LogLimits {
-    /// The most messages. Defaults to 10,000.
+    /// The maximum number of messages. Defaults to 10,000.
     pub messages: NonZeroUsize,
-    /// The most bytes. Defaults to 16 MiB.
+    /// The maximum size in bytes. Defaults to 16 MiB.
     pub bytes: NonZeroUsize,
     /// How long a message waits for sessions that have not read it. Defaults to 5 minutes.
     pub unread_for: Duration,
@@ -453,9 +453,9 @@ impl Default for LogLimits {
     reason = "a further limit would have a default, which callers fill in"
 )]
 pub struct History {
-    /// The most messages. Defaults to 1,000.
+    /// The maximum number of messages. Defaults to 1,000.
     pub messages: usize,
-    /// The most bytes. Each message takes some 600 bytes in addition to its own. Defaults to 4 MiB.
+    /// The maximum size in bytes. Each message has some 600 bytes of overhead. Defaults to 4 MiB.
     pub bytes: usize,
     /// How long each node keeps a message, from the time when it received it. Defaults to a day.
     pub kept_for: Duration,

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
 
-/// How often to look at topics that keep messages for later readers only.
+/// How often to check the topics that keep messages only as history.
 const ROUSE_EVERY: Duration = Duration::from_secs(1);
 
 /// The topics of a node.
@@ -35,13 +35,13 @@ pub struct Topics {
     private: usize,
     /// The topics to check.
     due: BTreeSet<TopicKey>,
-    /// The topics that only get older, each with the counts of its messages: all, and this node's own.
+    /// The topics that keep only history, each with its message counts: all, and this node's own.
     resting: BTreeMap<TopicKey, (u64, u64)>,
     /// The sums of these counts.
     rested: (u64, u64),
-    /// When to look at these topics again.
+    /// When to check the resting topics again.
     rouse_at: Option<Instant>,
-    /// How much is kept for later readers of the topics that match. The first match counts.
+    /// The history limits by topic pattern. The first match wins.
     history: Vec<(Pattern, History)>,
     /// The topics whose latest message each new reader gets.
     latest: Vec<Pattern>,
@@ -51,7 +51,7 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// Creates the topics of node `own`, without any yet. Each one will keep to `limits`.
+    /// Creates the empty topic table of node `own`. `limits` applies to each topic.
     pub fn new(own: NodeId, limits: LogLimits) -> Self {
         Self {
             slots: Vec::new(),
@@ -108,7 +108,7 @@ impl Topics {
         std::mem::take(&mut self.due)
     }
 
-    /// Sets how much is kept for later readers of the topics that match. The first match counts.
+    /// Sets the history limits by topic pattern. The first match wins.
     pub fn set_history(&mut self, history: Vec<(Pattern, History)>) {
         self.history = history;
         for key in self.keys() {
@@ -147,8 +147,8 @@ impl Topics {
         rule.map_or(History::NONE, |(_, history)| *history)
     }
 
-    /// Ends the check of a topic. Closes the topic if nothing of it is needed, or schedules another
-    /// check if time alone may change something.
+    /// Ends the check of a topic. Closes the topic if it is idle, or schedules another check if
+    /// time alone may change something.
     pub(super) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
         let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {
@@ -198,7 +198,7 @@ impl Topics {
         self.get_mut(key).log.gone.lost.advance(origin, before);
     }
 
-    /// Returns up to where messages of forgotten topics are lost.
+    /// Returns, for each forgotten topic with losses, the position below which messages were lost.
     pub(super) fn forgotten_lost(&self) -> impl Iterator<Item = (&TopicName, &Position)> {
         let lost = self.forgotten.iter().map(|(topic, gone)| (topic, &gone.lost));
         lost.filter(|(_, lost)| **lost != Position::new())
@@ -265,8 +265,8 @@ impl Topics {
         topic.log.trim(settled, stable, now, ledger);
     }
 
-    /// Drops a topic's oldest messages that everybody has until the rest takes `bytes` or less, even if they
-    /// are kept for later readers.
+    /// Drops a topic's oldest messages that all readers and nodes have, even from the history,
+    /// until the rest takes `bytes` or less.
     pub(super) fn release(
         &mut self,
         key: TopicKey,
@@ -290,7 +290,7 @@ impl Topics {
         self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
     }
 
-    /// Records that other nodes have dropped messages of a topic before `before`, which everybody had.
+    /// Records that other nodes have dropped a topic's settled messages below `before`.
     pub(super) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
         match self.find(topic) {
             Some(key) => self.get_mut(key).log.gone.handle_passed(before),
@@ -424,8 +424,8 @@ impl Topics {
         }
     }
 
-    /// Returns the topics of a selection of which messages are gone, each with the position below which they
-    /// are. Topics that are forgotten are included.
+    /// Returns the topics of a selection, each with the position below which its messages were
+    /// dropped. Forgotten topics are included.
     pub(super) fn gone_of(&self, selection: &Selection) -> Vec<(TopicName, Position)> {
         let open = self.selected(selection).into_iter();
         let open = open.map(|(_, topic)| (topic.name.clone(), topic.log.gone.passed()));
@@ -465,9 +465,9 @@ impl Topics {
 
 /// A topic's index among those of its node. It means nothing on other nodes.
 ///
-/// A sweep closes a topic that has neither members nor messages, and a later topic reuses its key. So state
-/// under a key must go with the membership or the message that keeps the topic open, or when the topic closes.
-/// Sets of topics that are only to be checked may keep a stale key, and use [`Topics::try_get`].
+/// A sweep closes a topic without members and messages, and a later topic reuses its key. So state under
+/// a key must be removed with the membership or message that keeps the topic open, or when the topic
+/// closes. Sets of topics that are only to be checked may keep a stale key, and use [`Topics::try_get`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TopicKey(pub(super) usize);
 
@@ -511,7 +511,7 @@ impl Topic {
             && self.log.iter().all(|entry| has(entry.id()) || !entry.to().include(session))
     }
 
-    /// Returns the members that have left, and have received everything that they were still to get.
+    /// Returns the members that have left, and have received all messages from before their leave.
     pub fn departed(&self, applied: &Position) -> Vec<(SessionId, Stamp)> {
         let left = self.leaving.iter().filter_map(|id| Some((id, self.members.get(id)?)));
         let over = left.filter(|&(&session, member)| self.is_over(session, member, applied));
@@ -528,7 +528,7 @@ impl Topic {
         !self.leaving.is_empty()
     }
 
-    /// Adds a membership, or merges more knowledge of it.
+    /// Adds a membership, or merges `member` into the known one.
     pub(super) fn admit(&mut self, session: SessionId, member: Membership) {
         let has_left = match self.members.get_mut(&session) {
             Some(here) => {

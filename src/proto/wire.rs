@@ -140,7 +140,7 @@ fn write_array(header: &mut Vec<u8>, array: &impl Serialize) {
 }
 
 /// Why bytes from a peer are not a frame. They changed nothing. The link is closed, because nothing
-/// behind them can be trusted.
+/// after them can be trusted.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum WireError {

@@ -27,7 +27,7 @@ impl Withdrawals {
     pub(super) const MAX_NAMED: usize = 64 * Recipients::MAX_NAMED;
 
     /// Records that a message was taken back from the sessions in `from`. All withdrawals of one
-    /// message together can name as many sessions as a single one.
+    /// message together may name no more sessions than a single one may.
     pub(super) fn learn(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
         match self.taken.get_mut(&id) {
             Some((known, before)) if known == topic => {
