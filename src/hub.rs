@@ -1,7 +1,7 @@
 //! The runtime of a node: the core behind its lock, and the node's tasks, handlers, filters, store
 //! thread and statistics.
 //!
-//! The client uses only the clock and the certificates in files.
+//! The Rust client uses only the `clock` and `pem` modules.
 
 pub(crate) mod clock;
 #[cfg(feature = "socketio")]

@@ -17,7 +17,7 @@ pub(crate) fn calendar() -> SystemTime {
     SystemTime::now()
 }
 
-/// Returns an instant that no wait reaches.
+/// Returns an instant so far ahead that a timer set to it never fires.
 pub(crate) fn far_off() -> Instant {
     now() + std::time::Duration::from_secs(86_400 * 365)
 }

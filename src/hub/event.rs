@@ -16,10 +16,10 @@ use crate::{
     message::Message,
 };
 
-/// The event that stands for a message of the other transports.
+/// The event name under which plain messages of the other transports appear.
 pub(crate) const MESSAGE: &str = "message";
 
-/// The place of the only attachment of a payload.
+/// The JSON placeholder for a payload's only binary attachment.
 const PLACEHOLDER: &str = r#"{"_placeholder":true,"num":0}"#;
 
 /// The arguments of an event, or of an acknowledgement.
@@ -38,7 +38,7 @@ impl Payload {
         inner.unwrap_or_default().trim()
     }
 
-    /// Returns the array that begins with an event's name.
+    /// Returns the JSON array of the event's name followed by the arguments.
     pub(crate) fn to_array(&self, event: &str) -> String {
         let name = serde_json::Value::from(event);
         match self.inner() {
@@ -47,18 +47,18 @@ impl Payload {
         }
     }
 
-    /// Returns the message of this event in a topic.
+    /// Encodes an event with these arguments as a topic message.
     pub(crate) fn to_message(&self, event: &str) -> Message {
         self.with_attachments(self.to_array(event))
     }
 
-    /// Returns the message by which a handler answers with these arguments.
+    /// Encodes these arguments as a handler's answer.
     pub(crate) fn to_answer(&self) -> Message {
         self.with_attachments(self.json.clone())
     }
 
-    /// Reads the answer of a handler. If the handler knows events, a text may be the arguments. Any other message is the
-    /// only argument.
+    /// Decodes a handler's answer. With `is_event`, a text may be an encoded argument list. Any other message
+    /// becomes the only argument.
     pub(crate) fn of_answer(message: &Message, is_event: bool) -> Self {
         let arguments = || {
             let (json, attachments) = lines(message.as_text()?)?;
@@ -138,7 +138,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// Splits a text into its first line and the bytes in the others.
+/// Splits a text into its first line and the base64-decoded attachments on the other lines.
 fn lines(text: &str) -> Option<(&str, Vec<Bytes>)> {
     let mut lines = text.split('\n');
     let first = lines.next()?;
@@ -160,7 +160,7 @@ pub(crate) fn split(json: &str) -> Option<(String, String)> {
     Some((name, format!("[{rest}")))
 }
 
-/// Returns whether clients and servers use the name of an event for events of their own.
+/// Returns whether Socket.IO reserves this event name for its own events.
 pub(crate) fn is_reserved(event: &str) -> bool {
     matches!(
         event,
@@ -190,18 +190,18 @@ impl Emitted {
         self.payload.json.len() + self.payload.attachments.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Returns the key that the client has given to the event, as its last argument.
+    /// Returns the idempotency key that the client passed as the event's last argument.
     pub(crate) fn key(&self) -> Option<String> {
         let arguments: Vec<&RawValue> = serde_json::from_str(&self.payload.json).ok()?;
         let key = serde_json::from_str::<String>(arguments.last()?.get()).ok();
         key.filter(|key| !key.is_empty())
     }
 
-    /// Returns the message for a handler that knows no events, with the client's key for it. `None` if there is no key.
+    /// Returns the idempotency key and the message for a plain handler. `None` if there is no key.
     pub(crate) fn to_push(&self) -> Option<(String, Message)> {
         let arguments: Vec<&RawValue> = serde_json::from_str(&self.payload.json).ok()?;
         let [message, _] = arguments[..] else { return None };
-        // The second argument may be meant as something else, such as a name. Different messages are never one.
+        // The second argument may not be meant as a key (a name, say), so the key includes the message.
         let mut key = format!("{} {}", message.get(), self.key()?);
         self.payload.attachments.iter().for_each(|bytes| STANDARD.encode_string(bytes, &mut key));
         let json = format!("[{}]", message.get());
@@ -210,7 +210,7 @@ impl Emitted {
         Some((key, message)).filter(|_| self.name == MESSAGE)
     }
 
-    /// Returns the message for a handler that knows no events. `None` if the event does not carry one.
+    /// Converts the event to a message for a plain handler. `None` if the event does not carry one.
     pub(crate) fn into_message(self) -> Option<(Message, Option<Acknowledge>)> {
         let Self { name, payload, acknowledge } = self;
         let message = (name == MESSAGE).then(|| payload.into_message()).flatten()?;
@@ -234,7 +234,7 @@ pub(crate) struct Handshake {
     pub(crate) request: ClientRequest,
 }
 
-/// Why a client may not connect to a namespace, as the client learns it.
+/// The error that a client receives when it may not connect to a namespace.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Rejection {
     pub(crate) message: String,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_comes_out_of_a_topic_as_it_went_in() {
+    fn an_event_round_trips_through_a_topic_message() {
         for (event, payload) in [
             ("news", payload("[]", &[])),
             ("a \"b\"\n", payload(r#"[1,"2",{"3":[true]}]"#, &[])),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_comes_out_as_it_went_in() {
+    fn an_answer_round_trips_through_a_message() {
         let file = payload(&format!("[7,{PLACEHOLDER}]"), &[b"\x00\n"]);
         for payload in [payload("[]", &[]), payload("[[1],\"a\\n\"]", &[]), file] {
             assert_eq!(Payload::of_answer(&payload.to_answer(), true), payload);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_text_at_the_end_is_a_key() {
+    fn only_a_trailing_string_argument_is_an_idempotency_key() {
         let event = |json| Emitted {
             name: MESSAGE.to_owned(),
             payload: payload(json, &[]),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_no_event_is_the_argument_of_one() {
+    fn a_plain_message_becomes_the_argument_of_a_message_event() {
         for text in ["hi", "[1]", "[\"a\"", "[\"connect\"]", "[\"a\"]\n~", "[\"a\"]x", ""] {
             let message = Message::text(text);
             let read = Outline::read(&message, true).into_event().unwrap();

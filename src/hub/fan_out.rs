@@ -10,7 +10,7 @@ use tracing::Span;
 
 use super::Tasks;
 
-/// From how many clients on a loop costs less than their tasks.
+/// The minimum number of clients for which a loop is cheaper than waking their tasks.
 const MIN_CLIENTS: usize = 8;
 
 /// How many clients one loop serves. It keeps its thread for about a millisecond.
@@ -26,13 +26,13 @@ pub(crate) trait FanOutTarget: Send + Sync {
     fn wake(&self);
 }
 
-/// Has the new messages of these clients written.
+/// Starts writing new messages to these clients, in fan-out loops or in their own tasks.
 pub(super) fn write_to(clients: Vec<Weak<dyn FanOutTarget>>, tasks: &Tasks) {
     let mut waiting = Unwritten(clients);
     while waiting.0.len() >= MIN_CLIENTS {
         let first = waiting.0.len().saturating_sub(CLIENTS_PER_LOOP);
         let share = Unwritten(waiting.0.split_off(first));
-        // The runtime's budget for one task would make sockets look full.
+        // Tokio's cooperative scheduling budget would make sockets look full.
         tasks.spawn(Span::none(), unconstrained(async move { share.write() }));
     }
 }

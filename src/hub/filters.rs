@@ -25,7 +25,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Filters {
     inner: RwLock<Arc<[Named]>>,
-    /// True if there are filters, and if any of them filters deliveries. A node without them pays nothing.
+    /// Whether any filter exists, and whether any filters deliveries. A node without filters pays nothing.
     has_filters: AtomicBool,
     filters_deliveries: AtomicBool,
 }
@@ -44,7 +44,7 @@ impl Filters {
         self.put(&mut self.inner.write(), filters);
     }
 
-    /// Does the same for a caller that already holds the lock.
+    /// Like `set`, for a caller that already holds the lock.
     fn put(&self, inner: &mut Arc<[Named]>, filters: impl IntoIterator<Item = Named>) {
         let filters: Arc<[Named]> = filters.into_iter().collect();
         self.has_filters.store(!filters.is_empty(), Ordering::Relaxed);

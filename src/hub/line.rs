@@ -1,5 +1,4 @@
-//! The queue of what a handler sends on a bare WebSocket, and the calls by which the handler learns
-//! what happens on it.
+//! The outgoing queue (`Line`) of a bare WebSocket, and the events that its handler receives.
 
 use std::{
     borrow::Cow,
@@ -38,7 +37,7 @@ impl Saying {
         }
     }
 
-    /// Returns how much room it takes in the queue. A message that is longer than the whole room
+    /// Returns how many bytes of the queue's capacity this item takes. A message larger than the capacity
     /// takes all of it.
     fn cost(&self) -> u32 {
         (SAYING_BYTES + self.bytes()).min(Line::LIMIT_BYTES) as u32
@@ -52,7 +51,7 @@ pub(crate) struct Over;
 /// The queue of what is to be written to a bare WebSocket. Senders wait until it has room.
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// How many more bytes may be queued. Closed once nothing more may be.
+    /// One permit for each byte of free capacity. Closed once the line has ended.
     room: Semaphore,
     queue: Mutex<Queue>,
 }
@@ -177,7 +176,7 @@ impl Word for Happening {
     }
 }
 
-/// The end of a bare WebSocket, as its handler learns of it.
+/// The reason why a bare WebSocket ended, as reported to its handler.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WebSocketEnd {

@@ -5,8 +5,8 @@
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
 //!
-//! One task does what is due at a certain time: the core's timeouts, and the ends of connections whose clients
-//! must connect again with a new credential.
+//! One task, the sweeper, runs all timers: the core's timeouts, and closing connections whose credentials
+//! have expired.
 
 mod due;
 mod failing;
@@ -56,7 +56,7 @@ pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
 pub(crate) use turns::WantedMark;
 
-/// How many events are buffered for followers. A follower that falls further behind misses some.
+/// How many node events are buffered. A receiver that lags further behind misses some.
 const MAX_FOLLOWED: usize = 4_096;
 
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
@@ -68,7 +68,7 @@ pub(crate) const EXPIRED: &str = "the credential has expired; connect again with
 /// The next step of an attachment.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    /// Write what was read. `now` is when something last happened, because reading the clock costs more.
+    /// Write the batch. `now` is the hub's cached time, which is cheaper than reading the clock.
     Write { now: Instant },
     /// Close the connection, and send this close to the client.
     End(Close),
@@ -80,13 +80,13 @@ pub(crate) struct Hub {
     id: NodeId,
     tasks: Tasks,
     counters: Counters,
-    /// Sends events to the followers of this node.
+    /// Broadcasts node events to the receivers from `follow`.
     followers: broadcast::Sender<NodeEvent>,
     state: Mutex<State>,
     lanes: due::AllLanes,
     timeout: Notify,
     news: Notify,
-    /// Notified when clients wait for an answer of their last nodes.
+    /// Notified when takeovers start waiting for the previous owners of their sessions.
     asked: Notify,
     /// Notified when the last client is gone, once the node turns clients away.
     emptied: Notify,
@@ -109,21 +109,21 @@ struct State {
     /// Callers that wait for the outcome of a post.
     posters: BTreeMap<PostKey, oneshot::Sender<Posted>>,
     questions: questions::Questions,
-    /// Notified when somebody comes or goes, for each audience in use.
+    /// For each audience in use, notified when a person joins or leaves.
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
-    /// What clients are shown of who is present, by topic.
+    /// The presence state that is sent to clients, by topic.
     boards: BTreeMap<TopicName, PresenceBoard>,
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
-    /// Calls that wait for the [handlers](Hub::set_handlers). `None` once these are there.
+    /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
     early: Option<Vec<(Session, Call)>>,
-    /// The attachments that end with the credentials of their clients.
+    /// The attachments whose credentials expire, ordered by expiry time.
     expiries: BTreeSet<(Instant, AttachmentKey)>,
     /// When the sweeper runs next.
     sweep_at: Option<Instant>,
-    /// Samples of how long things take.
+    /// Latency samples.
     samples: Samples,
-    /// When something last happened.
+    /// The cached time of the last change.
     now: Instant,
 }
 
@@ -141,7 +141,7 @@ struct Slot {
     since: Instant,
     /// When the client's credential expires.
     expires: Option<Instant>,
-    /// What the client is shown of who is present, if it has asked.
+    /// The client's presence updates, if it has requested them.
     view: Option<Box<PresenceView>>,
 }
 
@@ -240,12 +240,12 @@ impl Hub {
         self.change_slot(key, |slot| slot.writable = Some(connection));
     }
 
-    /// Looks at the core. This costs less than [`with`](Self::with), because no work follows from it.
+    /// Reads the core. This is cheaper than [`with`](Self::with), because no outputs are collected.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
         self.locked(|state| look(&state.core))
     }
 
-    /// Attaches a client that connected to `path` with `request` and proved to be `holder`: see
+    /// Attaches a client that connected to `path` with `request` and authenticated as `holder`: see
     /// [`Core::attach`].
     pub(crate) fn attach(
         &self,
@@ -349,7 +349,7 @@ impl Hub {
         })
     }
 
-    /// Waits until clients wait for an answer of their last nodes: see [`Core::asked`].
+    /// Waits until a takeover needs an answer from a session's previous owner: see [`Core::asked`].
     pub(crate) async fn asked(&self) {
         self.asked.notified().await;
     }
@@ -423,7 +423,7 @@ impl Hub {
         }
     }
 
-    /// Calls the handlers of `front` from now on, also for what has happened before. They run in `span`.
+    /// Sets the handlers, which run in `span`, and passes them the calls that were buffered so far.
     pub(crate) fn set_handlers(&self, front: Weak<dyn Front>, span: Span) {
         self.handlers.set(front, span);
         let early = self.locked(|state| state.early.take());
@@ -442,7 +442,7 @@ impl Hub {
         }
     }
 
-    /// Stores all that happens from now on with `scribe`. Only the first call has an effect.
+    /// Sets the thread that writes the store from now on. Only the first call has an effect.
     pub(crate) fn set_scribe(&self, scribe: Scribe) {
         if self.scribe.set(scribe).is_ok() {
             self.with(|core, _| core.handle_disk());
@@ -454,7 +454,7 @@ impl Hub {
         self.scribe.get()
     }
 
-    /// Stores what is not stored yet, and closes the store. Waits for `patience` at most.
+    /// Flushes and closes the store. Waits for `patience` at most.
     pub(crate) async fn close_store(&self, patience: Duration) {
         if let Some(scribe) = self.scribe.get() {
             self.with(|core, now| core.flush_progress(now));
@@ -462,7 +462,7 @@ impl Hub {
         }
     }
 
-    /// Ends an attachment at `end`, if it lasts until then. Its session continues when the client is back.
+    /// Schedules an attachment to expire at `end`. Its session continues when the client reconnects.
     pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
         self.change(|state, _| {
             if let Some(slot) = state.slots.get_mut(&key) {
@@ -472,7 +472,7 @@ impl Hub {
         });
     }
 
-    /// Does what is due until the node ends.
+    /// Runs the core's timeouts and expires attachments, until the node ends.
     pub(crate) async fn sweep(&self) {
         loop {
             let due = self.locked(|state| {
@@ -518,7 +518,7 @@ impl State {
         self.core.poll_timeout().into_iter().chain(expiry).min()
     }
 
-    /// Ends the attachments whose time has come. Returns the tasks to wake.
+    /// Ends the attachments whose credentials have expired. Returns the tasks to wake.
     fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
         let mut wakers = Vec::new();
         let kept = self.core.limits().session_kept;
@@ -541,7 +541,7 @@ struct OnDrop<'a, F: FnMut(&mut State)>(&'a Hub, F);
 
 impl<F: FnMut(&mut State)> Drop for OnDrop<'_, F> {
     fn drop(&mut self) {
-        // A panic has already made the node fail, and need not go further.
+        // A panic here has already failed the node, so it need not propagate.
         let _ = self.0.try_locked(&mut self.1);
     }
 }

@@ -1,5 +1,5 @@
-//! The queues through which handlers are called, one call at a time and in order. Also the causes
-//! that pushes give to what handlers do, and [`Front`], which finds the handler of a path.
+//! The queues through which handlers are called, one call at a time and in order. Also tracks which push
+//! causes a handler's effects, and defines [`Front`], which finds the handler of a path.
 //!
 //! A mailbox belongs to a session, not to a connection. Calls that come over a WebSocket, in a POST
 //! and from the sweeper go through the same queue. Only a bare WebSocket has a mailbox of its own.
@@ -45,7 +45,7 @@ const MAX_WAITING_BYTES: usize = 1 << 20;
 pub(crate) enum Call {
     Ready,
     Message(Message),
-    /// A push is open. The hub has the next one.
+    /// A push waits to be handled, and must be fetched from the hub.
     Push,
     Heartbeat,
     /// The client's connection is gone.
@@ -73,7 +73,7 @@ pub(crate) trait Word: Send + 'static {
     /// Returns whether no call comes after this one.
     fn is_last(&self) -> bool;
 
-    /// Merges this call into one that waits, if one call can stand for both. Returns whether it did.
+    /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
     fn join<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let _ = waiting;
         false
@@ -102,9 +102,9 @@ impl Word for Call {
         matches!(self, Self::Disconnect(_))
     }
 
-    /// Merges a gap into the waiting gap of the same topic, and a client's return or loss into a waiting
-    /// one, which reports how the client is when the handler is called. So few of these calls wait, however
-    /// slow the handler is.
+    /// Merges a gap into the queued gap of the same topic, and `Resumed` or `Detached` into a queued call of
+    /// the same kind, which reports the client's state at the time it runs. So few of these calls queue up,
+    /// however slow the handler is.
     fn join<'a>(&self, mut waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let gap = match self {
             Self::Gap(gap) => gap,
@@ -146,7 +146,7 @@ pub(crate) enum Fault<'a> {
     Error(&'a Close),
     /// It could not handle one message, for this reason.
     Message(&'a str),
-    /// It refused one message, for this reason, which is its client's business.
+    /// It refused one message for this reason, which concerns only the client.
     Refusal(&'a str),
     /// It panicked with this message.
     Panic(&'a str),
@@ -393,7 +393,7 @@ pub(crate) trait Front: Send + Sync {
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>>;
 
-    /// Returns whether the handler of `path` knows the events of Socket.IO.
+    /// Returns whether the handler of `path` handles Socket.IO events.
     #[cfg(feature = "socketio")]
     fn knows_events(&self, path: &str) -> bool;
 
@@ -439,7 +439,7 @@ pub(crate) trait Front: Send + Sync {
     fn bare(&self, path: &str, principal: Option<Principal>) -> Option<Bare>;
 }
 
-/// The way from the core to the handlers, for events that no client's connection brings.
+/// Routes the core's events to handlers, for events that do not come from a client's connection.
 #[derive(Debug, Default)]
 pub(crate) struct Handlers(OnceLock<(Weak<dyn Front>, Span)>);
 
@@ -572,7 +572,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_handler_does_for_a_push_is_numbered() {
+    async fn the_effects_of_a_push_are_numbered() {
         assert_eq!(next_cause(), None);
         let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
         let indices = because(session, key, async {

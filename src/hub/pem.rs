@@ -1,9 +1,9 @@
-//! Certificates and keys in PEM files, however people and systems have saved them. Also the stamps
-//! by which a node notices that files have changed.
+//! Reads certificates and keys from PEM files, tolerating variations in encoding and layout. Also detects
+//! file changes by size and modification time.
 //!
-//! A file is read as it is, without its byte order mark, which would hide the first certificate and
-//! no other. Only if nothing is found, the lines are repaired: an indented certificate, for
-//! example, may be indented on purpose.
+//! A file is first parsed unchanged, except that a byte order mark is stripped: it would hide just the first
+//! certificate. Lines are repaired only if that finds nothing, because a certificate may be indented on
+//! purpose, for example.
 
 use std::{
     fs, io,
@@ -47,7 +47,7 @@ fn read(path: &Path) -> Result<Vec<u8>, PemError> {
     fs::read(path).map_err(|error| PemError::Pem(pem::Error::Io(error)))
 }
 
-/// The reason why a file has no certificate or no key. Another file helps.
+/// The reason why a file yields no certificate or no key. Use another file.
 #[derive(Debug, Error)]
 pub(crate) enum PemError {
     /// The file cannot be read, or is damaged.
@@ -96,7 +96,7 @@ impl PemKind {
         }
     }
 
-    /// Returns the text of the error: what is wrong, and what helps.
+    /// Returns the text of the error: what is wrong, and how to fix it.
     fn sentence(self, contents: Contents) -> String {
         let convert = match (self, contents) {
             (Self::Certificate, Contents::Der) => "openssl x509 -inform der -in FILE",

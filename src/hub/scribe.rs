@@ -1,7 +1,7 @@
 //! The thread that writes to the store what happens on a node.
 //!
-//! It takes all that waits, stores it with one sync, reports it as stored, and starts again. The more callers
-//! wait for the disk, the more of them share a sync. No other thread ever waits for the disk.
+//! Group commit: the thread takes all queued records, stores them with one sync, reports them as stored, and
+//! repeats. The more callers wait, the more share a sync. No other thread ever blocks on the disk.
 //!
 //! If the disk fails, the node continues in memory. After a pause the thread begins new files with
 //! a checkpoint. Once that is stored, the store works again.
@@ -89,7 +89,7 @@ impl Scribe {
         self.status.state()
     }
 
-    /// Stores what waits, and releases the directory. Waits for `patience` at most.
+    /// Flushes queued records, and releases the directory. Waits for `patience` at most.
     pub(super) async fn close(&self, patience: Duration) {
         self.status.is_closing.store(true, Ordering::Release);
         self.wake();
@@ -188,7 +188,7 @@ fn write_all(
     }
 }
 
-/// Stores all that waits, and a part of a checkpoint. Returns whether there was anything to do.
+/// Stores all queued records, and a part of a checkpoint. Returns whether there was anything to do.
 fn write_batch(
     hub: &Hub,
     status: &StoreStatus,

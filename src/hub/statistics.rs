@@ -15,7 +15,7 @@ use crate::{
     proto::{CloseReason, Detachment},
 };
 
-/// One in this many wake-ups of connections is sampled for how long its first message took.
+/// The latency of the first message is sampled for one in this many connection wake-ups.
 pub(super) const SAMPLE_EVERY: u32 = 16;
 
 /// How often a published message is sampled for how long it takes to settle.
@@ -62,7 +62,7 @@ const DETACHMENTS: [Detachment; 8] = [
     Detachment::Other,
 ];
 
-/// The labels of what can end a session.
+/// The metric labels for the reasons why a session ends.
 const REASONS: [&str; 4] = ["abandoned", "application", "client", "other"];
 
 impl Counters {
@@ -93,7 +93,7 @@ impl Counters {
         }
     }
 
-    /// Counts a client that connects by its browser.
+    /// Counts a new connection under the browser that its `User-Agent` names.
     pub(crate) fn told(&self, user_agent: Option<&str>) {
         if self.is_on() {
             self.count(&self.browsers[Browser::of(user_agent) as usize]);
@@ -334,7 +334,7 @@ impl Browser {
 
     /// Returns the browser that sends this `User-Agent`.
     pub fn of(user_agent: Option<&str>) -> Self {
-        // Each browser also names those that came before it, so the newest is looked for first.
+        // A `User-Agent` also names older browsers, so the newest browser is matched first.
         let names = [
             ("Edg", Self::Edge),
             ("OPR/", Self::Opera),
@@ -366,7 +366,7 @@ impl Browser {
     }
 }
 
-/// How many buckets there are, except the one for all longer times.
+/// The number of buckets, not counting the overflow bucket.
 const BUCKETS: usize = BOUNDS_MICROS.len();
 
 /// The upper bound of each bucket, in microseconds.
@@ -416,7 +416,7 @@ impl Histogram {
     }
 }
 
-/// How long something took, and how often.
+/// A histogram of durations.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Times {
@@ -432,8 +432,8 @@ impl Times {
         self.upto.last().map_or(0, |&(_, count)| count)
     }
 
-    /// Returns the time that this part of all measurements (0.5 for the median) did not exceed, as the upper
-    /// bound of a bucket. `None` if that time is above all bounds, or nothing was measured.
+    /// Returns a quantile (`part` is 0.5 for the median), as the upper bound of its bucket. `None` if the
+    /// quantile is above all bounds, or nothing was measured.
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let wanted = (self.count() as f64 * part).ceil().max(1.0) as u64;
         self.upto.iter().find(|&&(_, upto)| upto >= wanted).and_then(|&(bound, _)| bound)
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_is_recognized_though_it_also_names_others() {
+    fn a_browser_is_recognized_though_its_user_agent_names_others() {
         let like = "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko)";
         let said = |rest: &str| Browser::of(Some(&format!("{like} {rest}")));
         assert_eq!(said("Chrome/126.0.0.0 Safari/537.36"), Browser::Chrome);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_counted_at_every_bound_that_it_does_not_exceed() {
+    fn histogram_buckets_are_cumulative() {
         let histogram = Histogram::default();
         for micros in [1, 100, 101, 4_000, 500_000_000] {
             histogram.record(Duration::from_micros(micros));

@@ -25,11 +25,11 @@ pub(crate) struct Tasks {
     token: CancellationToken,
     reload: Arc<Notify>,
     tracker: TaskTracker,
-    /// Runs the tasks that a thread outside of any runtime starts: one of the application, or that of the
-    /// store.
+    /// The runtime for tasks that are spawned from outside any runtime: by an application thread, or by the
+    /// store thread.
     runtime: Option<Handle>,
     failure: Arc<FirstFailure>,
-    /// The subscriber that the tasks log to. `None` is that of the thread that runs them.
+    /// The subscriber that the tasks log to. With `None`, they use their thread's default subscriber.
     log: Option<Dispatch>,
     /// The name under which spawned tasks are essential. `None` if they are not: see
     /// [`essential`](Self::essential).
@@ -186,7 +186,7 @@ impl Tasks {
 }
 
 impl Default for Tasks {
-    /// Creates an empty set, whose tasks run where this is called.
+    /// Creates an empty set, whose tasks run on the caller's runtime.
     fn default() -> Self {
         Self {
             token: CancellationToken::default(),
@@ -209,7 +209,7 @@ pub(crate) fn message_of(panic: &(dyn Any + Send)) -> String {
     text.unwrap_or("a panic without a message").to_owned()
 }
 
-/// Panics that tests cause in essential tasks.
+/// Fault injection: lets tests make essential tasks panic.
 #[cfg(feature = "sim")]
 mod sabotage {
     use std::{collections::BTreeSet, future::Future};

@@ -30,7 +30,7 @@ use crate::{
 pub(super) struct Due {
     wakers: Vec<Waker>,
     writables: Vec<Weak<dyn FanOutTarget>>,
-    /// Calls to the handlers of sessions, for events that no client's connection brings.
+    /// Calls to session handlers, for events that do not come from a client's connection.
     calls: Vec<(Session, Call)>,
     lanes: BTreeSet<(Lane, Option<NodeId>)>,
     verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
@@ -40,7 +40,7 @@ pub(super) struct Due {
     audiences: Vec<Arc<Notify>>,
     /// How long sampled messages took to settle.
     settled: Vec<Duration>,
-    /// Events for followers.
+    /// Node events to broadcast.
     events: Vec<NodeEvent>,
     is_sweep_earlier: bool,
     is_store_due: bool,
@@ -215,11 +215,11 @@ impl Hub {
 /// The most that a subscriber takes at once, which bounds what it holds outside the log.
 const BUDGET: Budget = Budget { messages: 64, bytes: 1 << 20 };
 
-/// The lanes of all peers that are sent to.
+/// The lane wake-up signals of all peers that this node sends to.
 #[derive(Debug, Default)]
 pub(super) struct AllLanes(Mutex<BTreeMap<NodeId, Weak<Lanes>>>);
 
-/// The lanes of one peer. The tasks that send to it keep them.
+/// One wake-up signal for each lane of a peer, kept alive by the tasks that send to that peer.
 #[derive(Debug, Default)]
 pub(crate) struct Lanes([Notify; Lane::ALL.len()]);
 

@@ -83,7 +83,7 @@ impl State {
         }
     }
 
-    /// Ends every attachment, and those that are still to come. Returns the tasks to wake.
+    /// Ends all current and future attachments. Returns the tasks to wake.
     pub(super) fn end_attachments(&mut self, close: &Close) -> Vec<Waker> {
         let mut wakers = Vec::new();
         self.closing = Some(close.clone());

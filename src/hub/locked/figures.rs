@@ -1,4 +1,4 @@
-//! The counters of a hub, samples of how long things take, and the events of the node.
+//! A hub's counters, latency samples and node events.
 
 use std::{
     collections::BTreeMap,
@@ -26,13 +26,13 @@ pub(super) struct Samples {
     wakes: u32,
     /// The messages that are watched until they settle, and when each was published.
     settling: BTreeMap<WatchKey, Instant>,
-    /// When the last of them was published.
+    /// When the last sampled message was published.
     last: Option<Instant>,
 }
 
 impl Samples {
-    /// Samples one in [`SAMPLE_EVERY`] batches that connections receive, for how long its first
-    /// message took. A client that was away when that message was published is not sampled.
+    /// Records the latency of the first message in one of every [`SAMPLE_EVERY`] batches. Skips a client that
+    /// was disconnected when that message was published.
     pub(super) fn look_at_delivery(
         &mut self,
         core: &Core,
@@ -109,7 +109,7 @@ impl Hub {
         events
     }
 
-    /// Sends events to the followers. The core stops collecting events once there are none.
+    /// Broadcasts node events. The core stops collecting events once there are no receivers.
     pub(super) fn tell(&self, events: Vec<NodeEvent>) {
         for event in events {
             if self.followers.send(event).is_err() {

@@ -1,5 +1,4 @@
-//! Follows who is present, for the application and for clients: changes are gathered for a moment and
-//! reported together.
+//! Tracks presence for the application and for clients. Changes are batched briefly and reported together.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +16,16 @@ use crate::{
     proto::{AttachmentKey, Audience, AudienceKey, Core, Person},
 };
 
-/// How many people may be present for all of them to be listed, by default.
+/// The default limit up to which present people are listed. Above it, they are only counted.
 pub(crate) const LISTED: usize = 100;
 
-/// How long changes are gathered while everybody is listed.
+/// How long changes are batched while everybody is listed.
 const GATHER_FOR: Duration = Duration::from_millis(200);
 
-/// How long changes are gathered while people are only counted.
+/// How long changes are batched while people are only counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
-/// An audience in use. It is up to date as long as this exists.
+/// A handle to an audience (the people present). The core updates the audience while the handle exists.
 #[derive(Debug)]
 pub(crate) struct Presence {
     hub: Arc<Hub>,
@@ -35,7 +34,7 @@ pub(crate) struct Presence {
 }
 
 impl Hub {
-    /// Returns who is in a topic, or in the whole cluster.
+    /// Returns a handle to the audience of a topic, or of the whole cluster.
     pub(crate) fn presence(self: &Arc<Self>, topic: Option<&TopicName>) -> Presence {
         self.use_audience(|core, now| core.enter_audience(topic, now))
     }
@@ -114,11 +113,11 @@ pub struct PresenceChange {
     pub count: usize,
     /// Who is present now, or `None` if they are too many to be listed.
     pub people: Option<Vec<Person>>,
-    /// Who has come since the last change with a list.
+    /// The people who joined since the last change that listed `people`.
     pub joined: Vec<Person>,
-    /// Who has gone since the last change with a list.
+    /// The people who left since the last change that listed `people`.
     pub left: Vec<Person>,
-    /// Who was there before, and has other attributes now.
+    /// The people who are still present and whose attributes have changed.
     pub updated: Vec<Person>,
 }
 
@@ -140,7 +139,7 @@ impl Following {
         Self { presence, limit, count: None, people: Vec::new(), looked_at: None }
     }
 
-    /// Waits for the next change. The first one is what is the case now. Returns `None` once the node has
+    /// Waits for the next change. The first call returns the current state. Returns `None` once the node has
     /// ended.
     ///
     /// # Cancel safety
@@ -180,7 +179,7 @@ fn lacking(some: &[Person], all: &[Person]) -> Vec<Person> {
     all.iter().filter(|person| !some.contains(&person.identity())).cloned().collect()
 }
 
-/// Returns those of `now` who had other attributes before.
+/// Returns the people in `now` whose attributes differ from those in `before`.
 fn changed(before: &[Person], now: &[Person]) -> Vec<Person> {
     let before: BTreeMap<_, _> =
         before.iter().map(|person| (person.identity(), &person.attributes)).collect();
@@ -254,26 +253,26 @@ impl Watching {
     }
 }
 
-/// What the clients of a topic are shown of who is present.
+/// The presence state that is sent to the clients of one topic.
 #[derive(Debug, Default)]
 pub(super) struct PresenceBoard {
     latest: Option<Arc<str>>,
     viewers: BTreeSet<AttachmentKey>,
 }
 
-/// What one client is shown.
+/// The presence updates for one client.
 #[derive(Debug, Default)]
 pub(super) struct PresenceView {
     topic: Option<TopicName>,
     /// The frame that the client is to receive next.
     pub(super) news: Option<Arc<str>>,
-    /// Closed once the client is gone, for a task that only this client needs.
+    /// Dropped when the client disconnects, which stops a task that serves only this client.
     gone: Option<oneshot::Sender<()>>,
 }
 
 impl Hub {
-    /// Shows a client who is present in a topic, from now on. Returns true for the first such client. The
-    /// caller must then start a task that calls [`tell_presence`](Self::tell_presence).
+    /// Subscribes a client to a topic's presence updates. Returns true for the first such client. The caller
+    /// must then start a task that calls [`tell_presence`](Self::tell_presence).
     pub(crate) fn show_presence(&self, key: AttachmentKey, topic: &TopicName) -> bool {
         let (is_first, waker) = self.locked(|state| {
             let Some(slot) = state.slots.get_mut(&key) else { return (false, None) };
@@ -289,7 +288,7 @@ impl Hub {
         is_first
     }
 
-    /// Shows one client a frame about who is present, in place of one that it has not taken yet.
+    /// Queues a presence frame for one client, replacing any frame that is still unsent.
     pub(crate) fn show_alone(&self, key: AttachmentKey, text: Arc<str>) {
         self.change_slot(key, |slot| slot.view.get_or_insert_default().news = Some(text));
     }
@@ -305,8 +304,8 @@ impl Hub {
         until
     }
 
-    /// Shows all clients of a topic who asked for it the latest frame, if there is a new one. Returns false
-    /// if there is no such client any more. The calling task must then end.
+    /// Queues the new presence frame, if there is one, for all subscribed clients of a topic. Returns false
+    /// if none is left. The calling task must then end.
     pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
         let wakers = self.locked(|State { boards, slots, .. }| {
             let board = boards.get_mut(topic)?;
@@ -335,7 +334,7 @@ impl Hub {
 }
 
 impl State {
-    /// Notes that a client is gone.
+    /// Unsubscribes a disconnected client from presence updates.
     pub(super) fn end_view(&mut self, key: AttachmentKey, slot: &Slot) {
         if let Some(topic) = slot.view.as_ref().and_then(|view| view.topic.as_ref())
             && let Some(board) = self.boards.get_mut(topic)

@@ -1,4 +1,4 @@
-//! Questions of the application to clients, until they are answered.
+//! Tracks the application's questions to clients until they are answered.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ type Caller = oneshot::Sender<Answered>;
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     asked: u64,
-    /// Who waits, by the session that was asked and the question's id. Each session here has a question.
+    /// The waiting callers, by session and question id. No inner map is empty.
     open: BTreeMap<SessionId, BTreeMap<String, Caller>>,
 }
 
@@ -43,7 +43,7 @@ impl Questions {
         caller
     }
 
-    /// Returns who waits for answers of a session that has ended, and what to tell them.
+    /// Removes the callers that wait for answers from an ended session, and returns each with its error.
     pub(super) fn end(
         &mut self,
         session: SessionId,
@@ -52,7 +52,7 @@ impl Questions {
         callers.map(|caller| (caller, Err(AnswerError::SessionOver)))
     }
 
-    /// Returns who waits for this answer, and what to tell them. Only the session that was asked can answer.
+    /// Removes and returns this answer's caller, with the result. Only the asked session can answer.
     pub(super) fn take(
         &mut self,
         (session, key, message): (SessionId, PushKey, Message),

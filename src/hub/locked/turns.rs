@@ -12,12 +12,12 @@ use crate::{
     proto::{AttachmentKey, Batch, Budget, Core, Mark, Position},
 };
 
-/// The mark that an attachment wants behind its next messages.
+/// An attachment's request for a mark (a point that its client confirms) after its next messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WantedMark<'a> {
-    /// The time from which on it wants one.
+    /// The earliest time at which to add the mark.
     pub(crate) from: Instant,
-    /// The topic of which it wants the position.
+    /// The topic whose position is returned with the mark.
     pub(crate) topic: Option<&'a TopicName>,
 }
 
@@ -25,8 +25,8 @@ impl Hub {
     /// Returns what an attachment does next, and puts what it is to write into `batch`. Unless
     /// there is [more](Batch::more), its task is woken once there is something to do.
     ///
-    /// It may put a mark behind the messages. If filters
-    /// withhold messages, there is none, and the caller may [ask](Self::mark) for it.
+    /// The batch may end with a mark. If filters withhold messages, it has no mark, and the caller may
+    /// [ask](Self::mark) for one.
     pub(crate) fn poll_turn(
         &self,
         key: AttachmentKey,
@@ -75,7 +75,7 @@ impl Hub {
             }
             core.read_into(key, budget, batch);
             batch.presence = slot.view.as_mut().and_then(|view| view.news.take());
-            // Also if there is more: the task may wait for the socket, and the attachment may end meanwhile.
+            // Register even if there is more: the attachment may end while its task awaits the socket.
             match &mut slot.waker {
                 Some(waker) => waker.clone_from(cx.waker()),
                 none => *none = Some(cx.waker().clone()),
@@ -91,7 +91,7 @@ impl Hub {
         })
     }
 
-    /// Returns a mark behind everything that an attachment was given, and its position in `topic`: see
+    /// Returns a mark after everything that an attachment has read, and its position in `topic`: see
     /// [`Core::mark`].
     pub(crate) fn mark(
         &self,

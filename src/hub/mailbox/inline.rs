@@ -17,8 +17,8 @@ use super::{Full, Letter, Mailbox, Word};
 impl<W: Word> Mailbox<W> {
     /// Does the same as [`try_post`](Self::try_post), but calls an idle handler before it returns.
     ///
-    /// Only for the task that reads from the client. A caller that holds a lock, or that is a handler itself,
-    /// could wait for itself.
+    /// Only the task that reads from the client may call this. A caller that holds a lock, or that is a
+    /// handler itself, could deadlock.
     pub(crate) fn try_call(self: &Arc<Self>, call: W) -> Result<(), Full<W>> {
         let mut queue = self.queue.lock();
         if queue.running {
@@ -35,7 +35,7 @@ impl<W: Word> Mailbox<W> {
         match first.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(mailbox) if mailbox.is_idle() => {}
             Poll::Ready(mailbox) => self.tasks.spawn(Span::current(), mailbox.run()),
-            // The task polls it again at once, so what it waits for gets the waker of the task.
+            // The spawned task polls the future again at once, which registers that task's waker.
             Poll::Pending => {
                 self.tasks.spawn(Span::current(), async move { first.await.run().await });
             }
@@ -43,7 +43,7 @@ impl<W: Word> Mailbox<W> {
         Ok(())
     }
 
-    /// Returns whether no call waits. Then the queue counts as not running.
+    /// Returns whether the queue is empty, and if so marks it as not running.
     fn is_idle(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.running = !queue.letters.is_empty();
@@ -64,8 +64,8 @@ mod tests {
         proto::{Close, CloseReason},
     };
 
-    /// A handler that records what happens, and whether that is in a task of its own: a test is none. It waits at
-    /// `wait`, and panics at `panic`.
+    /// A handler that records its calls, and whether each runs in a spawned task (a test's body is not one).
+    /// It waits on the message `wait`, and panics on `panic`.
     #[derive(Clone, Default)]
     struct Recorder {
         told: Arc<Mutex<Vec<(String, bool)>>>,

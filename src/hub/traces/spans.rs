@@ -1,8 +1,8 @@
 //! Spans of messages: one for each publish, and one for each delivery. On any node, a delivery belongs to the
 //! trace of its publish. Names and fields follow OpenTelemetry's [conventions for messaging].
 //!
-//! Most subscribers record no traces, and a span costs as much as the publish itself. So where a span turned out
-//! not to be part of a trace, there are none for a moment.
+//! Most subscribers record no traces, and a span costs as much as the publish itself. So a thread whose span
+//! turned out not to be part of a trace stops creating publish spans for a moment.
 //!
 //! [conventions for messaging]: https://opentelemetry.io/docs/specs/semconv/messaging/messaging-spans/
 
@@ -160,7 +160,7 @@ mod tests {
         let spans = Arc::<AtomicUsize>::default();
         let count = || registry().with(Count(Arc::clone(&spans)));
         assert_eq!(with_default(count(), traced), 0);
-        assert_eq!(spans.swap(0, Ordering::Relaxed), 1, "only the one that shows it");
+        assert_eq!(spans.swap(0, Ordering::Relaxed), 1, "only the probing span");
 
         LOOK_AGAIN.set(None); // A moment later.
         let provider = SdkTracerProvider::builder().build();
