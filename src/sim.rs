@@ -1,5 +1,5 @@
-//! A simulated cluster in one thread and in virtual time, to test handlers against what networks and
-//! machines do.
+//! A simulated cluster in one thread and in virtual time, to test handlers against network faults and
+//! crashes.
 //!
 //! The nodes run the real code, from the handlers down to the bytes that nodes send each other. Only
 //! sockets, gossip and clients are simulated. Virtual time skips ahead whenever there is nothing to do, so

@@ -131,7 +131,7 @@ impl Client {
         self.state.lock().is_connected
     }
 
-    /// Returns why the client must not come back, if a node has said so.
+    /// Returns the close with which a node told the client not to reconnect, if there was one.
     pub fn ended(&self) -> Option<Close> {
         self.state.lock().ended.clone()
     }

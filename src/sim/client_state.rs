@@ -119,10 +119,10 @@ impl ClientState {
     }
 }
 
-/// The application of a client, which answers a question or refuses it with a reason.
+/// A client's callback that answers a question, or refuses it with a reason.
 pub(super) type Answering = Box<dyn FnMut(Message) -> Result<Message, String> + Send>;
 
-/// The questions of a client and to it.
+/// The questions that a client asks, and those that it is asked.
 #[derive(Default)]
 pub(super) struct Questions {
     asked: u64,
@@ -149,7 +149,7 @@ impl Questions {
         self.unstored.push(Unstored { key, message, is_pushed: false });
     }
 
-    /// Handles a new connection. In a new session, nobody answers what the last one had stored.
+    /// Handles a new connection. In a new session, questions stored in the old one get no answer.
     pub(super) fn handle_attached(&mut self, is_new_session: bool) {
         self.unstored.iter_mut().for_each(|it| it.is_pushed = false);
         let is_lost =

@@ -32,9 +32,9 @@ const RETRY: Duration = Duration::from_millis(200);
 /// What the test wants a client to do.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Intent {
-    /// Be connected to the node at this place, or to the next one that runs.
+    /// Connect to the node with this index, or to the next running one.
     Connected(usize),
-    /// Be away, and perhaps come back.
+    /// Stay disconnected, and perhaps reconnect later.
     Away,
     /// End the session for good.
     Over,
@@ -128,7 +128,7 @@ pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, cli
     }
 }
 
-/// Runs one connection. Returns why the client must not come back, if that is so.
+/// Runs one connection. Returns the close if the client must not reconnect.
 async fn connect(
     dialer: &mut Dialer,
     machine: &Machine,
@@ -196,7 +196,7 @@ async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Cl
 fn push(feed: &Feed, state: &Mutex<ClientState>) {
     let fleeting = state.lock().next_fleeting.take();
     if let Some(message) = fleeting {
-        let _ = feed.mailbox().try_post(Call::Message(message)); // Or it is dropped.
+        let _ = feed.mailbox().try_post(Call::Message(message)); // Dropped if it is full.
     }
     loop {
         let Some((key, message)) = state.lock().to_push() else { return };

@@ -1,4 +1,4 @@
-//! One run of a simulated node.
+//! A simulated node, from its start until its crash.
 
 use std::{net::SocketAddr, pin::Pin, sync::Arc};
 
@@ -77,7 +77,7 @@ impl NodeSettings {
     }
 }
 
-/// One run of a simulated node.
+/// A simulated node, from its start until its crash.
 pub(super) struct Machine {
     pub(super) hub: Arc<Hub>,
     pub(super) routes: Arc<Routes>,

@@ -24,10 +24,10 @@ use crate::{
     proto::{Lane, dice::Dice, wire::Frame},
 };
 
-/// How often links and beliefs are updated.
+/// How often links and membership views are updated.
 const TICK: Duration = Duration::from_millis(50);
 
-/// How long a frame is under way, in milliseconds.
+/// The latency of a frame, in milliseconds.
 const LATENCY: Range<u64> = 1..21;
 
 /// How long it takes to make a link, in milliseconds.
@@ -43,15 +43,15 @@ const GOSSIPED: Range<u64> = 100..1_000;
 pub(super) struct Network {
     tasks: Tasks,
     state: Mutex<State>,
-    /// Notified whenever a link or a direction changes. It wakes its waiters in a fixed order, which a
-    /// `watch` does not.
+    /// Notified whenever a link or a cut changes. It wakes its waiters in a fixed order, which a `watch` does
+    /// not.
     changed: Notify,
 }
 
 struct State {
     dice: Dice,
     machines: Vec<Option<Arc<Machine>>>,
-    /// The directions, each from one place to another, in which nothing comes through.
+    /// The blocked directions, as (from, to) places. A place is a node's index, and survives restarts.
     cuts: BTreeSet<(usize, usize)>,
     links: BTreeMap<(usize, usize), Link>,
     /// What each node believes of each other node.
@@ -64,15 +64,15 @@ struct Link {
     /// The nodes that the link connects, while there is a link.
     between: Option<(NodeId, NodeId)>,
     generation: u64,
-    /// When the link changes to what the network allows now.
+    /// When the link goes up or down to match the current connectivity.
     due: Option<Instant>,
 }
 
-/// What one node believes of another.
+/// One node's view of whether another is alive.
 #[derive(Default)]
 struct View {
     is_live: bool,
-    /// When the node learns the truth.
+    /// When the view is updated to the actual state.
     due: Option<Instant>,
 }
 
@@ -89,7 +89,7 @@ impl Network {
         Self { tasks, state: Mutex::new(state), changed: Notify::new() }
     }
 
-    /// Updates links and beliefs, for ever.
+    /// Updates links and membership views in an endless loop.
     pub(super) async fn tend(self: Arc<Self>) {
         loop {
             let now = clock::now();
@@ -99,7 +99,7 @@ impl Network {
         }
     }
 
-    /// Returns how many places there are.
+    /// Returns the number of nodes, including crashed ones.
     pub(super) fn len(&self) -> usize {
         self.state.lock().machines.len()
     }
@@ -150,7 +150,7 @@ impl Network {
         state.links.values().all(|link| link.between.is_some())
     }
 
-    /// Returns a random time for a frame to be under way.
+    /// Returns a random latency for a frame.
     pub(super) fn latency(&self) -> Duration {
         self.state.lock().dice.millis(LATENCY)
     }
@@ -306,7 +306,7 @@ impl State {
 /// How much is taken from the core at once.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// How many frames of a lane may be under way. At the limit the sender waits, as for a flow control window.
+/// How many frames of a lane may be in flight. At the limit the sender waits, as with flow control.
 const UNDER_WAY: usize = 256;
 
 /// When a frame arrives, and its bytes.

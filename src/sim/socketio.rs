@@ -293,7 +293,7 @@ struct State {
     unsent: Vec<(Payload, Option<i64>)>,
     /// The events that are sent until they are acknowledged.
     retried: VecDeque<Payload>,
-    /// The id under which the first of them was sent on this connection, and when that attempt times out.
+    /// The acknowledgement id of the first `retried` event on this connection, and when it times out.
     attempt: Option<(i64, Instant)>,
     last_id: i64,
     /// The ids of the acknowledgements that the client waits for.
