@@ -19,9 +19,9 @@
 //! So a directory is never larger than two checkpoints, three journals, and the written part of a
 //! further checkpoint. A journal ends at 64 MiB, or at twice the size of the checkpoint before it.
 //!
-//! Each record has a checksum, which begins with that of the file's head. So only what was written
-//! to this file as a record is read as one. A journal is read up to the first record that is
-//! damaged or incomplete. The rest is ignored, and reported in the log and in [`Recovered`].
+//! Each record has a checksum, seeded with the checksum of the file's header. So only a record that was
+//! written to this very file is accepted. A journal is read up to the first record that is damaged or
+//! incomplete. The rest is ignored, and reported in the log and in [`Recovered`].
 //!
 //! # Why a log of our own
 //!
@@ -73,8 +73,8 @@ pub(crate) use reader::{Loaded, recover};
 pub struct Recovered {
     /// How many records could be used: operations, positions, and the parts of the checkpoint.
     pub records: u64,
-    /// How many records were intact, but continue something that is lost, so that they are useless.
-    /// Other nodes may still have what is lost.
+    /// How many records were intact but unusable, because they depend on lost records. Other nodes may still
+    /// have the lost ones.
     pub unfit: u64,
     /// Where files were cut. A node that was killed while it wrote leaves one cut, at the end,
     /// after all that was reported as stored. Any other cut is damage.
@@ -122,7 +122,7 @@ pub(crate) enum OpenError {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum StoreState {
-    /// All that happens is stored.
+    /// The store is writing all changes to the disk.
     Working,
     /// The disk has failed, or is full, or the process has too many files open. Everything that was reported
     /// as stored is on the disk, as far as that can be read. Nothing more is reported as stored. The node

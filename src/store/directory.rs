@@ -15,7 +15,7 @@ use super::{OpenError, head::VERSION};
 /// The file that identifies the directory as a store.
 const IDENTITY: &str = "exosphere.store";
 
-/// That file while it is written.
+/// The temporary name of the identity file while it is written.
 const NEW_IDENTITY: &str = "exosphere.store.new";
 
 /// The file that is locked.
@@ -24,14 +24,14 @@ const LOCK: &str = "lock";
 /// A directory that a file system has at its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The start of the identity, before the version.
+/// The prefix of the identity file, before the version.
 const TITLE: &str = "exosphere store ";
 
 /// How many file descriptors are reserved for when the process has no others left. A checkpoint needs two
 /// files, and the directory. Without the reserve, clients that connect would take the last descriptors.
 const RESERVED: usize = 4;
 
-/// The longest identity. A longer file is some other file.
+/// The maximum size of the identity file. A larger file does not belong to a store.
 const MAX_IDENTITY_BYTES: u64 = 1024;
 
 /// A directory of the file system, which only this process uses while this value exists.
@@ -95,7 +95,7 @@ impl Directory {
         Append::sync(&mut file)?;
         self.rename(NEW_IDENTITY, IDENTITY)?;
         Files::sync(self)?;
-        // The directory may be new, and its name must be on the disk, too.
+        // The directory may be new, so its entry in the parent must be synced, too.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
     }
@@ -204,7 +204,7 @@ pub(crate) trait Files: Send {
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Waits until the names are on the disk.
+    /// Syncs the directory, so that its entries are on the disk.
     fn sync(&self) -> io::Result<()>;
 }
 

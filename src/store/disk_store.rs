@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{id::NodeId, proto::wire::Encoded};
 
-/// How much is collected before it is written with one call.
+/// How many bytes are buffered before they are written with one call.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// How much of a checkpoint is written and synced before the journal has its turn again.
@@ -36,7 +36,7 @@ struct Checkpoint<A> {
     output: Output<A>,
 }
 
-/// A file, and what is to be written to it.
+/// A file and its write buffer.
 #[derive(Debug)]
 struct Output<A> {
     file: A,
@@ -64,7 +64,7 @@ impl<F: Files> DiskStore<F> {
         Ok(Self { files, node, next, journal, checkpoint, newest, is_restarting })
     }
 
-    /// Starts again after an error with new files, of which a checkpoint is the first.
+    /// Restarts after an error with new files, beginning with a checkpoint.
     pub(crate) fn restart(&mut self) -> io::Result<()> {
         (self.journal, self.checkpoint) = (None, None); // Their descriptors are free from now on.
         let last = self.next - 1;

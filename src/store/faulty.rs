@@ -1,4 +1,4 @@
-//! A directory in memory whose disk can be full, fail, lie, and lose its power.
+//! An in-memory directory that simulates a full disk, I/O errors, ignored syncs and power failures.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,9 @@ pub(crate) struct FaultyFiles(Arc<Mutex<Disk>>);
 #[derive(Debug, Default)]
 struct Disk {
     contents: Vec<Content>,
-    /// The names as processes see them.
+    /// The directory entries as processes see them.
     names: BTreeMap<String, usize>,
-    /// The names as they are on the disk, and what has changed since they were synced.
+    /// The directory entries on the disk, and the changes since the last sync.
     stored_names: BTreeMap<String, usize>,
     changes: Vec<Change>,
     /// After how many more calls a fault begins, and which.

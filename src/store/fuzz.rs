@@ -32,7 +32,7 @@ fn as_files(bytes: &[u8]) {
     assert!(all <= bytes.len() as u64);
 }
 
-/// Takes the lengths of frames from the bytes, so that the frames may be anything.
+/// Splits the input into frames, whose lengths also come from the input, so that any frame can occur.
 fn as_records(bytes: &[u8]) {
     let files = FaultyFiles::default();
     for kind in [head::FileKind::Checkpoint, head::FileKind::Journal] {
@@ -64,7 +64,7 @@ fn as_damage(bytes: &[u8]) {
     let stored: std::io::Result<()> = store();
     stored.expect("a store without a fault works");
     let mut journal = files.get("1.journal");
-    // Each three bytes change one byte of the journal. The bytes that remain cut its end.
+    // Each three input bytes corrupt one byte of the journal. Leftover bytes truncate the journal.
     for damage in bytes.chunks_exact(3) {
         let at = usize::from(u16::from_be_bytes([damage[0], damage[1]]));
         if let Some(byte) = journal.get_mut(at) {

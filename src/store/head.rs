@@ -1,4 +1,4 @@
-//! The heads and the names of a store's files.
+//! The headers and the names of a store's files.
 
 use crate::id::NodeId;
 
@@ -9,7 +9,7 @@ pub(crate) enum FileKind {
     Checkpoint,
 }
 
-/// The head of a file.
+/// The header of a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Head {
     pub(crate) kind: FileKind,
@@ -20,12 +20,12 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The length of a head.
+    /// The length of a header.
     pub(crate) const BYTES: usize = 32;
 
     const MAGIC: [u8; 8] = *b"EXOSTORE";
 
-    /// Returns the head as it is written.
+    /// Encodes the header.
     pub(crate) fn encode(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&Self::MAGIC);
@@ -41,12 +41,12 @@ impl Head {
         bytes
     }
 
-    /// Returns the checksum at its end, with which the checksums of the records begin.
+    /// Returns the header's trailing checksum, which seeds the checksums of the records.
     pub(crate) fn seed(self) -> u32 {
         crc32c::crc32c(&self.encode()[..28])
     }
 
-    /// Reads a head. Returns `None` if it is damaged, or of another version.
+    /// Decodes a header. Returns `None` if it is damaged, or of another version.
     pub(crate) fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let number =
             |at: usize| bytes[at..at + 8].iter().fold(0, |sum, &b| sum << 8 | u64::from(b));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_known_by_their_names() {
+    fn a_file_name_is_parsed_into_kind_and_number() {
         for kind in [FileKind::Journal, FileKind::Checkpoint] {
             assert_eq!(file_named(&name_of(kind, 17)), Some((kind, 17)));
         }

@@ -20,16 +20,16 @@ const BUFFER_BYTES: usize = 256 << 10;
 struct FileReader<'a> {
     name: String,
     input: BufReader<Box<dyn Read + 'a>>,
-    /// The seed of the records' checksums. `None` if the head is damaged, or is that of another file.
+    /// The seed of the records' checksums. `None` if the header is damaged, or belongs to another file.
     seed: Option<u32>,
-    /// How many bytes of intact records were read, including the head.
+    /// How many bytes of intact records were read, including the header.
     whole: u64,
     /// How many bytes were read in all.
     read: u64,
 }
 
 impl<'a> FileReader<'a> {
-    /// Opens a file, and reads its head.
+    /// Opens a file, and reads its header.
     fn open(files: &'a impl Files, kind: FileKind, number: u64) -> io::Result<Self> {
         let name = name_of(kind, number);
         let input = BufReader::with_capacity(BUFFER_BYTES, files.read(&name)?);
@@ -52,7 +52,7 @@ impl<'a> FileReader<'a> {
         if length > MAX_FRAME_BYTES {
             return Ok(None);
         }
-        // Memory is reserved for what is there, whatever the length claims.
+        // The length may be corrupt, so the buffer grows only with the bytes that are actually read.
         let mut frame = Vec::with_capacity(prefix.len() + length.min(BUFFER_BYTES));
         frame.extend(prefix);
         let read = self.input.by_ref().take(length as u64).read_to_end(&mut frame)?;
@@ -83,7 +83,7 @@ impl<'a> FileReader<'a> {
     }
 }
 
-/// Something that was stored, as it is loaded again.
+/// An item that recovery reads from the store.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
 pub(crate) enum Loaded {
@@ -93,7 +93,7 @@ pub(crate) enum Loaded {
     Record(Frame),
 }
 
-/// Passes all that is stored to `load`, one after another. `load` returns whether it could use it.
+/// Passes each stored item to `load`, in order. `load` returns whether it could use the item.
 ///
 /// # Errors
 ///

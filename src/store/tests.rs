@@ -103,7 +103,7 @@ fn begun(files: &FaultyFiles) -> DiskStore<FaultyFiles> {
     store
 }
 
-/// Returns where the head and each record of a journal end.
+/// Returns the end offsets of a journal's header and of each record.
 fn ends(journal: &[u8]) -> Vec<usize> {
     let mut ends = vec![super::head::Head::BYTES];
     while *ends.last().unwrap() < journal.len() {
@@ -315,7 +315,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
 }
 
 #[test]
-fn a_disk_that_lies_loses_the_end_and_nothing_in_between() {
+fn a_disk_that_ignores_syncs_loses_only_the_latest_records() {
     for seed in 0..1_000 {
         let files = FaultyFiles::default();
         let mut dice = Dice(seed);
@@ -334,7 +334,7 @@ fn an_empty_directory_recovers_nothing() {
     assert_eq!(recovered(&FaultyFiles::default()), (0, Recovered::default()));
 }
 
-/// Goal: the file in the notes is, byte for byte, what a store writes.
+/// Goal: the example file in `proto-notes.md` is, byte for byte, what a store writes.
 #[test]
 fn a_file_is_as_the_notes_describe_it() {
     let notes = include_str!("../../proto-notes.md");
