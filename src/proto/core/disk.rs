@@ -15,16 +15,16 @@ use crate::{
     },
 };
 
-/// The most origins that a node remembers when it starts on a directory. Beyond that, it forgets at once the
-/// origins of which nothing is left, which otherwise takes `dead_kept`. A node that crashes again and again
-/// within a short time would otherwise know more origins than a position may name.
+/// The most origins that a node keeps when it loads a store. Beyond that, it forgets origins without
+/// remaining data at once, instead of after `dead_kept`. A node in a crash loop would otherwise know more
+/// origins than a position can hold.
 const MAX_LOADED_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 
 impl Core {
     /// Loads a stored checkpoint from all of its parts, in their order. Must be called before anything else.
     pub fn load_checkpoint(&mut self, parts: Vec<SnapshotPart>, now: Instant) {
         let Some(SnapshotPart::End { view }) = parts.last().cloned() else {
-            return; // The store has only complete ones.
+            return; // The store returns only complete checkpoints.
         };
         self.replica.restore(&view, parts, now);
     }
@@ -83,7 +83,7 @@ impl Core {
         })
     }
 
-    /// Handles that the records of some work are on the disk, and everything before them.
+    /// Notes that the records of a `Work` batch, and all earlier ones, are on the disk.
     pub fn handle_stored(&mut self, up_to: Recorded, now: Instant) {
         if let Some(recorder) = &mut self.recorder {
             recorder.handle_stored(up_to);
@@ -91,7 +91,7 @@ impl Core {
         }
     }
 
-    /// Handles that the checkpoint of some work is on the disk, and has this many bytes.
+    /// Notes that the checkpoint of a `Work` batch is on the disk, and has this many bytes.
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
         if let Some(recorder) = &mut self.recorder {
             recorder.handle_checkpointed(bytes);
@@ -149,7 +149,7 @@ impl Core {
         self.recorder.as_ref().is_none_or(Recorder::is_idle)
     }
 
-    /// Returns how many records there have been for the disk.
+    /// Returns how many records have been queued for the disk so far.
     pub(super) fn recorded(&self) -> u64 {
         self.recorder.as_ref().map_or(0, Recorder::count)
     }
@@ -181,7 +181,7 @@ impl Core {
         }
     }
 
-    /// Queues for the disk how far the sessions of all nodes have read, if it is time.
+    /// Queues the read positions of all nodes' sessions for the disk, if that is due.
     pub(super) fn record_progress(&mut self, is_last: bool, now: Instant) {
         let Some(recorder) = &mut self.recorder else {
             return;
@@ -212,8 +212,8 @@ impl Core {
             let position = named.map_or(&report.common, |(_, position)| position);
             self.replica.acknowledge(session, key, position);
         }
-        // Loading does not drop the messages that the earlier node had dropped in its time. So drop those
-        // that all sessions have, before a limit drops those that some session may still lack.
+        // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
+        // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
             let settled = self.replica.settled(key);
             let all = self.replica.applied().clone();

@@ -1,4 +1,4 @@
-//! Operations that may rely on something that was lost.
+//! Operations in doubt: their effect is suspended, because they may depend on a lost operation.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -8,11 +8,11 @@ use crate::{
     proto::{Op, Position},
 };
 
-/// The most operations of one node that are in doubt. At the limit a further one counts at once.
+/// The most operations of one node that can be in doubt. Further ones take effect at once.
 const MAX_DOUBTED: usize = 4_096;
 
-/// The operations of one node that are in doubt. They say that a handler has returned, but rely on an
-/// operation that was given up.
+/// The operations of one node that are in doubt. They record that a handler has returned, but depend on an
+/// operation that this node gave up waiting for.
 ///
 /// If a node dies before a handler has returned, the next owner's handler receives the push again. It does
 /// not publish again what the dead node had published. Instead, its node records that it
@@ -27,9 +27,9 @@ const MAX_DOUBTED: usize = 4_096;
 /// rely on an operation that it never had.
 #[derive(Debug, Default)]
 struct Doubt {
-    /// The operations that it follows and that were given up.
+    /// The operations that the doubted node depends on and that this node gave up waiting for.
     missing: Position,
-    /// Its operations since then that say that a handler has returned.
+    /// The doubted node's `Handled` operations since then.
     handled: Vec<(MessageId, Op)>,
 }
 

@@ -7,8 +7,8 @@
 //!      +-------------------------------------------------------------+
 //! ```
 //!
-//! A record says which node reads, and up to where the application has handled everything. The others keep what
-//! lies behind that. If the reader dies, one of them continues there.
+//! A replicated record names the reading node, and the position up to which the application has handled
+//! everything. The other nodes keep the later messages. If the reader dies, one of them continues there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,20 +25,20 @@ use crate::{
     proto::{Position, Selection, StartAt, SubscriptionKey, records::SUBSCRIPTION},
 };
 
-/// How long each node waits for the one before it to take over, and for how many it waits at most.
+/// The delay per rank before a node takes over reading, and the rank at which the delay stops growing.
 const WAIT_PER_RANK: Duration = Duration::from_millis(100);
 const MAX_RANK: u32 = 5;
 
-/// How long a node waits to hear of everything that its peers know, before it reads for the first time.
+/// How long a node waits to catch up with its peers before it reads for the first time.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often the reader tells other nodes how far it is.
+/// How often the reader reports its position to other nodes.
 const TELL_EVERY: Duration = Duration::from_millis(250);
 
-/// How often it does so although it has read nothing, so that the record does not expire.
+/// How often an idle reader reports its position, so that the record does not expire.
 const RENEW_EVERY: Duration = Duration::from_secs(86_400);
 
-/// The value of a record.
+/// The value of an exclusive subscription's replicated record.
 #[derive(Debug, Deserialize, Serialize)]
 struct ReaderRecord {
     /// Everything before this was handled.
@@ -57,7 +57,7 @@ impl ReaderRecord {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ExclusiveReader<'a> {
-    /// The text by which a list continues behind this subscription.
+    /// The pagination cursor for continuing a list after this subscription.
     pub key: &'a str,
     /// The topic or the pattern.
     pub topics: &'a str,
@@ -73,7 +73,7 @@ pub struct ExclusiveReader<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Exclusives {
     all: BTreeMap<SubscriptionKey, Exclusive>,
-    /// The same by the names of their records. Of two with one name, the older one reads.
+    /// The subscriptions by record name. If two have the same name, the older one reads.
     named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
     /// The subscriptions that ended while they were reading, each with its last position.
     ended: Vec<(Arc<str>, Position)>,
@@ -83,7 +83,7 @@ pub(super) struct Exclusives {
 struct Exclusive {
     /// The name of the record.
     name: Arc<str>,
-    /// Since when no node reads.
+    /// The time since which no node has been reading.
     free_since: Option<Instant>,
 }
 
@@ -115,7 +115,7 @@ impl Core {
         (key, position)
     }
 
-    /// Returns the cluster's exclusive subscriptions behind the one with the key `after`.
+    /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
     pub fn exclusive_readers_after(
         &self,
         after: &str,
@@ -147,7 +147,7 @@ impl Core {
         }
     }
 
-    /// Decides which of this node's exclusive subscriptions read, and tells other nodes how far they are.
+    /// Decides which of this node's exclusive subscriptions read, and reports their positions to peers.
     pub(super) fn look_at_exclusives(&mut self, now: Instant) {
         self.hand_over_ended(now);
         for name in self.exclusives.named.keys().cloned().collect::<Vec<_>>() {
@@ -155,7 +155,7 @@ impl Core {
         }
     }
 
-    /// Does the same for the subscriptions with one record.
+    /// Like `look_at_exclusives`, for the subscriptions that share the record `name`.
     pub(super) fn look_at_exclusive(&mut self, name: &Arc<str>, now: Instant) {
         if self.restoring.is_some() {
             return;
@@ -166,7 +166,7 @@ impl Core {
         }
     }
 
-    /// Tells other nodes how far the subscriptions were that have ended.
+    /// Reports the final positions of ended subscriptions to other nodes.
     fn hand_over_ended(&mut self, now: Instant) {
         if self.restoring.is_none() {
             for (name, handled) in std::mem::take(&mut self.exclusives.ended) {
@@ -240,7 +240,7 @@ impl Core {
         }
     }
 
-    /// Lets a subscription read from a position on, or from where it would have begun. Returns that position.
+    /// Starts a subscription reading at `from`, or else at its own start position. Returns that position.
     fn resume_reading(&mut self, key: SubscriptionKey, from: Option<Position>) -> Position {
         let from = from.map(|mut from| {
             self.replica.strip(&mut from);
@@ -251,7 +251,7 @@ impl Core {
         self.subscriptions.resume(key, from, topics, applied)
     }
 
-    /// Tells other nodes how far this one is, and whether it goes on.
+    /// Updates the replicated record with the handled position, and whether this node keeps reading.
     fn set_handled(&mut self, name: &Arc<str>, handled: Position, is_taken: bool, now: Instant) {
         self.update_record(name, Some(ReaderRecord { handled, is_taken }.encode()), now);
     }

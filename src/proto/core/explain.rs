@@ -127,7 +127,7 @@ impl Core {
             Some(Membership { until: Some(until), .. }) if !until.covers(query.message) => {
                 InTopic::Left
             }
-            // It joined before all remembered events, and so before the message.
+            // The session joined before all remembered events, and so before the message.
             Some(_) if is_complete => InTopic::In,
             Some(member) if !member.acknowledged.covers(query.message) => InTopic::In,
             Some(_) => InTopic::Unknown,
@@ -135,7 +135,7 @@ impl Core {
         }
     }
 
-    /// Answers the same from the remembered joins and leaves.
+    /// Like `in_topic`, using the remembered joins and leaves.
     fn in_topic_by_events(&self, query: Query<'_>, is_complete: bool) -> InTopic {
         let mut in_topic = InTopic::Unknown;
         let mut is_in = None;
@@ -170,7 +170,7 @@ impl Core {
         in_topic
     }
 
-    /// Answers the same for a session that is not in the topic and has no remembered join or leave there.
+    /// Like `in_topic`, for a session that is not in the topic and has no remembered join or leave there.
     fn in_topic_by_departure(
         &self,
         query: Query<'_>,
@@ -337,8 +337,8 @@ pub enum Fate {
         /// How it ended.
         ending: Ending,
     },
-    /// This node knows that part of the origin's journal, but not what became of the message. It ended before
-    /// the last 65,536 that did, or before this node started. Or there was no message with this id.
+    /// This node has that part of the origin's journal, but no outcome for the message. The message is not
+    /// among the last 65,536 that ended, or it ended before this node started, or it never existed.
     Forgotten,
 }
 

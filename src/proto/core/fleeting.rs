@@ -1,4 +1,4 @@
-//! Fleeting messages: who gets them now, and where.
+//! Routes fleeting messages, which are never stored, to connected clients and to their nodes.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ impl Core {
         }
     }
 
-    /// Returns the nodes whose clients may read a topic. These are all if it has more than `at_most` sessions.
+    /// Returns the nodes whose clients may read a topic, or all nodes if it has over `at_most` sessions.
     pub(super) fn readers_of(&self, topic: &TopicName, at_most: usize) -> BTreeSet<NodeId> {
         let owner = |session| self.replica.owner(session);
         if let Some(session) = topic.private_session() {

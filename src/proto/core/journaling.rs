@@ -1,8 +1,8 @@
-//! Appends operations to journals, and decides when peers are sent those of this node.
+//! Appends operations to journals, and decides when to send this node's operations to peers.
 //!
-//! Most of what a message costs a peer is waking up. So while messages follow each other quickly, only two kinds
-//! of peers get each at once: those whose clients read it, and those that make it durable. The others get what
-//! was gathered within [`GATHER_FOR`].
+//! A peer's main cost for a message is the wake-up. So during a burst, only two kinds of peers get each
+//! message at once: those whose clients read it, and those that make it durable. The others get one batch
+//! every [`GATHER_FOR`].
 
 use std::time::{Duration, Instant};
 
@@ -12,22 +12,22 @@ use crate::{
     proto::{Op, Tail, wire::Encoded},
 };
 
-/// How long messages are gathered for peers on which nobody waits for them.
+/// How long messages are batched for peers that do not need them at once.
 const GATHER_FOR: Duration = Duration::from_millis(2);
 
-/// How many sessions of a topic are looked at to find the nodes that read it. If there are more, all nodes count.
+/// The most sessions that are scanned to find the nodes that read a topic. With more, all nodes count.
 const MAX_LOOKED_AT: usize = 16;
 
-/// The gathering of operations for peers that can wait.
+/// The state of batching operations for peers that do not need them at once.
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
-    /// Until when operations are gathered.
+    /// When the current batching window ends.
     until: Option<Instant>,
     has_any: bool,
 }
 
 impl Gathering {
-    /// Returns when the gathered operations must be sent.
+    /// Returns when the batched operations must be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         self.until.filter(|_| self.has_any)
     }
@@ -73,13 +73,13 @@ impl Core {
         }
     }
 
-    /// Lets all peers be sent what they lack, and starts to gather again.
+    /// Schedules sending the batched operations to all peers, and starts a new batching window.
     pub(super) fn send_gathered(&mut self, now: Instant) {
         self.gathering = Gathering { until: Some(now + GATHER_FOR), has_any: false };
         self.lanes_due.insert((Lane::Journal, None));
     }
 
-    /// Lets a new operation of this node be sent to the peers that need it at once.
+    /// Schedules sending a new operation of this node to the peers that need it at once.
     fn announce(&mut self, op: &Op, now: Instant) {
         let linked = self.peers.values().filter(|peer| peer.linked).count();
         let copies = self.limits.durability.peers().max(1);
@@ -95,7 +95,7 @@ impl Core {
             _ => return self.send_gathered(now),
         };
         urgent.retain(|&node| self.is_linked(node));
-        // Each node has other successors, so that no node keeps the copies of all.
+        // Copies go to this node's successors in id order, so that no single node gets everyone's copies.
         for (&node, peer) in self.peers.range(self.id..).chain(self.peers.range(..self.id)) {
             if peer.linked && urgent.len() < copies {
                 urgent.insert(node);

@@ -17,11 +17,11 @@ use crate::{
     },
 };
 
-/// The memory that an incoming snapshot may take for each session that is allowed, in bytes. It is enough for
-/// a session in a dozen topics. No number is exact, as clients push, and nodes come and go.
+/// The memory allowance of an incoming snapshot for each allowed session, in bytes. It is enough for a
+/// session in a dozen topics. It is an estimate, because clients push, and nodes come and go.
 const SNAPSHOT_BYTES_PER_SESSION: usize = 4 << 10;
 
-/// The memory that an incoming snapshot may take at least, in bytes.
+/// The lower bound of the memory limit for an incoming snapshot, in bytes.
 const MIN_SNAPSHOT_BYTES: usize = 1 << 30;
 
 /// The most bytes of operations that are held back while a snapshot is restored.
@@ -108,7 +108,7 @@ impl Limits {
         self.share(10)
     }
 
-    /// Returns how much memory the operations may take that come while a snapshot is restored, in bytes.
+    /// Returns the memory limit for operations that are held back during a snapshot restore, in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         self.share(5).min(MAX_HELD_BYTES)
     }
@@ -140,7 +140,7 @@ pub enum Refused {
         /// The length of the message, in bytes.
         bytes: usize,
     },
-    /// The message names too many recipients. A topic of their own helps.
+    /// The message names too many recipients. Publish to a dedicated topic instead.
     #[error("the message names {named} sessions, more than the limit of {}", Recipients::MAX_NAMED)]
     TooManyRecipients {
         /// The number of named recipients.
@@ -152,7 +152,7 @@ pub enum Refused {
     /// The node is shutting down. Another node may accept the operation.
     #[error("the node is shutting down")]
     Leaving,
-    /// The limit of topics is reached, and this topic would be new. Waiting helps.
+    /// The topic limit is reached, and this topic would be new. Try again later.
     #[error("the topic limit is reached, so no new topic can be opened")]
     NoRoom,
     /// This node does not keep the message: all recipients have it, it is gone, or it was never in that
@@ -161,23 +161,23 @@ pub enum Refused {
         "message not found on this node: already delivered to all, expired, of another topic, or not replicated here yet"
     )]
     NoMessage,
-    /// The topic is closed. Waiting until it is opened again helps.
+    /// The topic is closed. Try again after it is reopened.
     #[error("the topic is closed")]
     TopicClosed,
-    /// The limit of closed topics is reached. Opening one helps.
+    /// The limit of closed topics is reached. Reopen one first.
     #[error("{} topics are closed already", Closures::MAX)]
     TooManyClosed,
-    /// Too many messages wait to be published later. Waiting or cancelling some helps.
+    /// Too many messages are scheduled. Try again later, or cancel some.
     #[error("too many messages wait to be published later")]
     TooManyWaiting,
-    /// The session is in as many topics as it may join. Leaving one helps.
+    /// The session is in as many topics as it may join. Leave one first.
     #[error("the session is in {} topics already", SessionState::MAX_TOPICS)]
     TooManyTopics,
 }
 
-/// Checks whether the node accepts what a client or the application starts. It refuses if there is no room,
-/// or no time left to hand the work over. It always accepts what other nodes have started, as all nodes must
-/// know the same.
+/// Admission checks for work that a client or the application starts. The node refuses work at a limit, or if
+/// no time is left to hand the work over. It always accepts operations of other nodes, because all replicas
+/// must converge.
 impl Core {
     /// Applies new limits, except those of journals, which stay. Messages beyond the limits are dropped at
     /// once. Sessions that exist are kept, even if they are too many.
@@ -194,7 +194,7 @@ impl Core {
     /// Peers have everything that it accepted before once it [is handed over](Self::has_handed_over).
     pub fn begin_leaving(&mut self) {
         self.leaving = true;
-        // The next sweep lets other nodes continue what this one does.
+        // Sweep at once, so that other nodes can take over this node's duties.
         self.next_sweep = self.flight.now().or(self.next_sweep);
     }
 
@@ -258,7 +258,7 @@ mod tests {
     };
 
     #[test]
-    fn the_parts_of_a_memory_budget_fit_into_it_and_a_full_snapshot_into_its_part() {
+    fn derived_limits_fit_the_memory_budget_and_allow_a_full_snapshot() {
         for budget in [64 << 20, 1 << 30, 16 << 30] {
             let limits = Limits::default().within(Some(budget));
             let journals = limits.tails_bytes() + limits.held_bytes();

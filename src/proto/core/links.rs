@@ -19,13 +19,14 @@ use crate::{
     },
 };
 
-/// The most requests and answers that wait for one peer. Each session that moves has an answer, and after a partition
-/// all move at once. At the limit a new one is dropped: a request is made again, and a takeover times out.
+/// The most control frames (requests and answers) queued for one peer. Each session that moves needs an
+/// answer, and after a partition all move at once. At the limit a new frame is dropped: a request is retried,
+/// and a takeover times out.
 const MAX_CONTROL: usize = 65_536;
 
-/// How long after an operation, for each further node of the cluster, the nodes that it does not come from
-/// learn at the latest that this node has stored it. So the time that a cluster spends on that does not grow
-/// with the square of its size.
+/// The longest delay before this node confirms a stored operation to peers other than its origin. It is
+/// multiplied by the number of those peers, so that the cost of confirmations does not grow quadratically
+/// with the cluster's size.
 const HAVE_WITHIN_EACH: Duration = Duration::from_millis(25);
 
 /// How long to wait for requested operations before they are requested again.
@@ -36,10 +37,10 @@ const PULL_AGAIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_AGAIN: Duration = Duration::from_secs(10);
 const MAX_DOUBLED: u32 = 4;
 
-/// The least that a peer restores of a snapshot in a second, in bytes.
+/// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
 const TAKEN_OVER_PER_SECOND: u64 = 16 << 20;
 
-/// How long a donor may take: this long, the second time for each session, and the time for the messages' bytes.
+/// The donor's timeout: this base, plus `DONOR_PATIENCE_EACH` per session, plus time for the messages' bytes.
 const DONOR_PATIENCE: Duration = Duration::from_secs(2);
 const DONOR_PATIENCE_EACH: Duration = Duration::from_micros(50);
 
@@ -72,7 +73,7 @@ impl Core {
         }
     }
 
-    /// Handles that membership believes `node` to be alive.
+    /// Notes that membership reports `node` as alive.
     pub fn handle_live(&mut self, node: NodeId, now: Instant) {
         self.news = true;
         if node != self.id {
@@ -90,7 +91,7 @@ impl Core {
         }
     }
 
-    /// Handles that membership believes `node` to be dead, or to have left.
+    /// Notes that membership reports `node` as dead, or as having left.
     pub fn handle_dead(&mut self, node: NodeId, now: Instant) {
         self.lose(node, true, now);
     }
@@ -102,7 +103,7 @@ impl Core {
             self.dead.insert(node, now);
             self.tell_for(node, now);
             self.adopt_orphans(now);
-            // Clients may wait for what only one of the others has of it, so these compare it at once.
+            // Compare positions now: clients may wait for its operations, which only one survivor may have.
             self.peers.values_mut().filter(|peer| peer.linked).for_each(|it| it.have_due = true);
             self.lanes_due.insert((Lane::Progress, None));
             self.pull_missing(now);
@@ -149,7 +150,7 @@ impl Core {
         self.peers.get(&peer).is_some_and(|peer| peer.linked)
     }
 
-    /// Returns everything that the linked peers are known to have, as far as they can be reached.
+    /// Returns the merged positions of all peers that are linked and reachable.
     pub fn heard_of(&self) -> Position {
         let mut heard_of = Position::new();
         for peer in self.peers.values().filter(|peer| peer.linked && !peer.unreachable) {
@@ -172,8 +173,8 @@ impl Core {
         self.live.iter().all(|node| self.peers.get(node).is_some_and(has_all))
     }
 
-    /// Returns whether every linked peer has stored all of this node's journal, and what this node had of others at
-    /// `view`. While messages keep coming, no peer ever reports all that this node has.
+    /// Returns whether every linked peer has stored this node's whole journal, and the other journals up to
+    /// `view`. A fixed `view` is needed because peers never fully catch up under steady traffic.
     pub fn has_handed_over(&self, view: &Position) -> bool {
         let own = self.replica.applied().get(self.id);
         let mut view = view.clone();
@@ -182,7 +183,7 @@ impl Core {
         self.peers.values().all(|peer| !peer.linked || has_all(peer))
     }
 
-    /// Returns when [`Lane::Progress`] has its next frames for `peer`, if some are waiting for their time.
+    /// Returns when the next delayed frames of [`Lane::Progress`] are due for `peer`, if there are any.
     pub fn poll_reports(&self, peer: NodeId) -> Option<Instant> {
         let state = self.peers.get(&peer).filter(|peer| peer.linked)?;
         let are_due = self.restoring.is_none() && state.awaits_reports();
@@ -280,9 +281,9 @@ impl Core {
         is_next
     }
 
-    /// Handles that this node has stored more than before. If `origin` is given, all of it comes from that
-    /// node, which is notified at once, as its clients may wait for it. The others are notified soon, of
-    /// everything that is stored by then. Otherwise every node would confirm each operation to every node.
+    /// Schedules confirmations after this node has stored more operations. If `origin` is given, they all
+    /// come from that node, which is notified at once, as its clients may be waiting. Other peers get one
+    /// cumulative confirmation soon. Otherwise every node would confirm each operation to every node.
     pub(super) fn handle_progress_made(&mut self, origin: Option<NodeId>, now: Instant) {
         let linked = self.peers.values().filter(|peer| peer.linked).count();
         let others = u32::try_from(linked.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -310,12 +311,12 @@ impl Core {
         let mut merged = state.have.clone();
         merged.merge(have);
         if merged.iter().count() <= Position::MAX_ORIGINS {
-            // Only a peer that makes up origins has more.
+            // Only a peer that invents origins can exceed this limit.
             let before = std::mem::replace(&mut state.have, merged);
             state.cancel_snapshot(&self.replica);
             self.look_at_stored(&before, have);
         }
-        // What waited for the peer to get a snapshot, or for this node to be complete, can be sent now.
+        // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
         let applied = self.replica.applied();
         let state = &self.peers[&peer];
         if state.sending.iter().any(|(&origin, &next)| next < applied.get(origin)) {
@@ -323,7 +324,7 @@ impl Core {
         }
         self.acknowledge_pushes(now);
         self.check_takeovers(now);
-        // What comes from a linked node is usually on its way.
+        // Missing operations of a linked origin are usually in flight, so they need no early sweep.
         let applied = self.replica.applied();
         let is_lacked = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
         if have.iter().any(is_lacked) { self.schedule_sweep(now) } else { self.schedule_trim(now) }
@@ -365,8 +366,8 @@ impl Core {
             let end = self.replica.applied().get(origin);
             let tail = self.tails.get(&origin);
             // A new node needs a snapshot if origins have been forgotten: no journal contains their
-            // operations any more, but sessions and reports still refer to them.
-            // Nor does a journal say how long ago a message was set that waits to be published.
+            // operations any more, but sessions and reports still refer to them. It also needs one for
+            // scheduled messages, because a journal does not record their age.
             let is_newcomer = next == Seq::FIRST
                 && (self.replica.has_retired()
                     || self.scheduled() > 0
@@ -390,8 +391,7 @@ impl Core {
                 sending.insert(origin, next);
             }
         }
-        // Posts have a limit of their own, so that neither posts nor operations wait until all of the others
-        // are sent.
+        // Posts have their own byte limit, so that posts and operations cannot starve each other.
         let state = self.peers.get_mut(&peer).expect("the peer is linked");
         frames.extend(up_to(limit_bytes, || {
             state.posted.pop_front().or_else(|| state.handed_on.pop())
@@ -465,7 +465,7 @@ impl Core {
         if sessions + topics.messages() <= self.limits.at_once.get() {
             return false; // A small snapshot costs less than waiting does.
         }
-        // A node that has nothing of this one is new itself.
+        // A peer that has none of this node's operations is new itself, and cannot be the donor.
         let can_donate = |it: &Peer| it.linked && it.have.get(self.id) > Seq::FIRST;
         let earlier = self.peers.range(..self.id).filter(|&(&id, it)| id != peer && can_donate(it));
         let patience = DONOR_PATIENCE

@@ -31,16 +31,16 @@ pub struct Outputs<'a> {
     pub subscriptions: &'a mut Vec<SubscriptionKey>,
     /// The lanes that may have frames to send, each with the peer, or `None` for all peers.
     pub lanes: &'a mut BTreeSet<(Lane, Option<NodeId>)>,
-    /// The results of watches, each once.
+    /// The results of watches, each reported once.
     pub verdicts: &'a mut Vec<(WatchKey, Verdict)>,
-    /// The results of posts, each once.
+    /// The results of posts, each reported once.
     pub posted: &'a mut Vec<(PostKey, Posted)>,
-    /// The pushes that answer questions of the application, on whichever node it asked. They may repeat.
+    /// Clients' answers to questions that the application asked on any node. May contain duplicates.
     pub answers: &'a mut Vec<(SessionId, PushKey, Message)>,
     /// The sessions that have ended or [are ending](Core::is_ending). They may repeat. Their questions get
     /// no answers other than those in `answers`.
     pub ended: &'a mut Vec<SessionId>,
-    /// The audiences and watches in which somebody has come or gone.
+    /// The audiences and presence watches in which a person has joined or left.
     pub audiences: &'a mut BTreeSet<AudienceKey>,
     /// True if peers or the disk have reported or done something.
     pub has_news: &'a mut bool,

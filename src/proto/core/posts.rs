@@ -29,8 +29,8 @@ use crate::{
 pub struct Post {
     /// The client's session.
     pub session: SessionId,
-    /// The number of a series of marks, and the mark before which the client's application has
-    /// everything. See [`Core::set_series`].
+    /// The id of the attachment's series of marks, and the mark up to which the client confirms receipt. See
+    /// [`Core::set_series`].
     pub confirmed: Option<(u64, Mark)>,
     /// Messages that must not be lost, in the order in which the handler receives them.
     pub pushes: Vec<(PushKey, Message)>,
@@ -43,8 +43,8 @@ impl Post {
     /// rest again.
     pub const MAX_PUSHES: usize = 64;
 
-    /// Creates a post of a session that goes on. It keeps the first
-    /// [`MAX_PUSHES`](Self::MAX_PUSHES) pushes.
+    /// Creates a post that does not end its session. It keeps the first [`MAX_PUSHES`](Self::MAX_PUSHES)
+    /// pushes.
     pub fn new(
         session: SessionId,
         confirmed: Option<(u64, Mark)>,
@@ -220,7 +220,7 @@ impl Core {
         }
     }
 
-    /// Counts down what a post waits for, and answers the post if nothing is left.
+    /// Decrements a post's pending count, and answers the post when it reaches zero.
     fn finish_one(&mut self, key: PostKey) {
         let Some(taken) = self.posts.taken.get_mut(&key) else {
             return;

@@ -38,7 +38,7 @@ impl Core {
         key
     }
 
-    /// Ends one use of an audience, or a watch of some people. Returns whether nobody uses it any more.
+    /// Releases one reference to an audience or a presence watch. Returns whether it was the last.
     pub fn leave_audience(&mut self, key: AudienceKey, now: Instant) -> bool {
         self.audiences.leave(key, now)
     }
@@ -137,7 +137,7 @@ impl Core {
     fn note_absence(&mut self, session: &Session, topics: &[TopicKey], now: Instant) {
         let mut seen = see(&self.replica, session, self.limits.presence_grace, now);
         if session.holder.principal.is_none() {
-            seen.leaves_at = now; // Nobody else can come back as this session.
+            seen.leaves_at = now; // No grace period: no client can return as this session.
         }
         let names = topics.iter().filter_map(|&key| self.replica.topics().try_get(key));
         for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
@@ -153,7 +153,7 @@ fn see(replica: &Replica, session: &Session, grace: Duration, now: Instant) -> S
         Some(principal) => Identity::Principal(principal.clone()),
         None => Identity::Session(session.id),
     };
-    // It took seconds to detect the death. A client that could come back has done so by then.
+    // No grace period after a node's death: detection took seconds, enough for clients to reconnect.
     let is_dead = session.presence == Presence::Detached(Detachment::NodeDied);
     SeenSession {
         session: session.id,

@@ -19,8 +19,8 @@ use crate::{
     proto::{CloseReason, Durability, Inbox, Level, Op, OpenPush, Recipients},
 };
 
-/// How long to wait for peers to come back if there are fewer than a push should be stored on. This is longer
-/// than it takes to detect a death. After that, the nodes that are there are enough.
+/// How long to wait for lost peers when too few are left for the configured durability. This is longer than
+/// it takes to detect a death. After that, the remaining nodes are enough.
 const SHORT_FOR: Duration = Duration::from_secs(2);
 
 /// The most pushes of one client that wait to be acknowledged, including those that it sent again. At the
@@ -62,11 +62,11 @@ pub struct Acknowledgement {
 #[derive(Debug)]
 struct Unstored {
     next: Seq,
-    /// For a push that was accepted before, perhaps by another node: how many records there were for the disk
-    /// by then, of all journals.
+    /// For a repeated push, which another node may have accepted first: how many records of all journals had
+    /// been queued for the disk when it was repeated.
     recorded: Option<u64>,
     attachment: AttachmentKey,
-    /// The post that it came with, and is acknowledged with.
+    /// The post that carried the push, and whose answer acknowledges it.
     post: Option<PostKey>,
     key: PushKey,
 }
@@ -74,9 +74,9 @@ struct Unstored {
 /// The pushes on their way between clients and handlers.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    /// In the order of this node's journal.
+    /// The pushes that wait to be stored, in the order of this node's journal.
     unstored: VecDeque<Unstored>,
-    /// Until when to wait for peers, if there are fewer than a push should be stored on.
+    /// The deadline for lost peers to return, while too few are left for the configured durability.
     short_until: Option<Instant>,
     /// The attachments whose pushes wait for others to be handled.
     waiting: BTreeMap<SessionId, AttachmentKey>,
@@ -155,8 +155,8 @@ impl Core {
         Push::Accepted
     }
 
-    /// Makes this node's next operations follow the one that accepted a push before, perhaps on another node.
-    /// A peer that has stored the next ones has then stored that one, too.
+    /// Orders this node's next operations after the one that first accepted a push, perhaps on another node.
+    /// A peer that has stored the next ones has then stored the acceptance, too.
     fn follow_acceptance(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         if let Some(id) = self.open_push(session, key).map(|push| push.id) {
             self.follow_journal(id.origin, id.seq.next(), now);
@@ -191,7 +191,7 @@ impl Core {
             return None;
         }
         let OpenPush { key, id, message, .. } = self.replica.begin_push(session)?.clone();
-        // A node that has not heard of the push could not record what it led to.
+        // Peers must apply the push before its effects, or they could not record those effects.
         if !self.replica.is_retired(id.origin) {
             self.follow_journal(id.origin, id.seq.next(), now);
         }
@@ -199,7 +199,7 @@ impl Core {
         Some((key, message))
     }
 
-    /// Makes this node's next operations follow those that say which pushes of a session were handled.
+    /// Orders this node's next operations after the `Handled` operations of a session's pushes.
     fn follow_handled(&mut self, session: SessionId, now: Instant) {
         for (origin, next) in self.replica.take_handled(session).iter() {
             self.follow_journal(origin, next, now);
@@ -224,7 +224,7 @@ impl Core {
         }
     }
 
-    /// Makes a session remember a key as that of a handled push, although its client has not used it.
+    /// Marks a push key as handled in a session, although the client has not sent that push.
     pub fn note_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         let is_new = |inbox: &Inbox| !inbox.has(key, now);
         if !self.leaving && self.replica.inbox(session).is_some_and(is_new) {
@@ -242,7 +242,7 @@ impl Core {
         let is_own = self.replica.owner(session) == Some(self.id);
         let is_idle = self.replica.inbox(session).is_none_or(|inbox| inbox.is_idle());
         if is_own && !is_idle {
-            // The handler may wait for an answer of this client, and the session for the handler.
+            // Avoid a deadlock: the close awaits the handler, which may await this client's answer.
             if self.pushes.closing.insert(session, reason).is_none() {
                 self.pushes.ended.push(session);
             }
@@ -332,7 +332,7 @@ impl Core {
         }
     }
 
-    /// Wakes the sessions whose pushes wait for earlier ones until `due` at the latest, or all of them.
+    /// Wakes the sessions whose wait for earlier pushes expires by `due`. `None` wakes all that wait.
     pub(super) fn wake_patient(&mut self, due: Option<Instant>) {
         while let Some(&(until, session)) = self.pushes.patient.first()
             && due.is_none_or(|due| until <= due)
@@ -342,7 +342,7 @@ impl Core {
         }
     }
 
-    /// Acknowledges the pushes that are stored as they should be.
+    /// Acknowledges the pushes that have reached the configured durability.
     pub(super) fn acknowledge_pushes(&mut self, now: Instant) {
         if self.pushes.unstored.is_empty() {
             return;
@@ -386,7 +386,7 @@ impl Core {
         Acknowledgement { key, level, nodes }
     }
 
-    /// Returns up to where this node's journal is stored as it should be, or as well as it can be.
+    /// Returns up to where this node's journal has the configured durability, or the best one available.
     fn stored_as_asked(&self) -> Seq {
         let own = self.replica.applied().get(self.id);
         let stored = match self.limits.durability.peers().min(self.live.len()) {

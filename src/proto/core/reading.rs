@@ -28,7 +28,7 @@ impl Core {
         if let Some(attachment) = self.attachments.get_mut(key) {
             batch.acknowledged.append(&mut attachment.acknowledged);
             let topic = |topic| self.replica.topics().get(topic);
-            // An overtaken client is closed at the next sweep, and receives no gap before that.
+            // A slow consumer is closed at the next sweep, and receives no gap before that.
             let is_slow = self.limits.slow_consumers == SlowConsumers::Close
                 && attachment.is_overtaken(topic);
             let is_asking = self.takeovers.holds_reading(attachment.session);
@@ -66,8 +66,8 @@ impl Core {
         }
     }
 
-    /// Returns a mark after everything that an attachment has read, unless a mark is under way or nothing is
-    /// new.
+    /// Returns a mark after everything that an attachment has read. Returns `None` if an earlier mark is
+    /// still unconfirmed, or nothing is new.
     ///
     /// Once the client has confirmed that it has everything written before the mark, in whatever
     /// way its transport can, hand the mark to [`acknowledge`](Self::acknowledge).
@@ -75,8 +75,8 @@ impl Core {
         self.attachments.get_mut(key).and_then(Attachment::mark)
     }
 
-    /// Returns the position in `topic` that the mark under way stands for, if the attachment reads that
-    /// topic. The client has reached it once it confirms the mark, and can send it when it comes back.
+    /// Returns the position in `topic` of the outstanding mark, if the attachment reads that topic. The
+    /// client has reached it once it confirms the mark, and can send it when it reconnects.
     pub fn marked(&self, key: AttachmentKey, topic: &TopicName) -> Option<&Position> {
         self.attachments.get(key)?.marked(self.replica.topics().find(topic)?)
     }
@@ -87,7 +87,7 @@ impl Core {
         self.attachments.get(key)?.given(self.replica.topics().find(topic)?)
     }
 
-    /// Returns the topics that have messages behind those that an attachment has read.
+    /// Returns the topics in which an attachment has unread messages.
     pub fn unread(&self, key: AttachmentKey) -> Vec<TopicName> {
         let topic = |topic| self.replica.topics().get(topic);
         let attachment = self.attachments.get(key).into_iter();
@@ -95,7 +95,7 @@ impl Core {
         unread.map(|key| topic(key).name.clone()).collect()
     }
 
-    /// Returns whether messages are gone that an attachment was still to read.
+    /// Returns whether messages were dropped before an attachment read them.
     pub fn has_gap(&self, key: AttachmentKey) -> bool {
         let topic = |topic| self.replica.topics().get(topic);
         self.attachments.get(key).is_some_and(|attachment| attachment.has_gap(topic))
@@ -103,7 +103,7 @@ impl Core {
 
     /// Records that an attachment's client has everything that was written before `mark`.
     ///
-    /// A mark that is not under way, because a client made it up, changes nothing.
+    /// A mark that is not outstanding, because a client invented it, is ignored.
     pub fn acknowledge(&mut self, key: AttachmentKey, mark: Mark) {
         self.confirm(key, mark);
         if let Some(attachment) = self.attachments.get_mut(key) {
@@ -123,8 +123,8 @@ impl Core {
         }
     }
 
-    /// Sets whether a client that comes back to any node has everything before the mark under way. This is so
-    /// for a client that polls, once it has fetched an answer.
+    /// Sets whether the client's return to any node implicitly confirms the outstanding mark. This holds for
+    /// a polling client once it has fetched a response.
     pub fn set_implied(&mut self, key: AttachmentKey, implied: bool) {
         if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.implied = implied;
@@ -139,7 +139,7 @@ impl Core {
         }
     }
 
-    /// Acknowledges what a client has received, as its return to another node shows.
+    /// Applies the confirmation that a client's return to another node implies: see `set_implied`.
     pub(super) fn confirm_implied(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         if let Some(attachment) = self.attachments.get(key).filter(|it| it.implied) {
@@ -325,8 +325,8 @@ impl Core {
         Attached { key, session, resumed, ready_due, was_gone }
     }
 
-    /// Continues a session behind `offset`, up to which its client has the messages of all topics. Returns false if
-    /// the client was to get messages that are gone.
+    /// Resumes a session after `offset`, up to which its client has the messages of all topics. Returns false
+    /// if the client has missed messages that were dropped.
     pub fn recover(&mut self, key: AttachmentKey, offset: Option<&Position>) -> bool {
         if let (Some(session), Some(offset)) = (self.session_of(key), offset) {
             for topic in self.replica.topics_of(session).to_vec() {
@@ -353,7 +353,7 @@ impl Core {
         let Some(key) = self.replica.topics().find(topic) else {
             return;
         };
-        // A client that reports nothing may have received more all the same.
+        // An empty position proves nothing: the client may still have received messages.
         if position != Position::new()
             && let Some(attachment) = self.attachment_of(session)
         {

@@ -1,4 +1,4 @@
-//! Reports on how far sessions have read: this node makes each once for all peers, and applies those of peers.
+//! Progress reports (read positions of sessions): builds each once for all peers, and applies those of peers.
 //!
 //! A topic is large if it has more than `Limits::at_once` members. Reports on it would cost too much if each
 //! looked at all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver
@@ -27,7 +27,7 @@ const MAX_HELD_REPORTS: usize = 10_000;
 /// The interval between reports, in which acknowledgements are gathered.
 const REPORT_EVERY: Duration = Duration::from_millis(25);
 
-/// What is kept about the progress in large topics.
+/// The progress indexes and deferred reports of large topics.
 #[derive(Debug, Default)]
 pub(super) struct LargeTopics {
     /// The positions of this node's sessions. Must be cleared when many change at once.
@@ -37,7 +37,7 @@ pub(super) struct LargeTopics {
 }
 
 impl Core {
-    /// Handles that a session has acknowledged messages of `topic`, or that its membership has changed.
+    /// Schedules a report after a session acknowledged messages of `topic`, or its membership changed.
     pub(super) fn report_session(&mut self, session: SessionId, topic: TopicKey) {
         if self.large.own.contains_key(&topic) {
             self.note_progress(topic);
@@ -64,13 +64,13 @@ impl Core {
         self.note_progress(topic);
         for (&node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.linked) {
             if peer.reports_due.is_empty() {
-                self.lanes_due.insert((Lane::Progress, Some(node))); // It knows of the others.
+                self.lanes_due.insert((Lane::Progress, Some(node))); // Otherwise already scheduled.
             }
             peer.reports_due.insert(topic);
         }
     }
 
-    /// Makes the reports of all peers, if it is time for those of `asking`. A report is the same for all peers.
+    /// Builds the reports for all peers, if those for `asking` are due. All peers get the same report.
     pub(super) fn make_reports(&mut self, asking: NodeId, now: Instant) {
         let has_any = self.peers.get(&asking).is_some_and(|peer| peer.awaits_reports());
         if !has_any || self.reports_at.is_some_and(|due| now < due) {
@@ -80,7 +80,7 @@ impl Core {
             return; // Owners may be newer than the `as_of` of a report.
         }
         self.reports_at = Some(now + REPORT_EVERY);
-        // A new link gets reports on all topics. All at once, a million members would take seconds.
+        // A new link gets reports on all topics, in batches: a million members at once would take seconds.
         for peer in self.peers.values_mut() {
             let mut members = 0;
             while members / 4 < self.limits.at_once.get()

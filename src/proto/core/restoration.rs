@@ -32,8 +32,8 @@ use crate::{
     },
 };
 
-/// How many operations a snapshot may claim of another node, beyond what that node itself has last reported.
-/// For a node that is not linked, the sender is believed.
+/// How many operations a snapshot may be ahead of what their origin itself last reported. For an origin that
+/// is not linked, the sender is trusted.
 const MAX_AHEAD: u64 = 1 << 20;
 
 /// How long to wait for the rest of a snapshot after its last part came.
@@ -132,7 +132,7 @@ impl Core {
         self.restoring.is_some()
     }
 
-    /// Restores everything that is there at once, as this node may be about to stop.
+    /// Restores all complete snapshots without pausing, as this node may be about to stop.
     pub(super) fn finish_restorations(&mut self, now: Instant) {
         while let Some(restoration) = &mut self.restoring {
             restoration.due = now;
@@ -140,7 +140,7 @@ impl Core {
         }
     }
 
-    /// Drops incomplete snapshots of which no more has come for a while.
+    /// Drops incomplete snapshots whose next part has timed out.
     pub(super) fn drop_stale_parts(&mut self, now: Instant) {
         for peer in self.peers.values_mut() {
             peer.arriving.take_if(|snapshot| {
@@ -164,7 +164,7 @@ impl Core {
             }
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.own.clear();
-                self.record_all(); // No operation contains what comes now.
+                self.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
                 self.restoring = Some(Restoration {
                     restoring,
                     due: now,
@@ -208,9 +208,9 @@ impl Core {
         after.iter().filter(|&(node, _)| node != self.id).count() < Position::MAX_ORIGINS
     }
 
-    /// Returns whether `peer` can know as much as `view` says. No node knows more of another than that node
-    /// itself. If a false position were believed, the real operations would be ignored as known when they
-    /// come.
+    /// Returns whether the position `view` from `peer` is plausible: no node can be ahead of an origin in
+    /// that origin's journal. If a false position were accepted, the real operations would later be ignored
+    /// as duplicates.
     fn is_credible(&self, peer: NodeId, view: &Position) -> bool {
         view.iter().all(|(origin, next)| {
             if origin == self.id {

@@ -1,8 +1,8 @@
-//! Messages that are published later, once or again and again.
+//! Scheduled messages, which are published after a delay, once or periodically.
 //!
-//! Each of them is a record, so it outlives the node that accepted it. When its time has come, the node that a
-//! hash names publishes it. If that node does not, because it has died, the next one does so a second later. Both
-//! publish with the same key, so the message counts once.
+//! Each is a replicated record, so it outlives the node that accepted it. When it is due, a node chosen by
+//! hash publishes it. If that node has died, the next in rank does so a second later. Both use the same
+//! idempotency key, so the message counts once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,14 +20,14 @@ use crate::{
     proto::{Recipients, Record, records::SCHEDULE},
 };
 
-/// How long a node that has loaded a store waits to hear what happened meanwhile, before it publishes. A message
-/// may have been cancelled.
+/// How long a node that has loaded a store waits to catch up with its peers before it publishes. A message
+/// may have been cancelled meanwhile.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long each node waits for the one before it to publish a message.
+/// How long each node waits for the node ranked before it to publish a message.
 const TURN: Duration = Duration::from_secs(1);
 
-/// The shortest period of a message that is published again and again.
+/// The shortest period of a periodic message.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// The longest delay and period. An instant cannot lie much further ahead.
@@ -39,7 +39,7 @@ struct Plan {
     topic: TopicName,
     /// How long after the record was set the message is published.
     delay: Duration,
-    /// How long after that it is published again, if it is.
+    /// The interval between repetitions, if the message is periodic.
     period: Option<Duration>,
     /// The operation that accepted the message. With `turn`, it is the message's key.
     accepted: MessageId,
@@ -55,7 +55,7 @@ struct Plan {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Scheduled<'a> {
-    /// The text by which a list continues behind this message.
+    /// The pagination cursor for continuing a list after this message.
     pub key: &'a str,
     /// The topic.
     pub topic: TopicName,
@@ -63,20 +63,20 @@ pub struct Scheduled<'a> {
     pub name: &'a str,
     /// When it is published next.
     pub due: Instant,
-    /// How long after that it is published again, if it is.
+    /// The interval between repetitions, if the message is periodic.
     pub period: Option<Duration>,
     /// How often it has been published.
     pub published: u64,
 }
 
-/// When this node has to look at each message.
+/// This node's timers for scheduled messages.
 #[derive(Debug, Default)]
 pub(super) struct Schedules {
     due: BTreeSet<(Instant, Arc<str>)>,
     due_at: BTreeMap<Arc<str>, Instant>,
-    /// When to go on publishing, if not at once.
+    /// When publishing resumes, if it is paused.
     resume_at: Option<Instant>,
-    /// Some instant, and its time since 1970.
+    /// A reference instant and its Unix time, for converting between the two clocks.
     calendar: Option<(Instant, Duration)>,
 }
 
@@ -158,7 +158,7 @@ impl Core {
         self.schedules.due_at.len()
     }
 
-    /// Returns the waiting messages behind the one with the key `after`, ordered by topic and name.
+    /// Returns the scheduled messages that follow the cursor `after`, ordered by topic and name.
     pub fn scheduled_after(&self, after: &str) -> impl Iterator<Item = Scheduled<'_>> {
         self.replica.records().of_kind(SCHEDULE, after).filter_map(|(key, record, value)| {
             let (Plan { topic, delay, period, turn, .. }, _) = Plan::decode(value)?;
@@ -185,7 +185,7 @@ impl Core {
         self.schedules.calendar = Some((now, since_1970));
     }
 
-    /// Finds out how long the messages have waited that were loaded from a store.
+    /// Computes the age of the scheduled messages that were loaded from a store.
     pub(super) fn date_schedules(&mut self, now: Instant) {
         self.schedules.resume_at = Some(now + CAUGHT_UP_WITHIN);
         let Some(today) = self.schedules.calendar(now) else { return };
@@ -232,7 +232,7 @@ impl Core {
             let due = since + plan.delay;
             let turn = due + TURN * self.rank(&name);
             match turn > now {
-                // Nodes may die until then, so this looks again before.
+                // This node's rank improves if others die, so check again within one `TURN`.
                 true => self.schedules.set(&name, Some(turn.min(now + TURN))),
                 false => self.publish_planned(&name, plan, message, due, now),
             }
@@ -257,7 +257,7 @@ impl Core {
             return;
         }
         let next = plan.period.map(|period| {
-            // Periods that have passed, because no node was there, are skipped.
+            // Skip the periods that were missed while no node was running.
             let late = now.saturating_duration_since(due).as_nanos() % period.as_nanos().max(1);
             let delay = period.saturating_sub(Duration::from_nanos(late as u64));
             let set_at = self.schedules.calendar(now);

@@ -75,7 +75,7 @@ impl Core {
         Ok(())
     }
 
-    /// Ends those connections of a topic's sessions that are to this node.
+    /// Ends the local connections of a topic's sessions.
     pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
         let open = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {

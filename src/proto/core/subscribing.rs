@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-/// How many bytes a page of older messages has, before the last message is added.
+/// The soft size limit of a history page, in bytes. The last message may exceed it.
 const PAGE_BYTES: usize = 1 << 20;
 
 impl Core {
@@ -42,13 +42,13 @@ impl Core {
         budget: Budget,
     ) -> Option<Vec<Reading>> {
         if self.restoring.is_some() {
-            // What is restored lies within no position until all of it is there.
+            // No position covers the messages of a snapshot until it is fully restored.
             return self.subscriptions.hold_back(key);
         }
         if self.leaving
             && let Some(nothing) = self.subscriptions.finish(key)
         {
-            return Some(nothing); // Another node continues behind what was handled.
+            return Some(nothing); // Another node continues after the handled messages.
         }
         let topics = self.replica.topics();
         let applied = self.replica.applied();
@@ -61,7 +61,7 @@ impl Core {
         self.schedule_sweep(now);
     }
 
-    /// Sets the topics whose latest message each session gets that joins, if it is kept.
+    /// Sets the last-value topics: a session that joins one receives its latest message, if still kept.
     pub fn set_latest(&mut self, latest: Vec<Pattern>) {
         self.replica.topics_mut().set_latest(latest);
     }
@@ -77,7 +77,7 @@ impl Core {
     ) -> Page {
         let applied = self.replica.applied();
         let mut end = before.unwrap_or(applied).clone();
-        end.meet(applied); // The rest will come, and is not older.
+        end.meet(applied); // Messages that are not applied yet will arrive as new ones.
         self.replica.topics().page(topic, reader, end, (at_most, PAGE_BYTES))
     }
 
@@ -90,7 +90,7 @@ impl Core {
         }
     }
 
-    /// Lets the subscriptions to a topic know that it is about to be closed, if it is.
+    /// If a topic is idle, notifies its subscriptions that it is about to be closed.
     pub(super) fn end_idle_subscriptions(&mut self, topic: TopicKey) {
         let known = self.replica.topics().try_get(topic).filter(|topic| topic.is_idle());
         if !self.subscriptions.is_empty()
@@ -100,8 +100,8 @@ impl Core {
         }
     }
 
-    /// Wakes all subscriptions after a snapshot was restored. `before` is what this node had applied before.
-    /// If that was nothing of other nodes, it has just joined their cluster.
+    /// Wakes all subscriptions after a snapshot was restored. `before` is this node's earlier position. If it
+    /// covers no other origin, this node has just joined the cluster.
     pub(super) fn resume_subscriptions(&mut self, before: &Position) {
         if before.iter().all(|(origin, _)| origin == self.id) {
             let mut known = self.replica.applied().clone();
@@ -204,7 +204,7 @@ mod tests {
         }
         let (texts, position) = read(&mut core, key, ALL);
         assert_eq!(texts, ["GAP /a", "2", "3", "4"]);
-        // What waits for the subscription is kept, although no session needs it, until it is too old.
+        // An unread message is kept for the subscription until it expires, although no session needs it.
         publish(&mut core, "/a", "5", now);
         let later = now + LogLimits::default().floor;
         core.handle_timeout(later);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_dropped_as_settled_is_a_gap_for_who_comes_back_later() {
+    fn a_subscriber_that_resumes_after_settled_messages_were_trimmed_gets_a_gap() {
         let (mut core, now) = (core(9), start());
         let first = subscribe(&mut core, all("/*"), &StartAt::Now);
         publish(&mut core, "/a", "1", now);
@@ -242,9 +242,9 @@ mod tests {
         );
     }
 
-    /// Goal: whoever stores a position and begins there again misses nothing, in any topic.
+    /// Goal: a subscriber that resumes from a stored position misses nothing, in any topic.
     #[test]
-    fn a_position_of_a_pattern_skips_no_message_of_another_topic() {
+    fn resuming_a_pattern_subscription_skips_no_message_of_any_topic() {
         let (mut core, now) = (core(99), start());
         let key = subscribe(&mut core, all("/{room}"), &StartAt::Now);
         for number in 0..9 {

@@ -1,7 +1,7 @@
 //! Figures and lists of what a node holds, for monitoring.
 //!
-//! This includes the limits of the cluster that are reached or nearly reached. At these limits more is lost than
-//! at others, or nodes no longer learn the same.
+//! This includes the cluster limits that are reached or nearly reached. Reaching one of these loses more than
+//! other limits do, or keeps replicas from converging.
 
 use std::{ops::Bound, time::Instant};
 

@@ -15,20 +15,20 @@ use crate::{
     },
 };
 
-/// The interval between two searches for what can be dropped, and for what is missing.
+/// The interval between sweeps, which look for data to drop and for missing operations.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
 
-/// The same where something waits for a sweep.
+/// The shorter interval that applies while something waits for a sweep.
 const SWEEP_SOON: Duration = Duration::from_millis(100);
 
 /// The pause between two parts of a large piece of work, in which the node does other things.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
-/// The interval at which peers are sent the same again, in case it was lost.
+/// The interval of retransmissions to peers, in case frames were lost.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node may be heard of while membership does not know it. Then it counts as dead: it must have
-/// died before this node started.
+/// How long an origin may stay unknown to membership before it counts as dead. Such a node must have died
+/// before this one started.
 const STRANGER_FOR: Duration = Duration::from_secs(5);
 
 /// How many dead nodes are remembered because messages of theirs are kept for later readers. At the limit, the
@@ -137,7 +137,7 @@ impl Core {
         let next = self.orphans.len().min(self.limits.at_once.get());
         for session in self.orphans.drain(..next).collect::<Vec<_>>() {
             self.apply_deferred_reports_to(session);
-            // It may have an owner again, or have ended.
+            // The session may have a new owner by now, or have ended.
             let known = self.replica.session(session).filter(|session| self.is_orphan(session));
             if known.is_some()
                 && let Some(state) = self.replica.state_of(session)
@@ -158,8 +158,8 @@ impl Core {
         }
     }
 
-    /// Notifies the handlers of sessions that other nodes closed just before `node` died. `node` had to do
-    /// it, but had not heard of the close.
+    /// Notifies the handlers of sessions that other nodes closed just before `node` died. That was the job of
+    /// `node`, which had not yet learned of the close.
     pub(super) fn tell_for(&mut self, node: NodeId, now: Instant) {
         let Some(peer) = self.peers.get(&node) else { return };
         let closed = self.replica.closed_for(node, now.checked_sub(TELL_WITHIN));
@@ -314,7 +314,7 @@ impl Core {
         self.retire_dead(now);
     }
 
-    /// Declares nodes dead that are heard of for long while membership does not know them.
+    /// Declares origins dead that have been unknown to membership for `STRANGER_FOR`.
     fn watch_strangers(&mut self, now: Instant) {
         let origins = self.replica.known().iter().map(|(origin, _)| origin);
         let owners = self.replica.owners();

@@ -8,17 +8,17 @@
 //! ```
 //!
 //! While asking, for [`ASK_FOR`] at most, this node does not write to the client: the last owner knows best
-//! how far the client has read. Only a topic of which the client itself reports that is written at once.
+//! how far the client has read. Only topics for which the client reports its position are written at once.
 //!
 //! Until the takeover is done, for [`WAIT_FOR`] at most, this node does not read from the client. On every
 //! node, the client's next messages must come after those that it sent to its last node. So this node's next
 //! operation names the one that it follows ([`Op::Follows`]), and other nodes postpone it until they have that
 //! one, too.
 //!
-//! A client that polls can be faster than the news of it. It may reach a third node that has not heard of the
-//! second node's claim, and so asks the first node. Both claims then have the same epoch, and one gives way
-//! as soon as they are heard of. In both cases the second node reports how far the client has read, and the
-//! third node writes to the client from there on.
+//! A polling client can move faster than claims replicate. It may reach a third node that has not seen the
+//! second node's claim, and so asks the first node. Both claims then have the same epoch, and one loses as
+//! soon as both are known. Either way, the second node reports how far the client has read, and the third
+//! node writes to the client from there on.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -41,10 +41,10 @@ const ASK_FOR: Duration = Duration::from_secs(1);
 /// than it takes to detect a death.
 const WAIT_FOR: Duration = Duration::from_secs(3);
 
-/// How long to wait for an operation that others follow, once its node is dead. After that, no node has it.
+/// How long to wait for a dead node's operation that others depend on. After that, it counts as lost.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
-/// The most operations of one origin that are postponed until those that they follow are here. At the limit a
+/// The most operations of one origin that are postponed until their dependencies arrive. At the limit a
 /// further one is dropped, and its sender sends it again.
 const MAX_PUT_OFF: usize = 4_096;
 
@@ -55,7 +55,7 @@ struct Takeover {
     from: NodeId,
     /// When it was claimed.
     since: Instant,
-    /// The answer of the last owner: the end of what its journal has for the session.
+    /// The last owner's answer: where its operations for this session end in its journal.
     next: Option<Seq>,
     /// True while the client must not be written to.
     asking: bool,
@@ -73,9 +73,9 @@ pub(super) struct Takeovers {
     dues: BTreeSet<(Instant, SessionId)>,
     /// See [`Outputs::has_asked`](super::Outputs::has_asked).
     pub(super) has_asked: bool,
-    /// For each origin, up to where this node's journal is recorded to follow that origin's journal.
+    /// For each origin, the latest dependency (`Op::Follows`) that this node's journal has recorded.
     followed: BTreeMap<NodeId, Seq>,
-    /// For each origin, its operations that wait for those that they follow.
+    /// For each origin, its operations that are postponed until their dependencies arrive.
     put_off: BTreeMap<NodeId, VecDeque<(MessageId, Op, Encoded)>>,
 }
 
@@ -85,13 +85,12 @@ impl Takeovers {
         !self.sessions.is_empty() && self.sessions.get(&session).is_some_and(|it| it.asking)
     }
 
-    /// Returns when the next wait is over.
+    /// Returns when the next takeover wait times out.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.dues.first().map(|&(due, _)| due)
     }
 
-    /// Postpones an operation until the one that it follows is here. An operation that is out of order is
-    /// ignored.
+    /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
     pub(super) fn put_off(&mut self, id: MessageId, op: Op, encoded: Encoded) {
         let waiting = self.put_off.entry(id.origin).or_default();
         let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
@@ -175,7 +174,7 @@ impl Core {
         self.attachments.get(key)?.parting
     }
 
-    /// Handles that `owner` had lost the client of a session, perhaps before this node claimed the session.
+    /// Notes that `owner` lost its connection to a session's client, perhaps before this node's claim.
     pub(super) fn note_lost(&mut self, session: SessionId, owner: NodeId) {
         if self.takeovers.sessions.get(&session).is_some_and(|it| it.from == owner) {
             self.note_parting(session, Parting::Lost);
@@ -209,8 +208,8 @@ impl Core {
         } else {
             let claimed = self.attachment(session);
             let epoch = claimed.map(|attachment| attachment.epoch);
-            // Only a client that polls has no connection in between. Any other has lost its own, even if this node
-            // has not noticed yet.
+            // Only a polling client moves between requests. Any other client has lost its connection, even if
+            // this node has not noticed yet.
             let lost = claimed.filter(|attachment| !attachment.away).map(|it| it.epoch);
             if let Some(epoch) = lost {
                 self.commit(Op::SessionDetached { session, epoch, why: Detachment::Lost }, now);
@@ -233,8 +232,8 @@ impl Core {
     /// - Neither node knew of the other's claim, so the claim that is heard of late may be the older one. The
     ///   node that loses because of its id claims again, and wins, as the other claim is older then.
     ///
-    /// In the last case, a client that polls and has its answer is not here: the node that it polls next has
-    /// it.
+    /// In the last case, a polling client that has fetched its response does not count as connected here. It
+    /// belongs to the node that it polls next.
     fn keeps(&self, state: &SessionState) -> bool {
         let claim = state.session.claim;
         let Some(attachment) = self.attachment(state.session.id) else { return false };
@@ -255,14 +254,14 @@ impl Core {
         }
     }
 
-    /// Returns the nodes that have not reported yet how far clients of theirs have read.
+    /// Returns the last owners that have not yet reported how far their former clients have read.
     pub fn asked(&self) -> BTreeSet<NodeId> {
         let takeovers = self.takeovers.sessions.values().filter(|takeover| takeover.asking);
         takeovers.map(|takeover| takeover.from).collect()
     }
 
-    /// Handles that the process of `node` is gone, although its link has not ended and membership believes it to
-    /// be alive. Nobody waits for its answers from now on.
+    /// Notes that the process of `node` is gone, although its link is still up and membership considers it
+    /// alive. Takeovers stop waiting for its answers.
     pub fn handle_unreachable(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.unreachable = true;
@@ -347,7 +346,7 @@ impl Core {
     pub(super) fn check_takeovers(&mut self, now: Instant) {
         let owners: Vec<_> = self.takeovers.by_owner.keys().copied().collect();
         for owner in owners {
-            // While the first one waits, all others do, and there may be very many.
+            // Stop at the first takeover that still waits: all later ones do too, and there may be many.
             for which in 0..2 {
                 while let Some(session) = self.takeovers.first_of(owner)[which]
                     && self.check_takeover(session, now)
@@ -356,7 +355,7 @@ impl Core {
         }
     }
 
-    /// Ends the waits whose time is over.
+    /// Ends the takeover waits that have timed out.
     pub(super) fn expire_takeovers(&mut self, now: Instant) {
         while let Some(&(due, session)) = self.takeovers.dues.first()
             && due <= now
@@ -369,7 +368,7 @@ impl Core {
         }
     }
 
-    /// Returns whether an operation must wait for another that it follows.
+    /// Returns whether an operation must wait for a dependency.
     pub(super) fn must_wait(&self, id: MessageId, op: &Op, now: Instant) -> bool {
         if self.takeovers.put_off.get(&id.origin).is_some_and(|waiting| !waiting.is_empty()) {
             return true;
@@ -390,7 +389,7 @@ impl Core {
         }
     }
 
-    /// Applies the postponed operations, as far as those that they follow are here.
+    /// Applies the postponed operations whose dependencies have arrived.
     pub(super) fn apply_put_off(&mut self, now: Instant) {
         let mut is_moving = true;
         while std::mem::take(&mut is_moving) {
@@ -423,7 +422,7 @@ impl Core {
         let is_dead_for = |long| since.is_some_and(|&it| now.saturating_duration_since(it) >= long);
         let live = self.live.iter().filter_map(|node| self.peers.get(node));
         let is_coming = live.filter(|peer| peer.linked).any(|peer| peer.have.covers(id));
-        // By then, every node that had it has forgotten it with its origin.
+        // By then, every node that had the operation has forgotten it together with its origin.
         let is_forgotten = is_dead_for(self.limits.dead_kept.max(GIVE_UP_AFTER));
         let is_lost = is_dead_for(GIVE_UP_AFTER) && !is_coming;
         self.replica.is_retired(id.origin) || is_forgotten || is_lost
@@ -453,7 +452,7 @@ impl Core {
         is_done
     }
 
-    /// Ends the wait for the last owner. This node's next operations follow those of `from` that are here.
+    /// Stops waiting for the last owner. This node's next operations follow those received from `from`.
     fn end_takeover(&mut self, session: SessionId, from: NodeId, now: Instant) {
         self.follow_journal(from, self.replica.applied().get(from), now);
         self.tell_of_pushes(session);
@@ -492,7 +491,7 @@ impl Core {
         }
     }
 
-    /// Forgets what concerns an origin that is dead and forgotten.
+    /// Drops the dependency state of an origin that is dead and forgotten.
     pub(super) fn forget_followed(&mut self, origin: NodeId) {
         self.takeovers.followed.remove(&origin);
         self.takeovers.put_off.remove(&origin);

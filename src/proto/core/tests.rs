@@ -31,7 +31,7 @@ mod takeovers;
 
 const ALL: Budget = Budget { messages: usize::MAX, bytes: usize::MAX };
 
-/// Some nodes that are all linked, and the time.
+/// A fully linked test cluster, and its clock.
 struct Nodes {
     cores: BTreeMap<NodeId, Core>,
     now: Instant,
@@ -159,7 +159,7 @@ fn topic() -> TopicName {
     TopicName::parse("/a").unwrap()
 }
 
-/// Returns what a peer sends that has everything of `origin` before `next`.
+/// Returns the `Have` frame of a peer that has all operations of `origin` before `next`.
 fn have(origin: u64, next: Seq) -> Frame {
     let have = [(NodeId::from_bits(origin), next)].into_iter().collect();
     Frame::decode(&Encoded::have(&have).to_bytes()).unwrap()
@@ -233,7 +233,7 @@ fn a_forgotten_node_does_not_keep_messages_from_being_settled() {
     nodes.publish_and_settle(3, key);
 }
 
-/// Goal: a node that stood still for so long that it was forgotten is heard again, and none of its old
+/// Goal: peers accept operations again from a node that was paused until they forgot it, and none of its old
 /// operations counts as new.
 #[test]
 fn a_forgotten_node_that_is_alive_continues_where_it_was() {
@@ -336,7 +336,7 @@ fn a_message_for_others_does_not_wait_for_the_session() {
     }
 }
 
-/// Goal: a node goes on and can still be understood, whatever numbers a peer makes up.
+/// Goal: a node keeps working and sends valid frames, whatever numbers a peer invents.
 #[test]
 fn made_up_numbers_from_a_peer_do_no_harm() {
     let mut nodes = Nodes::new([1, 2]);
@@ -439,7 +439,7 @@ fn a_node_has_caught_up_once_it_has_what_its_live_peers_have() {
 }
 
 #[test]
-fn a_message_is_reported_as_stored_on_as_many_nodes_as_there_are() {
+fn a_storage_watch_waits_for_no_more_nodes_than_are_alive() {
     let mut nodes = Nodes::new([1, 2, 3]);
     let now = nodes.now;
     let core = nodes.get(1);
@@ -461,7 +461,7 @@ fn a_message_is_reported_as_stored_on_as_many_nodes_as_there_are() {
     assert_eq!(take(core.outputs().verdicts), [(both, stored(1, true))]);
 }
 
-/// Goal: news of other sessions is no reason to search for one that lacks a message.
+/// Goal: acknowledgements from other sessions do not trigger a new search for a laggard.
 ///
 /// Method: many sessions get a message, and acknowledge it from the last to the first. The first session is
 /// the one that is waited for.
@@ -570,7 +570,7 @@ fn another_node_notifies_the_handler_if_the_owner_has_died() {
 
 /// Goal: any node can make a session join a topic, in whatever order other nodes hear of the two.
 #[test]
-fn a_join_that_is_heard_of_before_its_session_counts() {
+fn a_join_that_arrives_before_its_session_takes_effect() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach(1);
     let (now, state) = (nodes.now, nodes.get(1).replica().state_of(session()).unwrap());

@@ -40,8 +40,8 @@ pub enum Verdict {
     /// The message will not reach this node's disk: the node has no working disk, or another node published
     /// the message.
     NotOnDisk,
-    /// Every recipient has the message or is gone, or the message is gone. The ending is `None` if the
-    /// message went so long ago that this node does not remember how.
+    /// Every recipient has the message or is gone, or the message was dropped. The ending is `None` if the
+    /// message ended so long ago that this node does not remember how.
     Settled(Option<Ending>),
 }
 
@@ -227,7 +227,7 @@ impl Core {
         }
     }
 
-    /// Returns whether a message is kept that was withdrawn from everybody who had not received it.
+    /// Returns whether a message is still kept, but withdrawn from all sessions that had not received it.
     pub(super) fn is_withdrawn(&self, id: MessageId) -> bool {
         let key = self.find(id).map(|(key, _)| key);
         key.is_some_and(|key| self.replica.topics().get(key).log.is_withdrawn(id))
@@ -240,7 +240,7 @@ impl Core {
         };
         let topic = *topic;
         let before = *laggard;
-        // If there is none behind it, the search starts again, as sessions may have joined meanwhile.
+        // The search wraps around, as sessions with lower ids may have joined meanwhile.
         let first_from = |from| self.lacking(topic, to, key.id, from).next();
         let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
         #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What messages and new nodes cost between the nodes of a cluster.
+//! Tests of the traffic between nodes that messages and new nodes cause.
 
 use super::*;
 
@@ -32,8 +32,8 @@ fn cost_of_a_message(count: u64) -> [f64; 2] {
     [0, 1].map(|kind| (busy[kind] - usual[kind]) as f64 / MESSAGES as f64)
 }
 
-/// Goal: a cluster of twenty nodes spends for each message on each further node what one of three nodes spends.
-/// If each node confirmed each message to all others soon, ten nodes would spend twice as many frames.
+/// Goal: a message costs the same per peer with twenty nodes as with three. If each node promptly confirmed
+/// each message to all others, ten nodes would send twice as many frames.
 #[test]
 fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
     let for_each_further = |count: u64| cost_of_a_message(count).map(|it| it / (count - 1) as f64);
@@ -46,7 +46,7 @@ fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
     }
 }
 
-/// Returns three nodes that keep 30 messages, and of their journals only the last operations.
+/// Returns three nodes that keep 30 messages, and only the last operations of their journals.
 fn old_cluster() -> Nodes {
     let mut limits = Limits { at_once: 8.try_into().unwrap(), ..Limits::default() };
     limits.tail.ops = 4.try_into().unwrap();
@@ -151,7 +151,7 @@ fn a_burst_of_fleeting_messages_reaches_another_node_completely() {
 
 /// Goal: deferring the reports on a large topic repeats no message after a crash.
 #[test]
-fn a_session_of_a_large_topic_resumes_behind_its_latest_report() {
+fn a_session_of_a_large_topic_resumes_after_its_latest_report() {
     for is_adopted in [false, true] {
         let limits = Limits { at_once: 1.try_into().unwrap(), ..Limits::default() };
         let mut nodes = Nodes::new([]);

@@ -1,4 +1,4 @@
-//! Tests of what one node at a time does for the cluster, and of the latest messages of topics.
+//! Tests of exclusive subscriptions, scheduled messages and last-value topics.
 
 use std::time::Duration;
 
@@ -147,7 +147,7 @@ fn a_periodic_message_stays_cancelled_after_a_long_partition() {
 }
 
 #[test]
-fn a_snapshot_neither_brings_back_what_is_over_nor_keeps_it() {
+fn a_snapshot_neither_revives_nor_keeps_a_deleted_record() {
     let now = Nodes::new([]).now;
     let fresh = || Replica::new(NodeId::from_bits(9), Limits::default().log);
     let apply = |replica: &mut Replica, (node, seq), name: &str, value: Option<&'static str>| {
@@ -230,7 +230,7 @@ fn periods_that_have_passed_are_skipped_and_an_unknown_plan_is_ignored() {
 }
 
 #[test]
-fn who_joins_a_topic_gets_its_latest_message_whatever_its_age() {
+fn a_joining_session_gets_the_latest_message_whatever_its_age() {
     let mut nodes = Nodes::new([1, 2]);
     let now = nodes.now;
     for id in [1, 2] {

@@ -77,7 +77,7 @@ fn a_client_whose_node_died_is_abandoned_for_that_reason() {
 }
 
 #[test]
-fn a_topic_is_no_longer_being_left_by_a_session_that_rejoins_or_ends() {
+fn a_pending_leave_is_cleared_when_the_session_rejoins_or_ends() {
     for comes_back in [true, false] {
         let mut nodes = Nodes::new([1]);
         let key = nodes.attach(1);
@@ -115,7 +115,7 @@ fn attach(nodes: &mut Nodes, node: u64, fresh: u128, holder: &Holder) -> (Sessio
 }
 
 #[test]
-fn a_stranger_gets_a_session_of_its_own_and_disturbs_nobody() {
+fn a_client_with_another_identity_gets_a_new_session_and_disturbs_nobody() {
     let mut nodes = Nodes::new([1, 2]);
     let alice = holder("alice", Some(1));
     let fresh = session().to_bits();
@@ -165,7 +165,7 @@ fn a_full_node_has_room_only_for_the_holders_of_existing_sessions() {
     assert!(!core.has_room_for_session(Some(session()), "/b", &alice));
 }
 
-/// Goal: the client that has been away for the longest gives way first, and no client that is connected does.
+/// Goal: the session that has been detached longest is evicted first, and an attached one never is.
 #[test]
 fn the_client_that_is_away_for_the_longest_is_given_up_first() {
     let mut core = Core::new(NodeId::from_bits(1), Limits::default());

@@ -345,7 +345,7 @@ fn a_closed_session_may_have_joined_before_all_remembered_events() {
     assert_eq!(nodes.outcome(missed), Outcome::Closed);
 }
 
-/// Goal: a node reports only from memory whether a client had a message before its session ended.
+/// Goal: whether a closed session received a message is reported only from remembered events.
 #[test]
 fn deliveries_to_a_closed_session_are_not_guessed() {
     let (mut nodes, key) = forgetful(1_000, 4);
@@ -394,7 +394,7 @@ fn a_message_of_an_unknown_node_is_unknown() {
 /// Goal: if a session was not in the topic when a message was published, that is the reason why it did not
 /// get the message, and not the later withdrawal.
 #[test]
-fn a_withdrawal_is_no_reason_for_a_session_outside_the_topic() {
+fn a_withdrawal_is_not_the_explanation_for_a_session_outside_the_topic() {
     let (mut nodes, _) = begin();
     let id = nodes.publish_one(2);
     let now = nodes.now;

@@ -1,4 +1,4 @@
-//! Two sides of a partition that meet again.
+//! Tests of partitions that heal.
 
 use super::*;
 use crate::proto::TailLimits;
@@ -6,8 +6,7 @@ use crate::proto::TailLimits;
 /// Goal: a node that learns at once that the other side has claimed thousands of its sessions takes them back
 /// one after the other.
 ///
-/// Method: a snapshot contains more sessions than would fit on the stack if each was handled within the one
-/// before.
+/// Method: a snapshot contains enough sessions to overflow the stack if they were handled recursively.
 #[test]
 fn thousands_of_sessions_are_taken_back_one_after_the_other() {
     const SESSIONS: u128 = 4_000;
@@ -142,7 +141,7 @@ fn a_node_hands_over_what_it_had_when_it_began_to_leave() {
     assert!(core.has_handed_over(&view) && *core.replica().applied() != view);
 }
 
-/// Goal: the survivors of a node learn at once what each of them has of it, and can fill each other's gaps.
+/// Goal: after a node dies, the survivors compare its journal at once, and can fill each other's gaps.
 #[test]
 fn survivors_compare_at_once_what_they_have_of_a_dead_node() {
     let mut nodes = Nodes::new(1..=10);

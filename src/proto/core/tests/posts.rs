@@ -25,7 +25,7 @@ impl Nodes {
         self.get(id).post(Post::new(session(), confirmed, pushes), now)
     }
 
-    /// Posts a push that is as long as one can be.
+    /// Posts a push of the maximum size.
     fn post_much(&mut self, id: u64, number: u64) -> PostKey {
         let message = Message::binary(vec![0; MAX_MESSAGE_BYTES]);
         let now = self.now;
@@ -74,7 +74,7 @@ fn the_owner_accepts_posts_from_any_node_in_order_and_once() {
 }
 
 #[test]
-fn a_push_that_does_not_fit_is_left_with_all_later_ones() {
+fn a_push_over_the_limit_and_all_later_ones_must_be_posted_again() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach_series(1, SERIES);
     let numbers: Vec<_> = (1..=100).collect();
@@ -210,7 +210,7 @@ fn a_post_confirms_only_messages_of_its_own_connection() {
     assert!(!is_given_again(SERIES + 2, SERIES + 2));
 }
 
-/// Goal: an attachment that has another mark to make is woken once it may.
+/// Goal: an attachment that needs a new mark is woken once its outstanding mark is confirmed.
 #[test]
 fn an_attachment_that_waits_for_a_confirmation_is_woken_by_it() {
     let mut nodes = Nodes::new([1, 2]);
@@ -267,7 +267,7 @@ fn poll(nodes: &mut Nodes, id: u64, key: AttachmentKey) -> usize {
 ///
 /// Method: the third node hears nothing of the second until its client is there.
 #[test]
-fn a_client_that_is_faster_than_the_news_of_it_gets_nothing_twice() {
+fn a_client_that_moves_faster_than_claims_replicate_gets_nothing_twice() {
     for [first, second, third] in [[1, 2, 3], [1, 3, 2], [3, 1, 2], [3, 2, 1], [2, 1, 3]] {
         let mut nodes = Nodes::new([1, 2, 3]);
         let now = nodes.now;

@@ -497,9 +497,9 @@ fn a_push_stays_open_after_an_operation_that_was_given_up() {
     }
 }
 
-/// Goal: a live node is believed if it only passed on what it was told to wait for, and never had it.
+/// Goal: a live node's operations take effect if it only forwarded a dependency that it never had.
 #[test]
-fn a_live_node_that_lacks_what_it_follows_is_believed() {
+fn operations_take_effect_if_their_live_origin_also_lacks_the_dependency() {
     let mut nodes = Nodes::new([1, 2, 3]);
     let attachment = nodes.attach(2);
     nodes.push(2, attachment, 1);

@@ -22,7 +22,7 @@ struct Listener {
     /// What was published since the client has begun, and what arrived.
     published: Vec<MessageId>,
     heard: Vec<MessageId>,
-    /// What arrived while other topics had more. No offset can say that the client has it.
+    /// The messages that arrived while other topics had unread ones. No offset can cover them.
     unsaid: BTreeSet<MessageId>,
 }
 

@@ -198,7 +198,7 @@ fn any_node_can_make_a_session_leave_and_join_a_topic() {
                 nodes.get(by).leave(id, &topic(), now).unwrap();
                 nodes.settle();
                 assert_eq!(is_in(&nodes, id), [false; 2], "it left by node {by}, turn {turn}");
-                // Later on it is not remembered as a member, but as one that departed.
+                // After a while, nodes remember the session as departed, no longer as a member.
                 nodes.pass(Duration::from_secs(10 * turn), Duration::from_millis(100));
                 let now = nodes.now;
                 nodes.get(3 - by).join(id, &topic(), now).unwrap();

@@ -6,7 +6,7 @@ use crate::proto::{Detachment, Parting};
 /// Goal: the node to which a client moves learns whether the client has lost its connection to the last one,
 /// even if it claims the session before it can know, or before the last one has noticed.
 #[test]
-fn a_node_learns_how_a_client_left_the_last_one() {
+fn a_new_owner_learns_how_the_client_left_the_last_owner() {
     type Leave = fn(&mut Core, AttachmentKey, Instant);
     let cases: [(&str, Leave, Parting); 3] = [
         ("between two polls", |core, key, _| core.set_away(key, true), Parting::Whole),
