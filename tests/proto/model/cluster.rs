@@ -15,7 +15,7 @@ use crate::{
 /// An event. Each is one step of the model.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Action {
-    /// The next push arrives at the home of the client that pushes.
+    /// The next push arrives at the pushing client's home: the node to which it is connected.
     Push,
     /// The client learns that its oldest unacknowledged push is stored.
     Acknowledge,
@@ -61,7 +61,7 @@ pub(crate) enum Action {
     Cut(Place),
     /// The links work again.
     Heal,
-    /// This process starts with the disk of that dead one.
+    /// A new process starts with the disk of a dead one.
     Restart(Place, Place),
 }
 
@@ -165,8 +165,8 @@ impl Scenario {
             }
     }
 
-    /// Returns the end of the part of a journal that a node has received and must put off. `None` if the
-    /// next operation does not follow one that the node lacks.
+    /// Returns the end of the operations that a node has received from `origin` but must postpone. `None` if
+    /// the next operation has no missing dependency.
     pub(crate) fn put_off(&self, state: &State, place: Place, origin: Place) -> Option<u8> {
         let next = state.nodes[place].applied.get(origin);
         let linked = (0..NODES).filter(|&peer| state.is_linked(place, peer));
@@ -177,8 +177,7 @@ impl Scenario {
         waits.then_some(end)
     }
 
-    /// Returns whether a node has the followed operation, or no live node has it, so that it will never
-    /// arrive.
+    /// Returns whether a node has the dependency `after`, or will never get it because no live node has it.
     fn is_here_or_given_up(&self, state: &State, place: Place, after: Id) -> bool {
         let node = &state.nodes[place];
         let is_gone = !node.takes_for_live(after.origin())

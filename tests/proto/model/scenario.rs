@@ -27,7 +27,7 @@ pub(crate) struct Scenario {
     pub(crate) restarts: u8,
     /// How often a reader moves to another node although its own is running.
     pub(crate) moves: u8,
-    /// How often the client that pushes does so.
+    /// How often the pushing client moves to another node although its own is running.
     pub(crate) push_moves: u8,
     /// How often all links of a node are cut.
     pub(crate) cuts: u8,

@@ -44,7 +44,7 @@ impl Upto {
     }
 }
 
-/// The name of an operation: its origin and its number, in one byte.
+/// The id of an operation: its origin and its number, in one byte.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Id(u8);
 
@@ -77,7 +77,7 @@ pub(crate) enum Op {
     Published(Text),
     /// The handler of a push has returned.
     Handled(Text),
-    /// The node knew that operation when it wrote the ones after this.
+    /// The later operations of this journal depend on the given operation.
     Follows(Id),
     /// A session reads the topic from this position on.
     Joined(u8, Upto),

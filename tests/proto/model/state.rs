@@ -49,11 +49,11 @@ pub(crate) struct Node {
     /// The peers that it considers live, one bit for each.
     pub(crate) live: u8,
     pub(crate) applied: Upto,
-    /// The operations that it received but put off, until those that they follow arrive.
+    /// The operations that it received but postponed until their dependencies arrive.
     pub(crate) put_off: Upto,
     /// The applied operations that are on its disk.
     pub(crate) disk: Upto,
-    /// From where on it keeps each journal.
+    /// The start of the tail that it keeps of each journal.
     pub(crate) tails: Upto,
     /// The topic's messages, in the order in which the node applied them.
     pub(crate) log: Row<Id, MAX_MESSAGES>,
@@ -71,7 +71,7 @@ pub(crate) struct Node {
     pub(crate) epoch: u8,
     pub(crate) takeover: Takeover,
     pub(crate) handler: Handler,
-    /// The operations of others that its own journal follows.
+    /// The operations of other nodes that its own journal depends on.
     pub(crate) followed: Upto,
     /// For each journal, the first operation that follows a given-up one, counted from 1. 0 if there is
     /// none.
@@ -130,8 +130,8 @@ pub(crate) struct Pusher {
     pub(crate) sent: u8,
     /// For each unacknowledged push of this connection, how much of its home's journal must be stored.
     pub(crate) due: Row<u8, 4>,
-    /// For each acknowledged push, how many crashes are left when it may be lost, or `NEVER_LOST`. By then
-    /// as many nodes have died as had stored it.
+    /// For each acknowledged push, the remaining crash budget at which it may be lost, or `NEVER_LOST`. By
+    /// then as many nodes have died as had stored it.
     pub(crate) promised: Row<u8, 4>,
 }
 
@@ -258,7 +258,7 @@ impl State {
         })
     }
 
-    /// Returns the operations before `upto`, with their names.
+    /// Returns the operations before `upto`, with their ids.
     pub(crate) fn ops(&self, upto: Upto) -> impl Iterator<Item = (Id, Op)> {
         self.journals.iter().enumerate().flat_map(move |(origin, journal)| {
             let known = &journal.as_slice()[..usize::from(upto.get(origin))];

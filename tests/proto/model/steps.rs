@@ -479,7 +479,7 @@ impl Scenario {
         }
     }
 
-    /// Starts a process with a new name, and with the disk of a dead one.
+    /// Starts a process with a new node id, and with the disk of a dead one.
     fn restart(&self, state: &mut State, place: Place, dead: Place) {
         state.left.restarts -= 1;
         let (disk, owner, epoch) = {
@@ -523,7 +523,7 @@ fn heal(state: &mut State) {
             state.nodes[place].live |= 1 << peer;
         }
         let node = &state.nodes[place];
-        // A node that is still to be asked about its session learns of the owner then.
+        // A last owner that a takeover has yet to ask learns of the new owner only when it is asked.
         let is_asked = up.iter().any(|&it| state.nodes[it].takeover == Takeover::Asking(place));
         if (node.epoch, node.owner) != (epoch, owner) && !is_asked {
             learn_owner(state, place, owner, epoch);

@@ -144,7 +144,7 @@ impl World {
         self.wires.get_mut(&(from, to)).expect("there is a wire each way").slow_until = until;
     }
 
-    /// Makes a node, or all nodes, unable to see that another one is alive.
+    /// Makes one node, or all nodes, wrongly suspect that another is dead.
     fn suspect(&mut self, node: usize, suspect: usize, alive: &[usize]) {
         let until = self.now + self.dice.between(1, 8) * SECOND;
         let all = self.dice.chance(300);

@@ -59,8 +59,8 @@ pub(super) struct Connection {
     pub(super) unread: VecDeque<PushKey>,
 }
 
-/// Returns the identity that every client shows. A node that forgets the holder of a session no longer
-/// gives that session to any client.
+/// Returns the identity that every client presents. If a node forgot a session's holder, no client could
+/// resume that session there.
 fn holder() -> Holder {
     Holder::new(Principal::new("client").ok(), None)
 }

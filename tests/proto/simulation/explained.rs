@@ -29,7 +29,7 @@ impl World {
 
     fn check_explanation(&self, id: MessageId, session: SessionId) -> Checked {
         if self.ghost.twins(id).next().is_some() {
-            return Ok(()); // A session gets one of them, and nodes differ in which.
+            return Ok(()); // A session gets one of the duplicates, and nodes differ in which.
         }
         let (explanation, testimonies) = self.explain(id, session);
         let got = self.ghost.received[&session].has(id);

@@ -144,8 +144,7 @@ impl Ghost {
         self.published.insert(id, published);
     }
 
-    /// Returns the sessions that are promised a message which a node with the knowledge `known` publishes
-    /// now.
+    /// Returns the sessions that are promised a message published now by a node that has applied `known`.
     pub(super) fn promises(
         &self,
         topic: &TopicName,
@@ -336,7 +335,7 @@ impl Ghost {
         let topic = giver.topics().find(&published.topic);
         let member = topic.and_then(|key| giver.topics().get(key).members.get(&session));
         let knows = giver.known();
-        // It has joined again. A claim can say so even if the join itself was lost, and perhaps a later leave.
+        // The session may have rejoined. A claim can show that even if the join, or a later leave, was lost.
         let is_due = |member: &Membership| match &member.until {
             None => true,
             Some(until) => until.covers(id) && !member.stamp.is_known_at(knows),

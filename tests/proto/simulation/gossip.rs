@@ -20,7 +20,7 @@ pub(super) struct View {
     pub(super) since: Micros,
     /// When it will change its belief, unless the situation changes before.
     due: Option<Micros>,
-    /// Until when it cannot see that the other is alive, although it is.
+    /// Until when it wrongly suspects that the other is dead.
     pub(super) suspected_until: Micros,
 }
 

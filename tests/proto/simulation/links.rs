@@ -12,7 +12,7 @@ use super::{
     world::{FrameParcel, Happening, Micros, World},
 };
 
-/// How many bytes a wire accepts that the receiver does not read.
+/// The flow control window: how many unread bytes a wire accepts.
 const WINDOW_BYTES: usize = 8 << 10;
 
 /// One direction between two nodes, as the sending node sees it.

@@ -1,4 +1,4 @@
-//! Who is present in a topic, as each node tells its application.
+//! Checks the presence that each node reports to its application.
 
 use std::collections::BTreeSet;
 

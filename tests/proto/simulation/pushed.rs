@@ -16,7 +16,7 @@ pub(super) struct Begun {
     pub(super) node: usize,
     /// The epoch of the session's claim at that time.
     pub(super) epoch: Epoch,
-    /// The nodes that it had not known for long, or that had not known it for long.
+    /// The nodes that this node had met only recently, or that had met it only recently.
     pub(super) strangers: BTreeSet<usize>,
 }
 

@@ -36,7 +36,7 @@ const REMEMBERED: usize = 1_024;
 #[derive(Debug)]
 pub(super) struct Run {
     name: u64,
-    /// True if its pushes are numbered, or have arbitrary names.
+    /// True if its pushes are numbered, false if they have arbitrary names.
     counted: bool,
     next: u64,
     /// The unacknowledged pushes, in the order in which they are sent.

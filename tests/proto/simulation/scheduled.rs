@@ -23,7 +23,7 @@ pub(super) struct Scheduled {
     /// Its text, which no other message has.
     text: String,
     due: Micros,
-    /// True if another one may have taken its place, or it is a cancellation.
+    /// True if another scheduled message may have replaced it, or it is a cancellation.
     is_replaced: bool,
     /// The key with which it was published, once it was.
     cause: Option<Cause>,
@@ -36,7 +36,7 @@ impl World {
         let (own, known) = (self.core(node).id(), self.core(node).replica().known().clone());
         let accepted = MessageId::new(own, known.get(own));
         let same = self.ghost.scheduled.iter_mut();
-        // If a node does not know of another message with the name, either of them counts in the end.
+        // If the node does not know of another message with this name, either of the two may win.
         let mut is_replaced = false;
         for older in same.filter(|it| it.topic == *topic && it.name == name) {
             older.is_replaced = true;
@@ -105,7 +105,7 @@ impl World {
         self.say(|| format!("n{node} publishes {text:?} as {id}"));
         let mut all = self.ghost.scheduled.iter_mut();
         let Some(scheduled) = all.find(|it| it.text == text) else {
-            return violated("S7 names", format!("n{node} publishes {text:?}, which is nobody's"));
+            return violated("S7 names", format!("n{node} publishes {text:?}, never scheduled"));
         };
         if *scheduled.cause.get_or_insert_with(|| cause.clone()) != *cause {
             return violated("S2 once", format!("{text:?} is published with two keys"));

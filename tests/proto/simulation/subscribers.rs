@@ -30,7 +30,7 @@ pub(super) struct Subscriber {
 }
 
 impl World {
-    /// Makes the application on a node read soon, or late: after what it has not read would be dropped.
+    /// Schedules a node's application to read soon, or so late that its unread messages would be dropped.
     pub(super) fn plan_listening(&mut self, node: usize) {
         let is_slow = self.chaos && self.dice.chance(100);
         self.plan_within(if is_slow { 5_000 } else { 200 }, Happening::Listen { node });
@@ -151,7 +151,7 @@ impl World {
                     && !subscriber.from.covers(**id)
                     && !self.had_died(id.origin, node)
             };
-            // Of several messages that are the same one, the first counts. It may be older than the subscription.
+            // Among duplicates of a message, the first counts. It may be older than the subscription.
             let has = |id: MessageId| {
                 let is_in = |gap: &Gap| gap.to.covers(id) && !gap.from.covers(id);
                 subscriber.got.contains(&id)

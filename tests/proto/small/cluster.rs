@@ -15,7 +15,7 @@ use exosphere::{
     },
 };
 
-/// How much time passes at once.
+/// The length of one simulation step.
 const STEP: Duration = Duration::from_millis(25);
 
 /// How long there are faults, and how long the cluster may take to come to rest.
@@ -37,7 +37,7 @@ struct Node {
     /// The subscription, which begins there some time later.
     reader: Option<SubscriptionKey>,
     read: Vec<String>,
-    /// The subscription of which one node of the cluster reads.
+    /// The exclusive subscription, which only one node of the cluster reads at a time.
     worker: SubscriptionKey,
     clients: BTreeMap<AttachmentKey, SessionId>,
 }
@@ -59,7 +59,7 @@ impl Node {
     }
 }
 
-/// What happens at some time.
+/// A planned event.
 enum Happening {
     /// A frame arrives, if the link is still the same.
     Frame { from: NodeId, to: NodeId, link: u64, bytes: Bytes },
@@ -323,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the application on a node read: the history at first, and what follows from the next time on.
+    /// Lets a node's application read: the history on the first call, and new messages on later calls.
     fn read(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Some(end) = node.end.clone() else {
