@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Why a request is refused, as Engine.IO tells its clients.
+/// The Engine.IO error code with which a request is refused.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     UnknownTransport = 0,
@@ -42,7 +42,7 @@ impl From<Fault> for Response<Body> {
             Fault::Forbidden => (StatusCode::FORBIDDEN, "Forbidden"),
             Fault::UnsupportedVersion => (StatusCode::BAD_REQUEST, "Unsupported protocol version"),
         };
-        debug!(message, "request of Socket.IO refused");
+        debug!(message, "Socket.IO request refused");
         let body = json!({ "code": fault as u8, "message": message }).to_string();
         let mut response = responses::text(JSON, Body::from(Bytes::from(body)));
         *response.status_mut() = status;
@@ -52,11 +52,11 @@ impl From<Fault> for Response<Body> {
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// What a request of Engine.IO asks for.
+/// The query parameters of an Engine.IO request.
 struct EngineQuery {
     is_socket: bool,
     sid: Option<String>,
-    /// The client's name for the request.
+    /// The `t` parameter, which serves as the client's id for this request.
     turn: Option<String>,
 }
 
@@ -76,7 +76,7 @@ impl EngineQuery {
         if parameters.has("sid") && sid.is_none() {
             return Err(Fault::UnknownSession);
         }
-        // Some clients send the time in seconds, which is the same for several requests.
+        // Some clients send the time in seconds as `t`, which does not identify a request.
         let is_name = |turn: &str| turn.contains(|it: char| it != '.' && !it.is_ascii_digit());
         let turn = value("t").filter(|turn| is_name(turn)).map(|turn| turn.into_owned());
         match value("eio").as_deref() {
