@@ -1,8 +1,8 @@
 //! A `Stream` call: any number of topics, in both directions.
 //!
 //! The HTTP/2 server polls for the next message whenever the connection has room for one. Only then
-//! is the client read from, one message at a time. So a client that does not read is not read from
-//! either, and the queue holds at most one batch for each topic and one answer.
+//! does the node read from the client, one message at a time. So a client that does not read gets
+//! backpressure, and the queue holds at most one batch for each topic and one answer.
 //!
 //! If the client ends its side of the stream, its sessions are closed. If the stream is cut, the
 //! client may resume them.
@@ -38,17 +38,16 @@ pub(super) struct Dialogue {
     caller: Caller,
     incoming: Streaming<AtmosphereMessage>,
     subscriptions: BTreeMap<String, GrpcSubscription>,
-    /// The client's last request, while it is being carried out. The client is not read from
-    /// meanwhile.
+    /// The client's request that is in progress. Reading from the client pauses meanwhile.
     work: Option<Work>,
     out: VecDeque<Bytes>,
     is_over: bool,
 }
 
-/// A request that takes time, and its result.
+/// The future of a request in progress.
 type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
 
-/// The result of a request that took time.
+/// The output of a `Work` future.
 enum Done {
     Subscribed(Box<GrpcSubscription>, AskedHistory),
     Delivered,
@@ -150,9 +149,9 @@ impl Dialogue {
         Ok(())
     }
 
-    /// Passes a message to the handler of the topic without waiting for the handler, which objects
-    /// by ending the session. If the client has no session for the topic, the call waits for the
-    /// handler's answer.
+    /// Passes a message to the topic's handler without waiting. The handler rejects a message by
+    /// closing the session. If the client has no session for the topic, the call waits for the
+    /// handler's result.
     fn tell(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
         let topic = message.topic.clone();
         let call = Call::Message(message.into_message()?);

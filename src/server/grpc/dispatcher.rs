@@ -24,8 +24,8 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Returns true if the client of one of these subscriptions must not be read from yet. Messages
-    /// that it sent to its last node may still be on their way.
+    /// Returns true if one of these sessions is still being taken over from another node. Reading
+    /// must pause, because messages that the client sent to that node may still be in flight.
     pub(super) fn is_taking_over<'a>(
         &self,
         mut subscriptions: impl Iterator<Item = &'a GrpcSubscription>,
@@ -73,11 +73,11 @@ impl Dispatcher {
     }
 
     /// Passes a message to the handler of a topic. The sender is a session of that topic, or
-    /// nobody, as for a message that is posted without a session.
+    /// anonymous, as in a post without a session.
     ///
     /// # Errors
     ///
-    /// No handler serves the topic, or the handler objects.
+    /// No handler serves the topic, or the handler rejects the message.
     pub(super) async fn tell(
         &self,
         topic: &str,
@@ -95,7 +95,7 @@ impl Dispatcher {
         mailbox.ask(call).await.map_err(|close| status_of(&close))
     }
 
-    /// Carries out a message that names its session.
+    /// Handles the message of a `Send` call, which identifies its session by tracking id.
     ///
     /// # Errors
     ///

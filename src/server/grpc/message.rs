@@ -62,7 +62,7 @@ impl AtmosphereMessage {
         Self { tracking_id: session.to_string(), ..Self::new(MessageType::Ack, topic, "") }
     }
 
-    /// Returns a delivery that shows who is in a topic, as JSON.
+    /// Returns a message that carries a topic's presence as JSON.
     pub(super) fn presence(topic: &str, text: &str) -> Self {
         Self::new(MessageType::Message, topic, text).with_header(PRESENCE, "1")
     }
@@ -110,7 +110,7 @@ impl AtmosphereMessage {
         self.header(POSITION).map(parse_position).transpose()
     }
 
-    /// Returns whom the client wants to see in the topic.
+    /// Returns whose presence in the topic the client asks for.
     pub(super) fn viewed(&self) -> Viewed {
         self.header(PRESENCE).map_or(Viewed::Nobody, Viewed::read)
     }
@@ -127,7 +127,7 @@ impl AtmosphereMessage {
         Ok(Some((at_most, before)))
     }
 
-    /// Adds how many older messages follow, and what is older than these.
+    /// Adds the history headers: the page's length, its start, and whether older messages exist.
     #[must_use]
     pub(super) fn with_history(self, page: &Page) -> Self {
         self.with_header(HISTORY, page.entries.len().to_string())
@@ -178,13 +178,13 @@ fn parse_position(token: &str) -> Result<Position, Status> {
 /// The header with the number of older messages that a client asks for, or gets.
 const HISTORY: &str = "X-Exosphere-History";
 
-/// The header with the position before which older messages are asked for, or before which the next page ends.
+/// The header with the history cursor: the position before which the requested, or the next, page ends.
 const HISTORY_BEFORE: &str = "X-Exosphere-History-Before";
 
-/// The header that says what is older than a page: `kept`, `dropped` or `none`.
+/// The header that says whether messages before a history page exist: `kept`, `dropped` or `none`.
 const HISTORY_OLDER: &str = "X-Exosphere-History-Older";
 
-/// The header with which a client asks to see who is in the topic. The node's messages about that have it, too.
+/// The header by which a client asks for the topic's presence. It also marks the node's presence messages.
 const PRESENCE: &str = "X-Exosphere-Presence";
 
 /// The header with the client's position. It has the same name in other transports.

@@ -2,7 +2,7 @@
 //!
 //! A client may acknowledge messages by sending its position. From then on only these positions
 //! count. If the client has never sent one, its messages count as received once the connection has
-//! stayed sound for long enough, as with event streams.
+//! outlasted the TCP timeout, as with event streams.
 
 use std::{
     collections::VecDeque,
@@ -41,17 +41,17 @@ pub(super) struct GrpcSubscription {
     alarm: Alarm,
 }
 
-/// The older messages that a client asks for: at most so many, and before this position.
+/// A request for history: the maximum number of messages, and the position before which they end.
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
 impl GrpcSubscription {
     pub(super) fn new(feed: Feed, topic: TopicName) -> Self {
-        debug!(resumed = feed.attached().resumed, "subscribed");
+        debug!(resumed = feed.attached().resumed, "gRPC client subscribed");
         let alarm = Alarm::new(clock::now() + TimedMark::SOUND_FOR);
         Self { feed, topic, mark: TimedMark::default(), acknowledges: false, alarm }
     }
 
-    /// Appends to `out` what is to be written. Ready once the session is over.
+    /// Appends the encoded messages for the client to `out`. Ready once the session is over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
         match self.feed.poll(BUDGET, None, cx) {
             Poll::Ready(Ok((mut batch, _))) => self.write(&mut batch, out),
@@ -70,9 +70,9 @@ impl GrpcSubscription {
         }
     }
 
-    /// Returns the confirmation that the client has subscribed, and the older messages that it has asked for. Without a
-    /// position, these end where the client has everything, so that it gets each message once. A session that is not in
-    /// the topic gets only the confirmation.
+    /// Returns the ACK of the subscription, followed by the requested history. Without a position,
+    /// the history ends where live delivery begins, so that the client gets each message once. A
+    /// session that is not in the topic gets only the ACK.
     pub(super) fn ack(&self, asked: AskedHistory) -> Vec<Bytes> {
         let ack = AtmosphereMessage::ack(self.topic.as_str(), self.feed.session());
         let page = asked.and_then(|(at_most, before)| {
@@ -111,7 +111,7 @@ impl GrpcSubscription {
         self.mark.start(&self.feed);
     }
 
-    /// Acknowledges what was written long enough ago.
+    /// Acknowledges the timed mark once it is due.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) {
         while let Some(due) = self.mark.due()
             && !self.acknowledges
