@@ -1,4 +1,4 @@
-//! Writes the rest of a long-running response in chunks.
+//! Writes the body of a long-running response with chunked transfer encoding.
 
 use std::{
     error::Error as StdError,
@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::server::WriteQueue;
 
-/// The end of the body is written together with the last piece if no more than this waits to be
-/// written. Any system accepts that much at once on a connection that has nothing else to write.
+/// The final chunk is written together with the last piece if at most this many bytes are queued.
+/// Any OS accepts that much in one write if the send buffer is empty.
 const MAX_WAITING_BYTES: usize = 16 << 10;
 
-/// How much a client may send before its response has ended. No honest client sends that many
-/// requests behind a long-running response. More closes the connection.
+/// How many bytes a client may pipeline before its response has ended. No legitimate client
+/// pipelines that much behind a long-running response. More closes the connection.
 const MAX_AHEAD_BYTES: usize = 16 << 10;
 
 /// The maximum length of a piece that is copied into one buffer with its length. A longer piece is
@@ -28,7 +28,7 @@ const MAX_COPIED_BYTES: usize = 4 << 10;
 /// The chunk that ends the body.
 const END: &[u8] = b"0\r\n\r\n";
 
-/// A response whose rest is being written.
+/// A response whose head is sent and whose body is being written.
 #[derive(Debug)]
 pub(super) struct Chunks<IO, B> {
     io: IO,
@@ -57,7 +57,7 @@ where
     ///
     /// # Errors
     ///
-    /// The connection failed, the client closed it, or the client sent too much ahead.
+    /// The connection failed, the client closed it, or the client pipelined too much.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             self.read_ahead(cx)?;
@@ -69,9 +69,9 @@ where
         }
     }
 
-    /// Queues the next piece of the body, and its end if that is certain to follow at once.
-    /// Everything before must be written: a body takes the next poll as proof that the client was
-    /// sent the last piece.
+    /// Queues the next piece of the body, and the final chunk if that is certain to follow at once.
+    /// The queue must be empty: a body treats the next poll as proof that its previous piece was
+    /// sent.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
@@ -121,7 +121,7 @@ where
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 Poll::Ready(()) if self.ahead.len() >= MAX_AHEAD_BYTES => {
-                    return Err(io::Error::other("the client sent too many requests ahead"));
+                    return Err(io::Error::other("the client pipelined too many requests"));
                 }
                 Poll::Ready(()) => self.ahead.extend_from_slice(read.filled()),
                 Poll::Pending => return Ok(()),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn early_requests_are_kept_up_to_a_limit() {
+    async fn pipelined_requests_are_buffered_up_to_a_limit() {
         for (sent, is_kept) in
             [(1, true), (MAX_AHEAD_BYTES - 3, true), (2 * MAX_AHEAD_BYTES, false)]
         {

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 
 use super::watched::Activity;
 
-/// An extension that marks a response as one that may go on for long.
+/// An extension that marks a response as long-running.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GoesOn;
 
-/// Where hyper's side leaves the body of a response to be taken over. Each connection has one.
+/// The slot through which a response body passes from hyper to the connection's task. One per connection.
 #[derive(Debug)]
 pub(super) struct Handover<B> {
     loan: Mutex<Option<Loan<B>>>,
@@ -113,9 +113,8 @@ impl<B: Body + Unpin> Body for Lending<B> {
     }
 }
 
-/// Returns true if the rest of this response can be written without hyper. It must be marked as
-/// going on, and hyper must announce chunks. An application around the node may have changed the
-/// latter.
+/// Returns true if this response's body can be written without hyper. The response must be marked
+/// `GoesOn` and use chunked encoding, which the application's middleware may have changed.
 pub(super) fn can_lend<B>(response: &Response<B>) -> bool {
     let has = |name| response.headers().contains_key(name);
     response.extensions().get::<GoesOn>().is_some()
@@ -124,16 +123,15 @@ pub(super) fn can_lend<B>(response: &Response<B>) -> bool {
         && !has(header::TRANSFER_ENCODING)
 }
 
-/// Returns true if the rest of a response to this request can be written without hyper. Only then
-/// are chunks allowed, and hyper waits for nothing more of the request.
+/// Returns true if the response body for this request can be written without hyper: the request
+/// allows chunked encoding, and hyper has nothing more of it to read.
 pub(super) fn can_lend_to<B: Body>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_11
         && *request.method() == Method::GET
         && request.body().is_end_stream()
 }
 
-/// Returns true if an HTTP/1.1 connection stays open after the response, as far as these headers
-/// decide.
+/// Returns true if these headers allow HTTP/1.1 keep-alive.
 pub(crate) fn is_kept(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::CONNECTION).iter();
     !values

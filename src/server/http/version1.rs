@@ -84,8 +84,7 @@ where
         }
         let io = TokioIo::new(Watched::new(stream, unread, Arc::clone(&handover.activity)));
         let connection = builder(context.limits).serve_connection(io, service).with_upgrades();
-        // This future is on the heap, because it is far larger than what follows, which may go on
-        // for long.
+        // Boxed, because this future is far larger than the long-lived ones that follow.
         let (pause, parts) = Box::pin(converse(connection, &handover, context)).await?;
         let Some(Parts { io, read_buf, service: served, .. }) = parts else {
             return Some(Ok(())); // The connection is a WebSocket now.
@@ -124,8 +123,8 @@ fn poll_some<IO: AsyncRead + Unpin>(io: &mut IO, cx: &mut Cx<'_>) -> Poll<io::Re
     Poll::Ready(Ok(Bytes::copy_from_slice(read.filled())))
 }
 
-/// Closes a connection once the client has the last answer. Closing it while something is unread,
-/// such as the rest of a refused body, would reset it, and the client would lose the answer.
+/// Does a lingering close, so that the client gets the last response. Closing with unread input,
+/// such as the rest of a refused body, would reset the connection, and the response would be lost.
 async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
     let ended = async {
         io.shutdown().await?;
@@ -177,7 +176,7 @@ enum Pause<B> {
     Over,
 }
 
-/// How hyper's turn ended, and the parts of the connection, unless it was upgraded.
+/// Why hyper stopped driving the connection, and the connection's parts, unless it was upgraded.
 type Paused<IO, S, B> =
     (Result<Pause<B>, Box<dyn StdError + Send + Sync>>, Option<Parts<TokioIo<Watched<IO>>, S>>);
 
@@ -203,7 +202,7 @@ where
     Some((pause, conversation.connection.into_parts()))
 }
 
-/// hyper's turn on a connection. This future ends with the connection, or at a pause.
+/// A future in which hyper drives a connection, until the connection ends or a `Pause` occurs.
 struct Conversation<'a, C, B> {
     connection: C,
     handover: &'a Handover<B>,
@@ -213,7 +212,7 @@ struct Conversation<'a, C, B> {
 }
 
 impl<C, B> Conversation<'_, C, B> {
-    /// Waits until no request has come for a while. One alarm serves all requests of that time.
+    /// Waits until no request has come for `REST_AFTER`. The alarm is not reset for each request.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
         let activity = &self.handover.activity;
         if !activity.is_idle() {
