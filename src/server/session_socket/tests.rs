@@ -115,9 +115,9 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
     }
 }
 
-/// Goal: the fan-out loop serves a crowd. Its tasks are needed only for a full socket and for a lone mark.
+/// Goal: the fan-out loop writes to many sockets. Their tasks run only for a full socket or a lone mark.
 #[tokio::test(start_paused = true)]
-async fn a_crowd_gets_messages_while_its_tasks_sleep() {
+async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
     let (first, asked) = connect("X-Atmosphere-Transport=websocket");
     let hub = first.hub();
     let mut clients = Vec::new();
@@ -147,7 +147,7 @@ async fn a_crowd_gets_messages_while_its_tasks_sleep() {
             client.write_all(&pong).await.unwrap();
         }
         assert!(clock::now() - began < Duration::from_secs(1), "a mark came too late");
-        tokio::time::sleep(Duration::from_millis(1)).await; // In paused time: until all tasks rest.
+        tokio::time::sleep(Duration::from_millis(1)).await; // In paused time: until all tasks are idle.
     };
     exchange("no task runs").await;
     tasks.into_iter().for_each(|task| hub.tasks().spawn(tracing::Span::none(), task));
