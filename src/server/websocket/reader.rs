@@ -52,7 +52,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// [`Violation`] if the client broke a rule. The reader must not be used again.
+    /// [`Violation`] if the client violated the protocol. The reader must not be used again.
     pub(crate) fn read(&mut self, input: &mut &[u8]) -> Result<Option<Incoming>, Violation> {
         loop {
             match &mut self.stage {
@@ -179,7 +179,7 @@ impl Fragments {
         Ok(is_worth_it.then_some(Incoming::Piece { piece, is_last }))
     }
 
-    /// Takes all bytes, except the beginning of a character whose rest may still come.
+    /// Takes all bytes, except an incomplete UTF-8 sequence at the end whose rest may still come.
     fn take(&mut self, is_last: bool) -> Result<Message, Violation> {
         let mut bytes = mem::take(&mut self.bytes);
         if self.is_text && !is_last {
@@ -243,7 +243,7 @@ impl Head {
         }))
     }
 
-    /// Takes bytes until there are `upto`. Returns true if there are that many.
+    /// Buffers bytes from `input` until the header has `upto`. Returns true once it has that many.
     fn fill(&mut self, input: &mut &[u8], upto: usize) -> bool {
         let count = upto.saturating_sub(self.len).min(input.len());
         let (taken, rest) = input.split_at(count);
@@ -254,7 +254,7 @@ impl Head {
     }
 }
 
-/// Refuses the first two bytes of a frame as early as possible, if no client may send them.
+/// Validates the first two bytes of a frame, so that an invalid frame fails as early as possible.
 fn check(first: u8, second: u8) -> Result<(), Violation> {
     match first & OPCODE {
         _ if first & RESERVED != 0 => Err(Violation::ReservedBits),
@@ -269,7 +269,7 @@ fn check(first: u8, second: u8) -> Result<(), Violation> {
 struct Payload {
     is_final: bool,
     opcode: u8,
-    /// Rotated so that it begins with the next byte.
+    /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
     missing_bytes: usize,
 }
@@ -311,8 +311,8 @@ const MASKED: u8 = 0x80;
 /// as it arrives.
 const MAX_RESERVED_BYTES: usize = 64 * 1024;
 
-/// A client broke a rule of WebSockets. The connection is of no more use. A new one helps only if
-/// the client obeys the rules there.
+/// A client violated the WebSocket protocol. The connection is unusable. Reconnecting helps only if
+/// the client then follows the protocol.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum Violation {
     /// A bit is set that is reserved for extensions, and this node supports none.
@@ -331,7 +331,7 @@ pub(crate) enum Violation {
     #[error("a control frame is longer than 125 bytes")]
     LongControl,
     /// A continuation frame came without a message to continue.
-    #[error("there is no message to continue")]
+    #[error("unexpected continuation frame")]
     NothingToContinue,
     /// A message begins before the last one has ended.
     #[error("a new message began before the last one ended")]
@@ -342,7 +342,7 @@ pub(crate) enum Violation {
     /// A text message, or the reason of a close, is not UTF-8.
     #[error("the text is not UTF-8")]
     NotText,
-    /// A close frame has half a code, or one that must not be sent.
+    /// A close frame has a truncated code, or one that must not be sent.
     #[error("the close code is invalid")]
     CloseCode,
 }

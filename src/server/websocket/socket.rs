@@ -18,7 +18,7 @@
 //!   returned the end or the task will not wait any longer, until it is ready or a deadline has
 //!   passed.
 //!
-//! The socket answers pings and returns close frames by itself.
+//! The socket answers pings and echoes close frames by itself.
 //!
 //! The read buffer belongs to the thread, so an idle socket takes only its own few hundred bytes of
 //! memory.
@@ -131,9 +131,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         }
     }
 
-    /// Ends the connection. This writes the queue, closes the node's direction, and waits until the
-    /// client has closed its own. Otherwise the last frame could be lost. Whatever the client still
-    /// sends is dropped.
+    /// Ends the connection: flushes the queue, shuts down the write half, and waits for the
+    /// client's EOF. Otherwise the last frame could be lost. Whatever the client still sends is
+    /// discarded.
     ///
     /// A client may be slow, so wait for a second or two at most, and then drop the socket.
     ///
@@ -250,8 +250,8 @@ pub(crate) enum Incoming {
 /// arrived. The client may connect again.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub(crate) enum SocketError {
-    /// The client broke a rule, and the close frame tells it which.
-    #[error("the client broke a rule")]
+    /// The client violated the protocol. The node's close frame carries the reason.
+    #[error("the client violated the WebSocket protocol")]
     Violation(#[from] Violation),
     /// The connection ended without a close, as when a browser is killed.
     #[error("the connection ended without a close")]
@@ -271,7 +271,7 @@ enum State {
     Closing,
     /// The client sends nothing any more, and no new frame may be queued.
     Over,
-    /// The node's direction of the connection is closed, too.
+    /// The node has also shut down its write half.
     Ended,
 }
 
