@@ -1,5 +1,5 @@
-//! The task that owns a bare WebSocket, between the client and the one handler that has the
-//! WebSocket to itself.
+//! The task that owns a bare WebSocket (one without a session). It relays between the client and
+//! the WebSocket's own handler.
 //!
 //! ```text
 //!              the client closes, breaks a rule, or is lost
@@ -9,10 +9,10 @@
 //!              the handler closes, or the node shuts down
 //! ```
 //!
-//! Each side is held up if the other does not keep up. The client is read from only as far as its
-//! handler keeps up. The handler waits for room in the [`Line`], which is emptied only once
-//! everything taken from it before is written. So a slow side costs at most what fits in the line
-//! and the mailbox.
+//! Backpressure applies in both directions. The task reads from the client only as fast as the
+//! handler keeps up. The handler waits for room in the [`Line`], which the task drains only once
+//! its earlier output is written. So a slow side costs at most what fits in the line and the
+//! mailbox.
 
 use std::{
     borrow::Cow,
@@ -47,10 +47,10 @@ pub(super) struct BareSocket<IO> {
     socket: Socket<IO>,
     line: Arc<Line>,
     mailbox: Arc<Mailbox<Happening>>,
-    /// The event that waits for room in the handler's mailbox. Until it is in, the client is not
-    /// read from.
+    /// The event that waits for room in the handler's mailbox. Reading from the client pauses
+    /// meanwhile.
     blocked: Option<Happening>,
-    /// The close code and reason to send, once everything before is written.
+    /// The close code and reason to send once all queued frames are written.
     closing: Option<(u16, Cow<'static, str>)>,
     heartbeat: Heartbeat,
     /// When the client's credential expires.
@@ -58,7 +58,7 @@ pub(super) struct BareSocket<IO> {
     alarm: Alarm,
 }
 
-/// The signs that the client is still there.
+/// The state of the client's liveness check.
 #[derive(Default)]
 struct Heartbeat {
     every: Duration,
@@ -72,7 +72,7 @@ struct Heartbeat {
     silent: u32,
     /// For how many heartbeats in a row the client has read nothing, though something was queued.
     stuck: u32,
-    /// How many bytes were written by the last heartbeat.
+    /// The total number of bytes written at the time of the last heartbeat.
     written_bytes: u64,
 }
 
@@ -97,13 +97,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
         }
     }
 
-    /// Ends the conversation after this time, because the client's credential expires.
+    /// Closes the WebSocket after `time_left`, when the client's credential expires.
     pub(super) fn end_after(&mut self, time_left: Duration) {
         self.expires = clock::now().checked_add(time_left);
         self.set_alarm(clock::now());
     }
 
-    /// Sets the alarm to the next heartbeat, or to the end if that comes first.
+    /// Sets the alarm to the next heartbeat, or to the credential's expiry if that comes first.
     fn set_alarm(&mut self, now: Instant) {
         let beat = now + self.heartbeat.every;
         self.alarm.set(self.expires.map_or(beat, |end| end.min(beat)));
@@ -146,12 +146,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
             if let Some(closing) = self.closing.take() {
                 return Poll::Ready(self.close(closing));
             }
-            // Everything is written, so more may be taken.
+            // The write queue is empty, so take more of the handler's output.
             ready!(self.poll_line(cx));
         }
     }
 
-    /// Writes everything that waits in the line. Pending if there is nothing.
+    /// Moves the handler's output to the write queue while that has room. Pending if nothing was moved.
     fn poll_line(&mut self, cx: &Context<'_>) -> Poll<()> {
         let mut taken = Poll::Pending;
         while self.socket.has_room()
@@ -212,15 +212,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
         (!is_heartbeat).then_some(Happening::Pong(payload))
     }
 
-    /// Handles a heartbeat that is due. Returns the end if the client counts as lost.
+    /// Handles a heartbeat that is due. Returns `Some` if the client has timed out.
     fn beat(&mut self) -> Option<WebSocketEnd> {
         let heartbeat = &mut self.heartbeat;
         let queue = self.socket.queue();
         let is_stuck = !queue.is_empty() && queue.written_bytes() == heartbeat.written_bytes;
         heartbeat.written_bytes = queue.written_bytes();
         heartbeat.stuck = if is_stuck { heartbeat.stuck + 1 } else { 0 };
-        // While the handler does not keep up, the client is not read from, so its answers cannot
-        // arrive.
+        // Reading pauses while the handler's mailbox is full, so missing pongs do not count then.
         heartbeat.silent += u32::from(self.blocked.is_none());
         if heartbeat.silent.max(heartbeat.stuck) > MAX_MISSED {
             let reason = "the client sent or read nothing for too long";
@@ -277,8 +276,8 @@ mod tests {
         fn end(&self, _: Close) {}
     }
 
-    /// Returns a client, the line to it, and its running conversation, with a pipe of `pipe_bytes`
-    /// between them.
+    /// Starts a bare WebSocket over a pipe of `pipe_bytes`. Returns the client, the handler's
+    /// `Line` and the future to run.
     fn begin(
         notes: &Notes,
         pipe_bytes: usize,

@@ -52,7 +52,7 @@ pub(super) fn read(
     }
 }
 
-/// Returns a body without the compression that its headers name.
+/// Decompresses a body according to its `Content-Encoding`.
 ///
 /// # Errors
 ///
@@ -80,7 +80,7 @@ pub(super) fn decompress(
     Ok(Bytes::from(decompressed))
 }
 
-/// Reads what a decoder yields, up to the limit. So a small body cannot become a large one.
+/// Reads a decoder's output up to the limit, which guards against decompression bombs.
 fn read_up_to(
     limit_bytes: usize,
     coding: &'static str,
@@ -99,14 +99,14 @@ fn codings(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(header::CONTENT_ENCODING).into_iter();
     let values = values.map(|value| value.to_str().unwrap_or("unreadable"));
     let codings = values.flat_map(|value| value.split(',')).map(str::trim);
-    // Some programs name the character set here, which is no compression.
+    // Some clients put a charset in `Content-Encoding`. Ignore it.
     let is_none = |coding: &str| {
         ["", "identity", "utf-8", "utf8"].iter().any(|none| coding.eq_ignore_ascii_case(none))
     };
     codings.filter(move |coding| !is_none(coding))
 }
 
-/// Returns the character of a byte. Undefined bytes stand for themselves, as in browsers.
+/// Decodes a Windows-1252 byte. An undefined byte maps to the same code point, as in browsers.
 fn from_windows_1252(byte: u8) -> char {
     const HIGH: [char; 32] = [
         '\u{20ac}', '\u{81}', '\u{201a}', '\u{192}', '\u{201e}', '\u{2026}', '\u{2020}',

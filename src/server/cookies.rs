@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::id::BrowserId;
 
-/// The cookies of a cluster, which it reads and creates with its keys.
+/// Signs and verifies browser cookies with the cluster's keys.
 pub(crate) struct Cookies {
     /// The keys whose cookies are accepted, at least one. The first one signs new cookies.
     seals: Vec<Seal>,

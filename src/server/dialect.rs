@@ -1,9 +1,9 @@
 //! Encodes messages for one client, and decodes what the client sends.
 //!
 //! A plain client gets messages as they are, and acknowledges them by answering pings. A client
-//! that speaks [`postman`](crate::postman) sends and receives only postman frames, as text. One of
-//! Atmosphere's own clients may speak postman too, with a plugin. Its texts are then framed as
-//! usual, its handshake and heartbeats stay, and the postman frames are its messages.
+//! that speaks [`postman`](crate::postman) sends and receives only postman frames, as text. A stock
+//! Atmosphere client may speak postman too, with a plugin. It keeps Atmosphere's framing, handshake
+//! and heartbeats, and carries each postman frame as a message.
 
 use std::time::Duration;
 
@@ -53,9 +53,9 @@ pub(super) enum Decoded {
     Message(Message),
     /// A message for the handler, with the client's key for it.
     Push(PushKey, Message),
-    /// A message for the handler, unless that is busy.
+    /// A message for the handler, which is dropped if the handler is busy.
     Fleeting(Message),
-    /// The application has everything before this mark.
+    /// The client's application has received everything before this mark.
     Confirmed(Mark),
     /// A sign that the client is there.
     Heartbeat,
@@ -64,7 +64,7 @@ pub(super) enum Decoded {
 impl Dialect {
     pub(super) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
         let is_socket = negotiation.transport == Transport::WebSocket;
-        // A poll of a client that speaks postman gets pieces of an event stream.
+        // Polls of a postman client are answered in the event stream format.
         let (envelope, framing) = if negotiation.postman && !is_socket {
             (Envelope::Event, Framing::Bare)
         } else {
@@ -93,7 +93,7 @@ impl Dialect {
         self.postman.as_ref()
     }
 
-    /// Returns how long after a message the client is asked to confirm it at the latest.
+    /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
     pub(super) fn marks_within(&self) -> Duration {
         match self.postman {
             Some(_) => POSTMAN_MARK_WITHIN,
@@ -101,8 +101,8 @@ impl Dialect {
         }
     }
 
-    /// Returns the first frame after the greeting, for a client that speaks postman. `holder` is who the
-    /// client has proved to be.
+    /// Returns the `Hello` frame that a postman client gets right after the greeting. `holder` is
+    /// the client's authenticated identity.
     pub(super) fn hello(&self, feed: &Feed, holder: &Holder) -> Option<Bytes> {
         self.postman.as_ref()?;
         let Attached { session, resumed, .. } = *feed.attached();
@@ -142,7 +142,7 @@ impl Dialect {
         self.frame(&FromNode::Mark { number: mark.get(), position: position.and_then(token_of) })
     }
 
-    /// Returns the notice of messages that the client will not get, if the client can read it.
+    /// Encodes a gap notice, if the client's protocol can carry one.
     fn gap(&self, gap: &Gap) -> Option<Bytes> {
         let topic = gap.topic.clone();
         let from = gap.from.token();
@@ -150,8 +150,8 @@ impl Dialect {
         self.notice("gap", &FromNode::Gap { topic, from, to }.encode())
     }
 
-    /// Wraps a postman frame that is no message, if the client can read it. An `EventSource` gets it as an event
-    /// of the type `kind`, so that only pages that listen for it receive it.
+    /// Wraps a postman control frame, if the client can read it. An `EventSource` gets it as an
+    /// event of the type `kind`, so that only pages that listen for it receive it.
     fn notice(&self, kind: &str, text: &str) -> Option<Bytes> {
         if self.is_postman() {
             return Some(self.envelope.wrap(self.framing, text));
@@ -172,9 +172,9 @@ impl Dialect {
         self.frame(&FromNode::Refused { key, error: error.to_owned() })
     }
 
-    /// Returns the reason why the session ended, if the end itself does not carry it and the client
-    /// can read it. This is so for a client that speaks postman. It is also so for an
-    /// `EventSource`, which reconnects by itself unless its last event forbids it.
+    /// Encodes the reason why the session ended, if the transport's own close cannot carry it. Only
+    /// two kinds of clients can read it: a postman client, and an `EventSource`, which reconnects
+    /// by itself unless its last event forbids it.
     pub(super) fn closed(&self, close: &Close) -> Option<Bytes> {
         if self.postman.is_none() {
             let stops = self.envelope == Envelope::Event && is_final(close.code);
@@ -276,8 +276,8 @@ fn is_final(code: CloseCode) -> bool {
     !matches!(code, CloseCode::GoingAway | CloseCode::Internal | CloseCode::SlowConsumer)
 }
 
-/// Returns a text that is the same for the same cause and hides the session's id. Anybody who knows
-/// the id could take over the session.
+/// Returns a stable hash of a cause. It hides the session's id, with which anybody could take over
+/// the session.
 pub(super) fn name_of(cause: &Cause, topic: &TopicName) -> String {
     let named = match cause.published_key() {
         Some(key) => format!("{topic} {key}"),
@@ -287,11 +287,11 @@ pub(super) fn name_of(cause: &Cause, topic: &TopicName) -> String {
     URL_SAFE_NO_PAD.encode(&digest.as_ref()[..CAUSE_BYTES])
 }
 
-/// How many bytes of the digest are used. Two causes never get the same name with that many.
+/// How many bytes of the digest are used: enough to avoid collisions.
 const CAUSE_BYTES: usize = 16;
 
-/// Where a message keeps its encoded forms. The index is twice the number below, plus one if texts
-/// are framed.
+/// Indices into a message's cache of encoded forms. The index is twice the number below, plus one
+/// if texts have a length prefix.
 pub(super) mod form {
     pub(super) const FRAME: usize = 0;
     pub(super) const POSTMAN_FRAME: usize = 1;
@@ -302,20 +302,20 @@ pub(super) mod form {
     /// The index of the one form of gRPC, after the others.
     #[cfg(feature = "grpc")]
     pub(in crate::server) const GRPC: usize = 9;
-    /// The form of a message for clients of Socket.IO, if the handler of their path knows no events.
+    /// The encoded form for Socket.IO clients whose path has a plain handler, without named events.
     #[cfg(feature = "socketio")]
     pub(in crate::server) const SOCKET_IO_MESSAGE: usize = 9 + cfg!(feature = "grpc") as usize;
-    /// The form of a message for clients of Socket.IO, if it may be an event.
+    /// The encoded form for Socket.IO clients if the message may be a named event.
     #[cfg(feature = "socketio")]
     pub(in crate::server) const SOCKET_IO_EVENT: usize = SOCKET_IO_MESSAGE + 1;
 }
 
-/// How long after a message a plain client is asked to confirm it. What it has not confirmed may come
-/// again after a lost connection.
+/// How long after a message a plain client is asked to confirm it. Unconfirmed messages may be
+/// redelivered after a lost connection.
 const MARK_WITHIN: Duration = Duration::from_millis(750);
 
-/// The same for a client that speaks postman. The application itself acknowledges, and others may be
-/// waiting for that.
+/// The maximum delay of a mark for a postman client. It is short, because the client's application
+/// acknowledges, and others may be waiting for that.
 const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

@@ -199,7 +199,7 @@ impl Server {
         }
     }
 
-    /// Answers a request that connects no client: at once, or when its handler has returned.
+    /// Answers a request that attaches no session, either at once or when its handler has returned.
     async fn take<B>(
         &self,
         negotiation: &Negotiation,
@@ -236,7 +236,7 @@ impl Server {
         answer
     }
 
-    /// Passes a request that connects no client to the handler, which may have its own answer.
+    /// Passes a request that attaches no session to the handler, which may override the default response.
     async fn request(
         &self,
         negotiation: &Negotiation,
@@ -259,8 +259,8 @@ impl Server {
         }
     }
 
-    /// Returns the [session](Self::session_of) that a request names. This waits a moment for news
-    /// of it, because the session may just have begun on another node.
+    /// Returns the [session](Self::session_of) that a request names. Waits briefly for replication,
+    /// because the session may just have begun on another node.
     async fn find_session(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
         let asked = negotiation.asked.session()?;
         if self.hub.look(|core| core.replica().session(asked).is_none()) {
@@ -284,7 +284,7 @@ impl Server {
         self.hub.counters().told(user_agent.and_then(|it| it.to_str().ok()));
     }
 
-    /// Refuses a client if there is no room for its session and none can be made.
+    /// Refuses a client if the session limit is reached and no session can be evicted.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     fn check_room(
         &self,
@@ -319,7 +319,7 @@ impl Server {
         }
     }
 
-    /// Attaches the session that a client asks for, unless there is no room or the handler objects.
+    /// Attaches the requested session, unless the session limit is reached or the handler rejects it.
     async fn open(
         &self,
         negotiation: &Negotiation,
@@ -398,8 +398,8 @@ impl Server {
         Ok(response)
     }
 
-    /// Makes the connection of a request the attachment of the session that it names, or of a new
-    /// one.
+    /// Attaches the request's connection to the session that the request names, or to a new
+    /// session.
     ///
     /// Returns once the session is open, so that the client misses nothing that is published after
     /// its answer.
@@ -537,14 +537,14 @@ fn is_temporary(status: StatusCode) -> bool {
     matches!(status.as_u16(), 500 | 502..=504)
 }
 
-/// Returns what is kept of the request by which a client connects.
+/// Returns the parts of a client's connect request that the node keeps.
 pub(super) fn request_of(parts: &Parts) -> ClientRequest {
     let slot = parts.extensions.get::<Slot>();
     let address = slot.and_then(|slot| slot.remote);
     ClientRequest::new(&parts.uri, &parts.headers, address, clock::calendar())
 }
 
-/// Answers a poll of a client that speaks postman with a piece of an event stream.
+/// Answers a poll of a postman client, in the event stream format.
 async fn answer_series(mut poll: LongPoll) -> Answer {
     let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
     Ok(if answer.is_empty() {
@@ -554,8 +554,7 @@ async fn answer_series(mut poll: LongPoll) -> Answer {
     })
 }
 
-/// Returns the connection of a request, if the client will use it again unless the connection is
-/// lost.
+/// Returns the request's connection, if the client is expected to reuse it (keep-alive).
 fn connection_of(negotiation: &Negotiation, parts: &Parts) -> Option<Connection> {
     let is_kept = parts.version != Version::HTTP_10 && is_kept(&parts.headers);
     let slot = parts.extensions.get::<Slot>().filter(|_| is_kept && negotiation.is_stock());

@@ -93,8 +93,8 @@ impl Callback {
     pub(super) fn call(&self, text: &[u8]) -> Bytes {
         let text = String::from_utf8_lossy(text);
         let quoted = serde_json::to_string(&text).expect("a string is JSON");
-        // In a script, these two characters end a line, and so a string. Old browsers also look for
-        // markup.
+        // U+2028 and U+2029 end a line in JavaScript, which would break the string literal. Old
+        // browsers also sniff for markup.
         let quoted = quoted.replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
         let quoted = quoted.replace('<', "\\u003c");
         Bytes::from(format!("/**/{}({{\"message\" : {quoted}}});", self.0))

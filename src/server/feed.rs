@@ -34,8 +34,8 @@ pub(crate) struct Feed {
     hub: Arc<Hub>,
     mailbox: Arc<Mailbox>,
     attached: Attached,
-    /// The name of the series of requests that form this connection, if a client speaks postman
-    /// over requests.
+    /// The id of the `Series` of requests that form this connection, for a postman client without a
+    /// WebSocket.
     pub(super) series: Option<u64>,
     is_detached: AtomicBool,
 }
@@ -76,8 +76,8 @@ impl Feed {
         })
     }
 
-    /// Sets a mark behind everything that was taken, and returns it with its position in `topic`. Returns
-    /// `None` if a mark is open or nothing is new.
+    /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.
+    /// Returns `None` if a mark is still unacknowledged or nothing was taken since the last one.
     pub(crate) fn mark(&self, topic: Option<&TopicName>) -> Option<(Mark, Option<Position>)> {
         self.hub.mark(self.key(), topic)
     }
@@ -172,16 +172,16 @@ impl Drop for PooledBatch {
     }
 }
 
-/// The open mark of a client that confirms nothing. The mark is due to be acknowledged once the connection has
-/// lasted for so long that the operating system would have noticed a loss.
+/// The open mark of a client that sends no confirmations. The node acknowledges the mark itself
+/// once the connection has outlasted the TCP timeout, which would have revealed a loss.
 #[derive(Debug, Default)]
 pub(super) struct TimedMark(Option<(Mark, Instant)>);
 
 impl TimedMark {
-    /// A bit longer than the operating system waits for a sign of life from the client.
+    /// A bit longer than the TCP timeout for unacknowledged data.
     pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
 
-    /// Sets a mark behind everything that was taken, unless one is open.
+    /// Sets a mark after all messages taken so far, unless a mark is still unacknowledged.
     pub(super) fn start(&mut self, feed: &Feed) {
         if self.0.is_none() {
             self.0 = feed.mark(None).map(|(mark, _)| (mark, clock::now() + Self::SOUND_FOR));

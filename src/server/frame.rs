@@ -22,7 +22,7 @@ pub(crate) fn text_of(parts: &[&str]) -> Bytes {
     Bytes::from(frame)
 }
 
-/// Encodes a binary message, which never has a length before it.
+/// Encodes a binary message, which never gets Atmosphere's length prefix.
 pub(crate) fn binary(bytes: &[u8]) -> Bytes {
     frame(opcode::BINARY, &[], bytes)
 }

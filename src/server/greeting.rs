@@ -1,7 +1,7 @@
 //! Decides what a client is sent first on a new connection, by its [`ClientVersion`].
 //!
-//! Clients wait for different things, and each would pass what another one waits for to its
-//! application as a message. So the choice must be exact:
+//! Each client version expects a different greeting, and passes any other one to its application as
+//! a message. So the choice must be exact:
 //!
 //! | the client asks for | client up to 4.x | client from 5.0 on |
 //! |---|---|---|
@@ -34,7 +34,7 @@ pub(crate) enum Greeting {
 }
 
 impl Greeting {
-    /// Returns what this client waits for.
+    /// Returns the greeting that this client expects.
     pub(crate) fn of(negotiation: &Negotiation) -> Self {
         let modern = negotiation.client == ClientVersion::Modern;
         match (negotiation.asked, negotiation.transport) {
@@ -49,7 +49,7 @@ impl Greeting {
         }
     }
 
-    /// Returns what a polling client waits for, given whether it has lost a connection before.
+    /// Returns the greeting that a polling client expects. `is_back` is true after a lost connection.
     pub(crate) fn of_poll(negotiation: &Negotiation, is_back: bool) -> Self {
         let modern = negotiation.client == ClientVersion::Modern;
         if negotiation.protocol && modern && is_back {
@@ -121,7 +121,7 @@ mod tests {
 
     /// Goal: cover every row of the table at the top of the file.
     #[test]
-    fn each_client_gets_what_it_waits_for() {
+    fn each_client_version_gets_the_greeting_it_expects() {
         use Greeting::{Handshake, Nothing, Whitespace};
         let table = [
             ("websocket", [Handshake, Whitespace, Handshake]),

@@ -62,11 +62,11 @@ pub(crate) struct Grpc {
     dispatcher: Arc<Dispatcher>,
     reception: Arc<Reception>,
     health: HealthReporter,
-    /// The services next to our own, by name.
+    /// The other gRPC services (health and reflection), by name.
     others: Vec<(&'static str, Route)>,
 }
 
-/// A service of any type.
+/// A type-erased service.
 type Route = Box<dyn Fn(Request<GrpcBody>) -> Answering + Send + Sync>;
 
 type Answering = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
@@ -91,7 +91,7 @@ impl Grpc {
         Self { dispatcher: Arc::new(Dispatcher { hub, front, tasks }), reception, health, others }
     }
 
-    /// Reports from now on that the node is not serving, also to clients that watch its health.
+    /// Sets the health status to `NOT_SERVING`, and notifies the clients that watch it.
     ///
     /// # Cancel safety
     ///
@@ -206,7 +206,7 @@ const WHOLE_SERVER: &str = "";
 const REFLECTION: &str = "grpc.reflection.v1.ServerReflection";
 const OLD_REFLECTION: &str = "grpc.reflection.v1alpha.ServerReflection";
 
-/// The longest message that a client may send, with what wraps it. A longer one ends its call.
+/// The maximum size of a client's message, including its protobuf envelope. A longer one ends the call.
 const MAX_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
 
 /// The methods of the service, called by `caller`.

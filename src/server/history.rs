@@ -19,7 +19,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 ///
 /// # Errors
 ///
-/// The response says what a valid request has.
+/// An error response that states the valid range.
 #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
 pub(super) fn asked(parts: &Parts) -> Result<Option<usize>, Response<Body>> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
@@ -45,8 +45,8 @@ pub(super) fn name_of(older: Older) -> &'static str {
     }
 }
 
-/// Returns the last messages before a position, or the last ones of all, as JSON. The client must name its
-/// session, which must be in the topic.
+/// Responds with the latest messages, before a position if one is given, as JSON. The client must
+/// name its session, which must be in the topic.
 pub(super) async fn answer(
     hub: &Hub,
     tasks: &Tasks,
@@ -72,8 +72,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Returns the last messages before a position, or the last ones of all, without those that filters withhold from the
-/// session. Returns `None` if the session is not in the topic.
+/// Returns the latest messages, before a position if one is given, except those that filters
+/// withhold from the session. Returns `None` if the session is not in the topic.
 pub(super) fn page_for(
     hub: &Hub,
     session: SessionId,

@@ -1,11 +1,11 @@
 //! Decides for which host names a node answers requests, as a protection against DNS rebinding.
 //!
-//! In that attack, the page of a stranger names its own host, and changes the name's address to
-//! 127.0.0.1 after it was loaded. The page's origin then equals the host that it sends requests to.
-//! Only the name shows that the server was not meant for the page.
+//! In that attack, the attacker points the DNS name of a loaded page to 127.0.0.1. The page's
+//! requests then reach the local server and pass the same-origin check. Only the host name shows
+//! that the server was not meant for the page.
 //!
-//! So a request on a loopback address must name a host that no stranger can redirect: `localhost`,
-//! an address, or a name that the application has allowed. A server that others can reach anyway
+//! So a request on a loopback address must name a host that cannot be rebound: `localhost`, an IP
+//! address, or a name that the application has allowed. A server that others can reach anyway
 //! accepts any name, unless the application has allowed some.
 
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use http::{HeaderMap, Uri, header, uri::Authority};
 pub(crate) struct Hosts(Vec<String>);
 
 impl Hosts {
-    /// Adds a host: a name, `.name` for the name and everything below it, or `*` for all.
+    /// Adds a host: a name, `.name` for the name and its subdomains, or `*` for all.
     ///
     /// # Errors
     ///
@@ -64,7 +64,7 @@ impl Hosts {
     }
 }
 
-/// Returns true if no stranger can redirect this host. DNS resolves a name, but not an address.
+/// Returns true if this host cannot be rebound. An IP address, for example, involves no DNS.
 fn is_safe(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     let address = host.trim_start_matches('[').trim_end_matches(']');

@@ -90,10 +90,10 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Lets as many connections wait on a socket of the application as on the node's own. The standard library
-/// asks for 128. The system ignores further ones for now, and their clients try again only after a second.
+/// Gives the application's listener the same backlog as the node's own. The standard library asks for
+/// 128. The OS drops connection attempts beyond the backlog, and clients retry only after a second.
 pub(crate) fn let_wait(listener: &std::net::TcpListener) {
-    let _ = SockRef::from(listener).listen(BACKLOG); // If the system refuses, fewer can wait.
+    let _ = SockRef::from(listener).listen(BACKLOG); // On failure, the old backlog stays.
 }
 
 /// Accepts and serves connections until the node shuts down. Open requests may then finish.
@@ -152,8 +152,8 @@ pub(crate) async fn serve<S, B>(
     }
 }
 
-/// Delays a shutdown for a moment, until the returned sender is dropped, because more connections
-/// may have to be accepted.
+/// Delays a shutdown until the returned sender is dropped, for at most `LATE`, so that connections
+/// in the backlog can still be accepted.
 fn hold_shutdown(tasks: &Tasks) -> oneshot::Sender<Infallible> {
     let (serving, mut served) = oneshot::channel();
     let ending = tasks.clone();
@@ -210,7 +210,7 @@ fn admit<S, B>(
 }
 
 /// Returns true if an error of `accept` concerns one connection only. Any other error, such as a
-/// lack of file descriptors or memory, would return at once.
+/// lack of file descriptors or memory, would recur at once.
 fn is_of_one_client(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
@@ -223,12 +223,12 @@ struct Context {
     limits: Limits,
     /// The idle timeout.
     idle: Duration,
-    /// Cancelled once the next answer is to be the last.
+    /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
 }
 
 impl Context {
-    /// Waits at most `patience` for what a client does next. Returns `None` if it does nothing.
+    /// Awaits `coming`, the client's next action, for at most `patience`. Returns `None` on timeout.
     ///
     /// When the node shuts down, this waits for a moment longer. Otherwise a request that a proxy
     /// has just sent would be lost.
@@ -244,8 +244,8 @@ impl Context {
     }
 }
 
-/// Serves a connection, after a TLS handshake if there is an `acceptor`. The handshake names the
-/// HTTP version; without one, the client's first bytes show it.
+/// Serves a connection, after a TLS handshake if there is an `acceptor`. ALPN selects the HTTP
+/// version. Without TLS, the client's first bytes do.
 async fn serve_stream<S, B>(
     acceptor: Option<TlsAcceptor>,
     stream: TcpStream,
@@ -264,7 +264,7 @@ async fn serve_stream<S, B>(
         };
         return match is_http2 {
             Ok(is_http2) => serve_connection(stream, is_http2, service, context).await,
-            Err(error) => debug!(%error, "closed before the first request"),
+            Err(error) => debug!(%error, "connection closed before the first request"),
         };
     };
     match context.wait(head_patience, acceptor.accept(stream)).await {
@@ -291,8 +291,8 @@ where
     };
     match served {
         Some(Ok(())) => {}
-        Some(Err(error)) => debug!(%error, "closed"),
-        None => debug!("closed, because the node shuts down or the client is idle"),
+        Some(Err(error)) => debug!(%error, "HTTP connection closed with an error"),
+        None => debug!("connection closed: node shutdown or idle timeout"),
     }
 }
 
@@ -323,7 +323,7 @@ where
         asked.cancelled().await;
         context.leaving.cancelled().await;
     };
-    // After its first request, the client shows by its answers to pings that it is still there.
+    // After the first request, HTTP/2 pings check that the client is alive.
     let silent = async {
         tokio::time::sleep(context.idle).await;
         if asked.is_cancelled() {
@@ -346,8 +346,8 @@ where
     served.map(|served| served.map_err(Into::into))
 }
 
-/// Runs `doing` to its end. When the node shuts down, calls `end` on it after a moment. Returns
-/// `None` if it takes too long after that.
+/// Runs `doing` to completion. When the node shuts down, calls `end` on it after `LATE`. Returns
+/// `None` if the graceful shutdown then times out.
 async fn drive<F: Future>(
     mut doing: Pin<&mut F>,
     end: impl FnOnce(Pin<&mut F>),
@@ -441,7 +441,7 @@ const BACKLOG: i32 = 4096;
 /// How long to pause after `accept` failed, times the number of failures in a row.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const MAX_ACCEPT_PAUSE: Duration = Duration::from_secs(1);
-/// How long a node that shuts down waits for requests whose clients could not know of the shutdown.
+/// The grace period at shutdown for requests that are already in flight.
 const LATE: Duration = Duration::from_millis(200);
 /// How long it may take to tell a client that the node is full, including the TLS handshake.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(2);
@@ -458,7 +458,7 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 #[cfg(target_os = "linux")]
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// How many bytes the system buffers for a client beyond those that are on their way to it.
+/// How many unsent bytes the kernel buffers for a client (`TCP_NOTSENT_LOWAT`).
 #[cfg(target_os = "linux")]
 const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 

@@ -45,7 +45,7 @@ pub(super) struct LongPoll {
     is_waited_for: bool,
     /// The answer if there is nothing to send until the timeout.
     idle: Bytes,
-    /// The answer, which is held until the state of the connection was checked.
+    /// The answer, which is held back until the runtime has checked that the connection is still open.
     held: Option<(Bytes, RuntimeRound)>,
     callback: Option<Callback>,
     /// True if the next poll acknowledges this answer: the client polls again only after it has the
@@ -59,10 +59,10 @@ pub(super) struct LongPoll {
     progress: Progress,
 }
 
-/// One round of the runtime, in which it learns of closed connections. The client may already be
-/// gone when there is something to send, and the runtime learns of that only in the next round. If
-/// the answer went out earlier, it would count as received, because the client's next poll looks
-/// the same in both cases.
+/// One round of the runtime's event loop, in which it detects closed connections. The client may
+/// already be gone when there is something to send, and the runtime detects that only in the next
+/// round. An answer sent earlier would count as received, because the client's next poll looks the
+/// same in both cases.
 ///
 /// This is a task of its own. The long poll may be polled twice within one round, and must not take
 /// that for the end of the round.
@@ -99,8 +99,8 @@ impl LongPoll {
         let feed = poller.feed();
         let greeting = dialect.greeting(greeting, feed.session());
         let hello = dialect.hello(feed, &negotiation.holder);
-        // Two messages without framing would be read as one. And a new client that may be waiting
-        // for a handshake would take two messages that come together for it.
+        // Two messages without framing would be read as one. And a client from 5.0 on that may be
+        // waiting for a handshake would mistake two messages in one answer for the handshake.
         let messages = match negotiation.framing {
             Framing::Length if is_certain => BUDGET.messages,
             _ if negotiation.postman => BUDGET.messages,
@@ -115,7 +115,7 @@ impl LongPoll {
             AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
             _ => heartbeat,
         };
-        debug!(?dialect, greeted = greeting.is_some(), "polled");
+        debug!(?dialect, greeted = greeting.is_some(), "poll received");
         poller.feed().hub().counters().park();
         Self {
             poller,
@@ -182,8 +182,8 @@ impl LongPoll {
         Ok((answer, self.token.take()))
     }
 
-    /// Notes the position for the ETag. It is gone once another connection takes the session over, which may
-    /// happen while the answer is held.
+    /// Saves the position for the ETag. The position is unavailable once another connection takes
+    /// the session over, which may happen while the answer is held.
     fn note_position(&mut self) -> Result<(), Close> {
         if self.has_etag {
             let feed = self.poller.feed();

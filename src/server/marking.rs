@@ -1,30 +1,30 @@
 //! Decides when a client is asked to confirm what it was sent.
 //!
-//! The request is a mark: see [`session_socket`](super::session_socket). Written together with messages, a mark
-//! costs nearly nothing. Alone it costs a packet, and wakes the client for nothing else. So a mark goes with
-//! the last messages before its time is over, which are those after which the next ones would come too late.
-//! The next messages are expected after the same pause as these.
+//! The request is a mark: see [`session_socket`](super::session_socket). A mark that is piggybacked
+//! on messages costs nearly nothing. Alone it costs a packet and an extra wakeup of the client. So
+//! a mark is piggybacked on the last messages that are expected before its deadline. The estimate
+//! assumes that the interval between messages stays the same.
 
 use std::time::{Duration, Instant};
 
 /// When the next mark is due.
 #[derive(Debug)]
 pub(super) struct Marking {
-    /// How long after a message the client is asked for it at the latest.
+    /// The maximum delay between a message and the mark that covers it.
     within: Duration,
     /// When messages were last written.
     last: Instant,
-    /// When the first messages were written that no mark follows.
+    /// When the oldest message that no mark covers yet was written.
     first: Option<Instant>,
 }
 
 impl Marking {
-    /// Creates the marking of a client that connects `now`. A mark goes with its first messages.
+    /// Creates the schedule for a client that connects `now`. Its first messages carry a mark.
     pub(super) fn new(within: Duration, now: Instant) -> Self {
         Self { within, last: now.checked_sub(within).unwrap_or(now), first: None }
     }
 
-    /// Returns the time from which on a mark should go with the next messages.
+    /// Returns the earliest time at which a mark should be piggybacked on messages.
     pub(super) fn with_messages_from(&self) -> Instant {
         let patience = self.within - self.within / 8; // Messages may come a little later than expected.
         let pause = match self.first {
@@ -34,18 +34,18 @@ impl Marking {
         self.last + pause
     }
 
-    /// Returns when a mark must be written alone, if messages without one were written.
+    /// Returns the deadline for a standalone mark, or `None` if marks cover all written messages.
     pub(super) fn due(&self) -> Option<Instant> {
         self.first.map(|first| first + self.within)
     }
 
-    /// Handles that messages were written, and no mark yet.
+    /// Records that messages were written, which no mark covers yet.
     pub(super) fn handle_messages(&mut self, now: Instant) {
         self.last = now;
         self.first.get_or_insert(now);
     }
 
-    /// Handles that a mark was written.
+    /// Records that a mark was written.
     pub(super) fn handle_mark(&mut self) {
         self.first = None;
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn marks_go_with_messages_that_come_regularly() {
+    async fn marks_are_piggybacked_on_regular_messages() {
         assert_eq!(marks(&[500]), (60, 0), "one for two messages");
         assert_eq!(marks(&[505, 495, 520, 480]), (60, 0));
         assert_eq!(marks(&[5_000]), (12, 0), "each message on its own");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mark_is_never_missing_and_rarely_alone() {
+    async fn marks_are_always_sent_and_mostly_piggybacked() {
         let (together, alone) = marks(&[100, 2_000]);
         assert!(alone <= 29 && together <= 29, "{together} and {alone}");
         let (together, alone) = marks(&[20, 900, 300, 10, 700, 50]);

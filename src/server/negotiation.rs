@@ -32,9 +32,9 @@ pub(crate) struct Negotiation {
     pub(crate) position: Option<Position>,
     /// True if the client speaks postman.
     pub(crate) postman: bool,
-    /// Whom the client wants to see in the topic of its path.
+    /// Whose presence the client asks for, in the topic of its path.
     pub(crate) presence: Viewed,
-    /// The connection that this request continues, if a client speaks postman over requests.
+    /// The series of requests that this one continues, for a postman client without a WebSocket.
     pub(crate) series: Option<Series>,
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
@@ -136,7 +136,7 @@ impl Negotiation {
         self.protocol && self.asked == TrackingId::New && self.transport != Transport::Close
     }
 
-    /// Returns true if this is one of Atmosphere's own clients, with all its habits.
+    /// Returns true if this is a stock Atmosphere client, whose quirks the node must handle.
     pub(crate) fn is_stock(&self) -> bool {
         self.protocol || self.client != ClientVersion::Unknown
     }
@@ -248,7 +248,7 @@ pub(crate) enum AskedHeartbeat {
     /// As often as the node is configured.
     #[default]
     Default,
-    /// Never, as far as a heartbeat is a message.
+    /// No heartbeat messages. The node still sends pings.
     Off,
     /// At this interval.
     Every(Duration),
@@ -266,9 +266,9 @@ impl AskedHeartbeat {
         }
     }
 
-    /// Returns the interval at which the client gets heartbeats from a node that is configured for
-    /// `configured`, which is the shortest interval. A client that wants none is still asked
-    /// whether it is there, because dead connections must be noticed soon enough.
+    /// Returns the client's heartbeat interval. `configured` is the node's interval, and the
+    /// minimum. A client that wants no heartbeats is still pinged, because dead connections must be
+    /// detected soon enough.
     pub(crate) fn or(self, configured: Duration) -> Duration {
         match self {
             Self::Default | Self::Off => configured,
@@ -287,7 +287,7 @@ pub(crate) enum NegotiationError {
     /// a new session.
     #[error("the session is over")]
     Over,
-    /// The position is invalid: no node gave it out. A request without it helps.
+    /// The position is invalid: no node issued it. Retry without it.
     #[error("invalid position: no node gave it out; ask again without it")]
     Position,
     /// A JSONP request lacks a valid callback. A retry with one helps.
@@ -296,7 +296,7 @@ pub(crate) enum NegotiationError {
     /// This transport does not support postman. A retry over another one helps.
     #[error("postman needs a WebSocket, an event stream or long polls")]
     PostmanTransport,
-    /// The series is invalid: no node gave it out. A request without it helps.
+    /// The series is invalid: no node issued it. Retry without it.
     #[error("invalid series: no node gave it out; ask again without it")]
     Series,
     /// This node does not support the client's version of postman. Only another version helps.
@@ -372,7 +372,7 @@ impl Transport {
         matches!(self, Self::LongPolling | Self::Jsonp | Self::Polling)
     }
 
-    /// Returns the position at which a client begins that reports `place`.
+    /// Returns the start position for a client that reports the resume point `place`.
     ///
     /// A client whose position cannot be read gets everything that is kept, and a gap if its
     /// transport can carry one. A poll cannot, so it is refused.

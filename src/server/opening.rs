@@ -21,7 +21,7 @@ use crate::{
 /// that, and then the other nodes report what they know of the session.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long news of a session may take to arrive from the node that it was on a moment ago.
+/// How long to wait for a session's state to replicate from the node that it was just on.
 const NEWS_PATIENCE: Duration = Duration::from_millis(300);
 
 /// How long an answer waits for the handler of `Ready`. After that the client is answered anyway,
@@ -89,14 +89,14 @@ impl Feed {
         feed
     }
 
-    /// Returns true if the handler should get a `Resumed` call. A polling client comes and goes all
-    /// the time, so its return counts only after its session was gone.
+    /// Returns true if the handler should get a `Resumed` call. A polling client reconnects for
+    /// every poll, so it counts as resumed only if its last connection is known to be gone.
     fn is_back(&self, negotiation: &Negotiation) -> bool {
         let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
         resumed && !ready_due && (was_gone || !negotiation.transport.is_polled())
     }
 
-    /// Returns how the client left the node that had its session before, if that node says so soon.
+    /// Returns how the client left its previous node, if that node reports it within `NEWS_PATIENCE`.
     pub(super) async fn parting(&self) -> Option<Parting> {
         let is_told = |core: &Core| !core.is_taking_over(self.session());
         tokio::time::timeout(NEWS_PATIENCE, self.hub().until(is_told)).await.ok()?;
@@ -104,7 +104,7 @@ impl Feed {
     }
 }
 
-/// Ends an attachment once its client's credential ends.
+/// Schedules the end of an attachment for when its client's credential expires.
 pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
     let principal = holder.principal.as_ref();
     if let Some(left) = principal.and_then(|it| it.time_left(clock::calendar())) {
@@ -112,9 +112,8 @@ pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
     }
 }
 
-/// Waits for news of a session that is unknown here. A client may be faster than the news of its
-/// session. A node that has just started, or whose peer has just died, may still have much to
-/// learn.
+/// Waits for a session's state to replicate to this node, because the client may arrive first. A
+/// node that has just started, or whose peer has just died, may be far behind.
 pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     hear_of(hub, tasks, asked).await;
     // Nothing of a snapshot counts as applied until all of it is restored.
@@ -140,8 +139,8 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
         return;
     }
     if hub.look(is_known) {
-        // The session may have been on another node since. The node that claims it here should know
-        // that first.
+        // The session may have moved to another node since. Catch up with the peers before claiming
+        // it.
         let heard_of = hub.with(|core, _| core.heard_of());
         let news = hub.until(|core| core.replica().applied().includes(&heard_of));
         wait(tasks, NEWS_PATIENCE, news).await;

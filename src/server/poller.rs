@@ -1,4 +1,4 @@
-//! Connects a session whose client polls: one request after the other, each with an answer.
+//! Serves a session whose client polls, and keeps its state from one poll to the next.
 //!
 //! ```text
 //!            a poll comes           there is something, or it took long
@@ -14,8 +14,8 @@
 //! the client has dropped the connection of that answer, which it would have used again. In both
 //! cases the session is attached again, and continues after what was acknowledged before.
 //!
-//! A client that speaks postman reports which answers it has, in a [`Series`] of polls. It confirms
-//! by posts what its application has.
+//! A postman client reports which answers it has received, in a [`Series`] of polls. It confirms in
+//! separate posts which messages its application has.
 //!
 //! A client that drops a poll has lost its connection, so its session is detached at once. The node
 //! that it comes back to then knows of the loss, and greets the client accordingly.
@@ -55,13 +55,13 @@ pub(super) struct Poller {
 
 #[derive(Debug)]
 struct State {
-    /// How many polls there were. Only the newest is answered.
+    /// The number of polls so far. Only the newest is answered.
     newest: u64,
-    /// How many answers there were. The client of a series counts them too.
+    /// The number of answers so far. The client of a series counts them too.
     answers: u64,
     /// The task of the newest poll, while it waits.
     parked: Option<Waker>,
-    /// Since when the client has had no poll here.
+    /// When the client's last poll ended, if none is open.
     away_since: Option<Instant>,
     /// The answer to the last poll.
     given: LastAnswer,
@@ -121,8 +121,8 @@ impl Ticket {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
     pub(super) ticket: Ticket,
-    /// True if the poll before was still open. A client sends one poll at a time, so it has lost
-    /// that one.
+    /// True if the previous poll was still open. A client sends one poll at a time, so it has lost
+    /// that poll's connection.
     pub(super) is_back: bool,
 }
 
@@ -233,8 +233,8 @@ impl Poller {
         }
         let Some(at) = at else { return Ok(()) };
         self.feed.hub().with(|core, _| {
-            // A client that has more than it got here was at another node. Attaching it again waits until
-            // this node has those messages, which it would otherwise send once more.
+            // A client that is ahead of what this node sent has polled another node. Attaching it
+            // again waits until this node has those messages, which avoids duplicates.
             if self.attached_at.as_ref() != Some(at)
                 && core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at))
             {
@@ -280,7 +280,7 @@ impl Poller {
         Poll::Ready(Polled::Some(batch, question))
     }
 
-    /// Acknowledges a batch of which nothing is sent to the client, so that nothing waits for it.
+    /// Acknowledges a batch that produced no output for the client, so that it does not stay pending.
     pub(super) fn skip(&self) {
         if let Some(mark) = mem::take(&mut self.state.lock().given).mark {
             self.feed.acknowledge(mark);
@@ -311,7 +311,7 @@ impl Poller {
     }
 }
 
-/// How often to look for clients that stay away.
+/// How often to look for clients that have stopped polling.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// The sessions of this node whose clients poll.
@@ -321,7 +321,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Polls {
     by_session: Mutex<HashMap<SessionId, Arc<Poller>>>,
-    /// Notified when a session begins to poll, which may be the first.
+    /// Wakes the sweep task when a session begins to poll, in case there was none before.
     begun: Notify,
 }
 
@@ -339,7 +339,7 @@ impl Polls {
         (poller.path() == path && !poller.is_over()).then_some(poller)
     }
 
-    /// Detaches the sessions of clients that stay away, until the node ends.
+    /// Detaches the sessions of clients that have stopped polling. Runs until the node shuts down.
     pub(super) async fn sweep(&self, tasks: &Tasks) {
         while !tasks.is_cancelled() {
             let is_idle = self.by_session.lock().is_empty();
@@ -361,8 +361,8 @@ impl Polls {
     }
 }
 
-/// The place of a request in a series. An event stream or polls, together with posts, form one
-/// connection of a client. The node that begins the series names it in its greeting.
+/// The id of a series, and a request's place in it. A series is one logical connection: an event stream
+/// or polls, together with posts. The node that begins the series sends the id in its greeting.
 ///
 /// A client that has missed an answer begins a new series. So a poll for the next answer proves
 /// that all earlier ones have arrived. And a late confirmation, by a post, is not mistaken for one
@@ -372,7 +372,7 @@ impl Polls {
 pub(crate) struct Series {
     /// 64 random bits, written as 16 hexadecimal digits.
     pub(crate) name: u64,
-    /// How many answers to polls the client has.
+    /// How many answers to polls the client has received.
     pub(crate) had: u64,
 }
 
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_polls_again_without_an_answer_is_back() {
+    async fn a_poll_that_replaces_an_open_poll_counts_as_a_reconnect() {
         let poller = poller();
         let first = poller.start();
         assert!(!first.is_back);
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_position_of_an_unknown_node_attaches_a_client_only_once() {
+    async fn a_position_that_names_an_unknown_node_does_not_cause_repeated_attaching() {
         let at: Position = [(NodeId::from_bits(2), Seq::new(5))].into_iter().collect();
         let poller = Poller { attached_at: Some(at.clone()), ..poller() };
         poller.feed.hub().with(|core, now| core.join(SESSION, &path(), now)).unwrap();

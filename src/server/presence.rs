@@ -1,8 +1,8 @@
 //! Shows clients who is present in the topic of their path, where the application allows it.
 //!
-//! One task for each topic follows who comes and goes, and writes one text for all clients of this node. A
-//! client that watches some people only has a task of its own, which works only when these people come or go. A
-//! client that is slow skips to the latest text.
+//! One task for each topic follows joins and leaves, and encodes one presence update for all
+//! clients of this node. A client that watches only specific people has a task of its own, which
+//! runs only when they join or leave. A slow client skips to the latest update.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::{
     proto::{AttachmentKey, Person},
 };
 
-/// How often to look whether any client is still shown a topic's presence.
+/// How often the presence task of a topic checks whether it still has a client.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// The answer to a client that may not see who is present.
@@ -33,7 +33,7 @@ const NOT_SHARED: &str = "this route does not share presence: see `Builder::shar
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
 
-/// Whom a client wants to see in the topic of its path.
+/// Whose presence a client asks for, in the topic of its path.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Viewed {
     #[default]
@@ -45,14 +45,14 @@ pub(crate) enum Viewed {
 }
 
 impl Viewed {
-    /// The longest text. Proxies accept a URL with one of this length.
+    /// The maximum length of the parameter's value. Proxies still accept a URL that contains it.
     pub(crate) const MAX_BYTES: usize = 4_096;
 
     /// How many people a client can watch.
     const MAX_PEOPLE: usize = 100;
 
-    /// Reads `X-Exosphere-Presence`: `1` for everybody, or a list of principals as JSON. Nodes of earlier versions take a
-    /// list for `1`.
+    /// Reads `X-Exosphere-Presence`: `1` for everybody, or a list of principals as JSON. Nodes of
+    /// earlier versions treat a list as `1`.
     pub(crate) fn read(text: &str) -> Self {
         match text {
             "0" | "false" => Self::Nobody,
@@ -69,7 +69,7 @@ fn read_people(text: &str) -> Option<BTreeSet<Principal>> {
     if names.len() <= Viewed::MAX_PEOPLE { people.collect() } else { None }
 }
 
-/// Begins to show a client who is present, if it has asked for that and can read it.
+/// Starts sending presence updates to a client, if it has asked for them and can read them.
 pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &TopicName) {
     let can_read = match asked.transport {
         Transport::Sse => true,
@@ -107,7 +107,7 @@ fn encode(topic: &TopicName, present: Result<Present, String>) -> Arc<str> {
     FromNode::Presence { topic: topic.clone(), present }.encode().into()
 }
 
-/// Tells one client which of the people that it watches are present, until the client is gone.
+/// Sends one client the presence of the people that it watches, until the client is gone.
 async fn show_to_one(
     hub: Arc<Hub>,
     key: AttachmentKey,
@@ -126,7 +126,7 @@ async fn show_to_one(
         let Some(people) = people else { return };
         let people: Vec<_> = people.iter().map(|it| shown(it, &attributes)).collect();
         let text = encode(&topic, Ok(Present { count: people.len(), people: Some(people) }));
-        // Somebody may have come and gone again, or have another attribute that is not shared.
+        // The text is unchanged if somebody joined and left again, or if an unshared attribute changed.
         if last.as_ref() != Some(&text) {
             hub.show_alone(key, Arc::clone(&text));
             last = Some(text);
@@ -134,7 +134,7 @@ async fn show_to_one(
     }
 }
 
-/// Tells the clients of a topic who is present, until none of them is connected to this node.
+/// Sends presence updates to the clients of a topic, until none of them is connected to this node.
 async fn show_to_all(hub: Arc<Hub>, topic: TopicName, attributes: Arc<[String]>) {
     let mut following = Following::new(Arc::new(hub.presence(Some(&topic))), LISTED);
     loop {
@@ -171,14 +171,14 @@ fn shown(person: &Person, attributes: &[String]) -> Shown {
     }
 }
 
-/// Returns a text that is the same for the same session and hides its id. Anybody who knows the id could
+/// Returns a stable pseudonym for a session. It hides the session's id, with which anybody could
 /// take over the session.
 fn guest_of(session: SessionId) -> String {
     let digest = digest::digest(&digest::SHA256, format!("guest {session}").as_bytes());
     URL_SAFE_NO_PAD.encode(&digest.as_ref()[..GUEST_BYTES])
 }
 
-/// How many bytes of the digest are used. Two guests never get the same name with that many.
+/// How many bytes of the digest are used: enough to avoid collisions.
 const GUEST_BYTES: usize = 12;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::{
 /// limit.
 pub(crate) type Bodies = Room;
 
-/// The memory that a body has taken, until this is dropped.
+/// A body's reservation within the memory limit. Dropping it releases the reservation.
 #[derive(Debug)]
 pub(crate) struct Held {
     taken: Option<OwnedSemaphorePermit>,
@@ -31,7 +31,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Takes memory for more bytes.
+    /// Extends the reservation by `bytes`.
     pub(super) fn add(&mut self, bytes: usize) -> Result<(), ReceiveError> {
         let bytes = u32::try_from(bytes).map_err(|_| ReceiveError::NoRoom)?;
         let more = self.room.take(bytes).ok_or(ReceiveError::NoRoom)?;
@@ -106,7 +106,7 @@ pub(crate) enum ReceiveError {
     #[error("the body did not arrive within {0:?}; a retry may help")]
     TooSlow(Duration),
     /// The connection was lost. A retry may help.
-    #[error("the connection ended within the body; a retry may help")]
+    #[error("the connection ended before the body was complete; a retry may help")]
     Broken(#[source] Box<dyn StdError + Send + Sync>),
 }
 

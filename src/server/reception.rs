@@ -24,7 +24,7 @@ pub(crate) type Authenticated = Result<(Option<Principal>, HeaderMap), Response<
 pub(crate) type Authenticate =
     Box<dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Authenticated> + Send>> + Send + Sync>;
 
-/// The means by which a node identifies its clients.
+/// How a node identifies its clients: authentication and cookies.
 #[derive(Default)]
 pub(crate) struct Reception {
     pub(crate) authenticate: Option<Authenticate>,
@@ -110,8 +110,8 @@ pub(crate) struct Admission {
     pub(crate) hosts: Hosts,
     /// The subprotocols that WebSockets may use.
     pub(crate) subprotocols: Subprotocols,
-    /// True if a new session replaces the one whose client has been away for the longest, if the
-    /// limit of sessions is reached.
+    /// True if, at the session limit, a new session evicts the one that has been detached the
+    /// longest.
     pub(crate) gone_give_way: bool,
     /// The server of Socket.IO, if there is one.
     #[cfg(feature = "socketio")]

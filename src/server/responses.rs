@@ -47,12 +47,12 @@ pub(crate) fn going_on(kind: HeaderValue, body: Body) -> Response<Body> {
     response
 }
 
-/// Returns the response to a client that has everything already.
+/// Returns the response to a client for which there are no new messages.
 pub(crate) fn nothing_new() -> Response<Body> {
     answer(StatusCode::NO_CONTENT, Body::default())
 }
 
-/// Returns the same to a poll that cannot wait, because too many polls are waiting already.
+/// Returns an empty response to a poll that cannot be parked, because too many are parked already.
 pub(crate) fn nothing_yet() -> Response<Body> {
     let mut response = nothing_new();
     response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
@@ -151,7 +151,7 @@ pub(crate) fn no_place<B>(request: &Request<B>) -> Response<Body> {
     let mut response = unavailable(sentence, RETRY_AFTER_SECONDS);
     if is_event_source(request) {
         response = events_later(&response);
-        // Without these headers, a browser gives up the stream of another origin for good. They
+        // Without these CORS headers, a browser never retries a cross-origin event stream. They
         // reveal nothing.
         if let Some(origin) = request.headers().get(header::ORIGIN) {
             let headers = response.headers_mut();
@@ -299,8 +299,8 @@ pub(crate) fn end_connection<B>(response: &mut Response<B>) {
     }
 }
 
-/// Adds the application's headers to a response, except those that the node sets itself. Only cookies are
-/// added to the node's own.
+/// Adds the application's headers to a response, except those that the node sets itself. Only
+/// `Set-Cookie` is appended to the node's own values.
 pub(crate) fn add<B>(response: &mut Response<B>, added: &HeaderMap) {
     let headers = response.headers_mut();
     for name in added.keys().filter(|name| !FRAMING.contains(name)) {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_a_port_and_nothing_else() {
+    fn a_wildcard_in_an_origin_matches_only_the_port() {
         let is_allowed = |origin: &str| is_named(origin.as_bytes(), "http://localhost:*");
         assert!(is_allowed("http://localhost:5173") && is_allowed("http://localhost"));
         for other in [

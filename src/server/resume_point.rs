@@ -1,10 +1,10 @@
 //! Reads how far a client has read its topic, from the id of an event or the entity tag of an
 //! answer.
 //!
-//! A client may hand back something else than it was given. Proxies that compress change tags,
-//! caches collect them, and a page may come from another server. So all usual spellings are read.
-//! An unreadable value is not treated like a missing one: such a client has read something, and
-//! must not miss messages without being notified.
+//! A client may send back a different value than it was given. Compressing proxies change ETags,
+//! caches send lists of them, and a page may come from another server. So all usual forms are
+//! accepted. An unreadable value is not treated like a missing one: such a client has read
+//! something, and must not miss messages without being notified.
 
 use http::{HeaderMap, header};
 
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_place_does_not_count_as_missing() {
+    fn an_unreadable_resume_point_does_not_count_as_missing() {
         let long = "x".repeat(2000);
         for foreign in ["17", "*", "\"abc\"", "-gzip", "gzip", "\u{e9}", &long] {
             for name in ["last-event-id", "if-none-match"] {

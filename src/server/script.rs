@@ -1,5 +1,5 @@
-//! Serves the client script for browsers, on every path of its files where the application has no
-//! route.
+//! Serves the files of the client script for browsers, unless the application has a route at their
+//! path.
 
 use std::sync::LazyLock;
 

@@ -32,7 +32,7 @@ enum Protocol {
     Grpc(Arc<Grpc>),
 }
 
-/// An answer under way.
+/// The future of a response.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl NodeService {
@@ -58,7 +58,7 @@ impl NodeService {
     }
 }
 
-/// Makes a type with a function `answer` a service for `tower` and for `hyper`.
+/// Implements `Service` of `tower` and of `hyper` for a type that has an `answer` method.
 macro_rules! implement_service {
     ($service:ty) => {
         impl<B> tower_service::Service<http::Request<B>> for $service

@@ -44,7 +44,7 @@ use crate::{
     proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
 };
 
-/// How much is read from a client before other tasks have their turn, and before the client is written to.
+/// How many messages and control frames the task reads before it writes and yields to other tasks.
 const MAX_READ: usize = 32;
 
 /// After how many unanswered heartbeats a client counts as gone.
@@ -72,9 +72,9 @@ pub(super) struct SessionSocket<IO> {
     signals: Arc<Signals>,
     /// The waker that `signals` call.
     task: Waker,
-    /// Why the client is not read from, if so.
+    /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
-    /// True if the client is not read from because there is no room to answer it.
+    /// True if reading is paused because the write queue has no room for a reply.
     is_held: bool,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
     marked: Option<(Mark, u64)>,
@@ -86,11 +86,11 @@ pub(super) struct SessionSocket<IO> {
     alarm: Alarm,
 }
 
-/// Why a client is not read from.
+/// Why reading from a client is paused.
 enum Blocked {
     /// The mailbox has no room for this call.
     Mailbox(Call),
-    /// Too many pushes are open to accept this one.
+    /// Too many pushes are pending to accept this one.
     Push(PushKey, Message),
     /// Messages that the client sent to its last node may still be on their way.
     Takeover,
@@ -128,7 +128,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> FanOutTarget for Share
         }
         let mut cx = Context::from_waker(&self.wakers.turn);
         let due = it.alarm.due();
-        // The task meets an end, an error or a due alarm again, and handles it.
+        // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
         matches!(it.write_next(&cx), Ok(false))
             && matches!(it.socket.poll_flush(&mut cx), Poll::Ready(Ok(())))
             && (it.alarm.due() == due
@@ -160,7 +160,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             written: false,
             is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
         };
-        debug!(resumed = feed.attached().resumed, ?dialect, "attached");
+        debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached");
         Self {
             socket,
             feed,
@@ -180,7 +180,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
 
     /// Serves the client until it is gone.
     ///
-    /// This is no `async fn`, because such a future would have room for a second copy of `self`.
+    /// This is not an `async fn`, because its future would reserve space for a second copy of `self`.
     pub(super) fn run(self) -> impl Future<Output = ()> {
         let wakers = Wakers {
             reading: self.signals.reading_waker(),
@@ -198,7 +198,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             })
             .await;
             let closed = poll_fn(|cx| shared.socket.lock().socket.poll_shutdown(cx));
-            // Boxed, or the task of every client would have room for this timer all the time.
+            // Boxed, or every client's task would reserve space for this timer all the time.
             let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
         }
     }
@@ -207,7 +207,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     fn finish(&mut self, end: End) {
         let why = match end {
             End::Closed(close, why) => {
-                debug!(code = close.code.get(), reason = %close.reason, "closing");
+                debug!(code = close.code.get(), reason = %close.reason, "closing WebSocket");
                 self.socket.start_close(close.code.get(), &close.reason);
                 why
             }
@@ -230,8 +230,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             self.signals.register(cx.waker());
         }
         let hub_waker = Context::from_waker(&wakers.turn);
-        // A session that was ended is not read from. It must learn of its end even if the queue is
-        // full.
+        // Check first whether the attachment has ended: the task must then stop reading, and must
+        // close even if the write queue is full.
         if self.signals.is_turn()
             && (self.signals.is_reading() || !self.socket.has_room())
             && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
@@ -382,7 +382,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         match self.dialect.read(message)? {
             Decoded::Message(message) => self.tell(Call::Message(message)),
             Decoded::Fleeting(message) => {
-                let _ = self.feed.mailbox().try_call(Call::Message(message)); // Or it is dropped.
+                let _ = self.feed.mailbox().try_call(Call::Message(message)); // Dropped if busy.
             }
             Decoded::Heartbeat => self.tell(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
@@ -437,7 +437,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         }
     }
 
-    /// Returns true if there is room for an answer to the next message, or none is needed.
+    /// Returns true if the write queue has room for a reply to the next message, or no reply is needed.
     fn may_read(&mut self) -> bool {
         self.is_held = self.dialect.is_postman() && !self.socket.has_room();
         !self.is_held
@@ -450,9 +450,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         self.dialect.write(batch, |frame| self.socket.push(frame.clone()));
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
-            trace!(messages = batch.entries.len(), "writing");
+            trace!(messages = batch.entries.len(), "writing batch");
             self.heartbeat.written = true;
-            // Filters withhold messages after the batch was taken, so it has no mark then.
+            // With filters, a batch comes without a mark, because they withhold messages after it was taken.
             let is_due = self.marked.is_none() && now >= self.marking.with_messages_from();
             self.marking.handle_messages(now);
             if mark.is_none() && is_due {
@@ -463,7 +463,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             self.mark(mark);
         }
         if self.next_alarm() != self.alarm.due() {
-            self.set_alarm(); // While messages flow, this postpones it each time.
+            self.set_alarm(); // While messages flow, each write postpones the alarm.
         }
     }
 
@@ -495,7 +495,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         Poll::Pending
     }
 
-    /// Returns when a mark must be written alone. Only one may be open.
+    /// Returns the deadline for a standalone mark. Only one mark may be unacknowledged at a time.
     fn mark_due(&self) -> Option<Instant> {
         self.marking.due().filter(|_| self.marked.is_none())
     }
@@ -512,12 +512,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         self.signals.set_timing();
     }
 
-    /// Sends a heartbeat. Returns the reason if the client is given up instead.
+    /// Sends a heartbeat, or returns the close reason if the client has missed too many.
     fn beat(&mut self, now: Instant) -> Option<Close> {
         let heartbeat = &mut self.heartbeat;
         heartbeat.due = now + heartbeat.every;
-        // While the handler does not keep up, the client is not read from, so its answers cannot
-        // arrive.
+        // Reading pauses while the handler does not keep up, so missing pongs do not count then.
         heartbeat.missed += u32::from(self.blocked.is_none());
         if heartbeat.missed > MAX_MISSED {
             return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));

@@ -20,7 +20,7 @@ use tokio::time::Sleep;
 
 use crate::hub::clock;
 
-/// The wakers that were called since the task last looked. At first, all count as called.
+/// Flags for the wakers that have fired since the task last checked. Initially all are set.
 #[derive(Debug)]
 pub(super) struct Signals {
     reading: AtomicBool,
@@ -45,42 +45,42 @@ impl Signals {
         self.task.lock().clone_from(task);
     }
 
-    /// Requests that the socket is read, though its waker was not called.
+    /// Makes the task read the socket, as if the socket's waker had fired.
     pub(super) fn set_reading(&self) {
         self.reading.store(true, Ordering::Release);
     }
 
-    /// Requests that the timer is polled, though its waker was not called.
+    /// Makes the task poll the timer, as if the timer's waker had fired.
     pub(super) fn set_timing(&self) {
         self.timing.store(true, Ordering::Release);
     }
 
-    /// Requests that the hub is asked for a turn, though its waker was not called.
+    /// Makes the task poll the hub for a batch, as if the hub's waker had fired.
     pub(super) fn set_turn(&self) {
         self.turn.store(true, Ordering::Release);
     }
 
-    /// Returns true if the socket must be read, and leaves that set.
+    /// Returns true if the socket must be read, without clearing the flag.
     pub(super) fn is_reading(&self) -> bool {
         self.reading.load(Ordering::Acquire)
     }
 
-    /// Returns true if the socket must be read, and resets that.
+    /// Returns true if the socket must be read, and clears the flag.
     pub(super) fn take_reading(&self) -> bool {
         take(&self.reading)
     }
 
-    /// Returns true if the timer must be polled, and resets that.
+    /// Returns true if the timer must be polled, and clears the flag.
     pub(super) fn take_timing(&self) -> bool {
         take(&self.timing)
     }
 
-    /// Returns true if the hub has something for the client, or has ended it, and leaves that set.
+    /// Returns true if the hub has a batch or has ended the attachment, without clearing the flag.
     pub(super) fn is_turn(&self) -> bool {
         self.turn.load(Ordering::Acquire)
     }
 
-    /// Returns true if the hub must be asked for a turn, and resets that.
+    /// Returns true if the hub must be polled for a batch, and clears the flag.
     pub(super) fn take_turn(&self) -> bool {
         take(&self.turn)
     }
@@ -162,13 +162,13 @@ impl Alarm {
         Self { due, sleep: Box::pin(tokio::time::sleep_until(due.into())) }
     }
 
-    /// Sets another time. Must be followed by a [poll](Self::poll).
+    /// Resets the deadline. Must be followed by a [poll](Self::poll).
     pub(super) fn set(&mut self, due: Instant) {
         self.due = due;
         self.sleep.as_mut().reset(due.into());
     }
 
-    /// Returns the time that was set.
+    /// Returns the deadline.
     pub(super) fn due(&self) -> Instant {
         self.due
     }

@@ -36,8 +36,8 @@ pub(crate) struct Slots {
     leaving: CancellationToken,
 }
 
-/// A client's place among the connections, and its addresses. The place is free again once all
-/// clones are dropped.
+/// A connection's permit within the connection limit, and its addresses. The permit is released
+/// once all clones are dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     /// The address that the client has connected to, if the system reports it.
@@ -50,8 +50,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Returns a reference to the connection, which is over once all clones of its slot are
-    /// dropped.
+    /// Returns a weak reference that is dead once all clones of the connection's slot are dropped.
     pub(super) fn connection(&self) -> Connection {
         let permit: Arc<dyn Send + Sync> = Arc::clone(&self.permit) as _;
         Arc::downgrade(&permit)
@@ -59,7 +58,7 @@ impl Slot {
 }
 
 impl Slots {
-    /// Creates places for `connections` connections.
+    /// Creates a limit of `connections` connections.
     pub(crate) fn new(connections: usize) -> Self {
         let slots = Self {
             connections: Room::new(connections),
@@ -71,8 +70,8 @@ impl Slots {
         slots
     }
 
-    /// Returns these places with the idle timeout of `others`. Their connections end when those of
-    /// `others` do.
+    /// Returns a clone that keeps this connection limit, but shares the idle timeout and the
+    /// `leave` signal of `others`.
     #[cfg(feature = "control")]
     pub(crate) fn kept_like(&self, others: &Self) -> Self {
         let Self { idle_millis, leaving, .. } = others.clone();
@@ -95,12 +94,12 @@ impl Slots {
         Duration::from_millis(self.idle_millis.load(Ordering::Relaxed))
     }
 
-    /// Makes the next answer on each connection the last, so that clients connect elsewhere.
+    /// Closes each connection after its next response, so that clients connect to another node.
     pub(crate) fn leave(&self) {
         self.leaving.cancel();
     }
 
-    /// Returns a token that is cancelled once the next answer on each connection is to be the last.
+    /// Returns the token that `leave` cancels.
     pub(super) fn leaving(&self) -> &CancellationToken {
         &self.leaving
     }
@@ -110,7 +109,7 @@ impl Slots {
         self.connections.taken()
     }
 
-    /// Takes a place for this client, if one is free.
+    /// Takes a slot for this connection, if one is free.
     pub(crate) fn take(&self, stream: &TcpStream, is_secure: bool) -> Option<Slot> {
         let permit = self.connections.take(1)?;
         let local = stream.local_addr().ok().map(|addr| addr.ip());
@@ -118,8 +117,8 @@ impl Slots {
         Some(Slot { local, remote, is_secure, permit: Arc::new(permit) })
     }
 
-    /// Returns a permit to tell a client that the node is full, unless too many clients are being
-    /// told.
+    /// Returns a permit to send an error response to a client beyond the limit, unless
+    /// `MAX_REFUSALS` are in progress.
     pub(super) fn refusal(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.refusals).try_acquire_owned().ok()
     }

@@ -5,9 +5,9 @@
 //! of its own.
 //!
 //! A plain client does not acknowledge what it receives. Its messages count as received once the
-//! connection has stayed sound for so long that the system would have noticed a loss. A client that
-//! reconnects before that gets them again, unless it reports its position. A client that speaks
-//! postman is asked, and confirms by posts what its application has.
+//! connection has outlasted the TCP timeout, which would have revealed a loss. A client that
+//! reconnects before that gets them again, unless it reports its position. A postman client is sent
+//! marks, and confirms in posts which messages its application has.
 
 use std::{
     collections::VecDeque,
@@ -27,8 +27,8 @@ use super::{
 };
 use crate::{hub::clock, id::TopicName, proto::Batch};
 
-/// How long a stream without heartbeats may send nothing. Nobody could tell whether its client is
-/// still there. So the stream then ends, and a client that is there reconnects.
+/// The idle timeout of a stream without heartbeats, on which the node cannot detect a dead client.
+/// The stream then ends, and a live client reconnects.
 const QUIET_FOR: Duration = Duration::from_secs(300);
 
 /// The field that makes an `EventSource` reconnect after 1 s, because its default may be longer.
@@ -84,7 +84,7 @@ impl Stream {
             None => QUIET_FOR,
         };
         let beat_at = clock::now() + every;
-        debug!(resumed = feed.attached().resumed, ?dialect, "streaming");
+        debug!(resumed = feed.attached().resumed, ?dialect, "stream attached");
         Self {
             feed,
             dialect,
@@ -118,7 +118,7 @@ impl Stream {
             let piece = match self.feed.poll(BUDGET, None, cx) {
                 Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
                 Poll::Ready(Err(close)) => {
-                    debug!(code = close.code.get(), reason = %close.reason, "ending");
+                    debug!(code = close.code.get(), reason = %close.reason, "closing stream");
                     self.is_over = true;
                     self.dialect.closed(&close).unwrap_or_default()
                 }
@@ -172,7 +172,7 @@ impl Stream {
         Some(self.dialect.mark(mark, position.as_ref()))
     }
 
-    /// Does what is due. Returns a heartbeat, or an empty piece if the stream ends.
+    /// Handles the timers that are due. Returns a heartbeat, or an empty piece if the stream ends.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
             let due = self.mark.due().map_or(self.beat_at, |due| due.min(self.beat_at));

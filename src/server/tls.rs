@@ -61,7 +61,7 @@ pub enum TlsError {
     Contents {
         /// The file.
         path: PathBuf,
-        /// The problem with the contents, and what helps.
+        /// The problem with the contents, and how to fix it.
         problem: String,
     },
     /// The file cannot be read, or is damaged. Another file helps.

@@ -75,7 +75,7 @@ impl Upgrade for Attach {
     }
 }
 
-/// A bare WebSocket, which a handler has to itself.
+/// A bare WebSocket: it has a handler of its own, and no session.
 pub(super) struct Converse {
     pub(super) bare: Bare,
     pub(super) request: http::Request<()>,
@@ -83,7 +83,7 @@ pub(super) struct Converse {
     pub(super) slot: Option<Slot>,
     /// How often the client is pinged.
     pub(super) heartbeat: Duration,
-    /// How long the client's credential is valid, if it has an end.
+    /// How long the client's credential stays valid, if it expires.
     pub(super) time_left: Option<Duration>,
 }
 

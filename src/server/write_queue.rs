@@ -63,8 +63,8 @@ impl WriteQueue {
         cx: &mut Context<'_>,
         io: &mut IO,
     ) -> Poll<io::Result<()>> {
-        // A connection that accepted only a part will probably accept nothing now, so copying
-        // pieces together for it again would be wasted.
+        // After a partial write the connection probably accepts nothing more, so coalescing pieces
+        // again would be wasted.
         let mut cut = false;
         while !self.pieces.is_empty() {
             let (offered, written) = match self.small_pieces() {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_accepts_parts_gets_everything_in_order() {
+    fn partial_writes_deliver_everything_in_order() {
         for takes in [1, 3, 7, 64, 1000] {
             calls(takes, &[1, 2, 3, 500, 2048, 1, 1, 4096, 4096, 2]);
         }
