@@ -71,8 +71,8 @@ impl SocketIo {
     /// Sets whether clients that lose their connection recover what they missed, from any node, for as long as
     /// [sessions are kept](crate::Limits). The client's `socket.recovered` is true exactly if it missed nothing.
     ///
-    /// Each event then has one more argument, a text by which the client says what it has. Defaults to false,
-    /// as in Socket.IO, because some applications count arguments.
+    /// Each event then has one more argument: an offset, which the client sends back to recover.
+    /// Defaults to false, as in Socket.IO, because some applications count arguments.
     pub fn recovery(mut self, is_on: bool) -> Self {
         self.settings.recovery = is_on;
         self
@@ -85,13 +85,13 @@ impl SocketIo {
         self
     }
 
-    /// Sets how often a client is asked whether it is there. Defaults to 25 s.
+    /// Sets how often the node pings a client. Defaults to 25 s.
     pub fn ping_interval(mut self, interval: Duration) -> Self {
         self.settings.ping_interval = interval;
         self
     }
 
-    /// Sets how long a client may take to answer that. Defaults to 20 s.
+    /// Sets how long a client may take to answer a ping. Defaults to 20 s.
     pub fn ping_timeout(mut self, timeout: Duration) -> Self {
         self.settings.ping_timeout = timeout;
         self

@@ -1,4 +1,4 @@
-//! The arguments of events: JSON, with bytes in it.
+//! The arguments of events: JSON with binary attachments.
 
 use std::{cell::RefCell, fmt};
 
@@ -16,7 +16,7 @@ use crate::{hub::Payload, message::JsonError};
 pub struct Arguments(pub(crate) Payload);
 
 impl Arguments {
-    /// Writes arguments: a tuple as several, and any other value as one.
+    /// Serializes a value as arguments: a tuple as several, and any other value as one.
     ///
     /// # Errors
     ///
@@ -34,7 +34,7 @@ impl Arguments {
         Ok(Self(Payload { json, attachments }))
     }
 
-    /// Reads the arguments: the only one as a `T`, or several as a tuple or a list.
+    /// Deserializes the arguments: a single one as a `T`, or several as a tuple or a list.
     ///
     /// Use [`Binary`] for bytes.
     ///
@@ -61,7 +61,7 @@ impl Arguments {
         &self.0.json
     }
 
-    /// Returns the bytes in the arguments, in the order of their numbers.
+    /// Returns the binary attachments, ordered by the `num` of their placeholders.
     pub fn attachments(&self) -> &[Bytes] {
         &self.0.attachments
     }
@@ -117,7 +117,7 @@ impl IntoArguments for &Arguments {
 #[expect(clippy::exhaustive_structs, reason = "it is nothing but bytes")]
 pub struct Binary(pub Bytes);
 
-/// The place of bytes in JSON.
+/// The JSON object that stands for a binary attachment.
 #[derive(Deserialize, Serialize)]
 struct Placeholder {
     #[serde(rename = "_placeholder")]
@@ -126,7 +126,7 @@ struct Placeholder {
 }
 
 thread_local! {
-    /// The bytes of the arguments that this thread is reading or writing.
+    /// The attachments of the arguments that this thread is serializing or deserializing.
     static ATTACHMENTS: RefCell<Option<Vec<Bytes>>> = const { RefCell::new(None) };
 }
 
@@ -148,14 +148,14 @@ impl<'de> Deserialize<'de> for Binary {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Placeholder { num, .. } = Placeholder::deserialize(deserializer)?;
         let bytes = ATTACHMENTS.with_borrow(|it| it.as_ref().and_then(|it| it.get(num).cloned()));
-        bytes.map(Self).ok_or_else(|| de::Error::custom("there are no bytes with this number"))
+        bytes.map(Self).ok_or_else(|| de::Error::custom("no attachment has this number"))
     }
 }
 
-/// A serializer that only finds out how many arguments a value is.
+/// A serializer that only determines the `Arity` of a value.
 struct Count;
 
-/// How many arguments a value is.
+/// How many arguments a value serializes to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Arity {
     None,
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_attached() {
+    fn binary_arguments_become_attachments() {
         let (a, b) = (Binary(Bytes::from_static(b"a")), Binary(Bytes::from_static(b"b")));
         let arguments = Arguments::new(&(a.clone(), 7, b.clone())).unwrap();
         let place = |num| format!("{{\"_placeholder\":true,\"num\":{num}}}");

@@ -1,4 +1,4 @@
-//! [`Broadcast`]: a choice of a namespace's clients, to emit an event to them or to move them.
+//! [`Broadcast`]: a selection of a namespace's clients, to emit an event to them or change their rooms.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ pub struct Broadcast {
 }
 
 impl Broadcast {
-    /// The most clients that one message can name.
+    /// The maximum number of recipients or exclusions that one message can list.
     const MAX_NAMED: usize = 1_000;
 
     pub(crate) fn new(namespace: Topic, cluster: ClusterHandle, started: Started) -> Self {
@@ -77,8 +77,8 @@ impl Broadcast {
         })
     }
 
-    /// Emits an event that only the moment needs to those of the chosen clients that are connected now, like
-    /// `volatile` in Socket.IO. It is the first to be dropped for a client that reads slowly, and no client
+    /// Emits a best-effort event to the chosen clients that are connected now, like `volatile` in
+    /// Socket.IO. It is the first to be dropped for a client that reads slowly, and no client
     /// recovers it.
     ///
     /// # Errors
@@ -130,7 +130,7 @@ impl Broadcast {
     ///
     /// # Errors
     ///
-    /// [`RoomError`]: one client could not join, and those behind it did not.
+    /// [`RoomError`]: one client could not join, and the remaining clients were skipped.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
         let topic = self.topic(room)?;
         for session in self.chosen()? {
@@ -143,7 +143,7 @@ impl Broadcast {
     ///
     /// # Errors
     ///
-    /// [`RoomError`]: one client could not leave, and those behind it did not.
+    /// [`RoomError`]: one client could not leave, and the remaining clients were skipped.
     pub async fn leave(&self, room: &str) -> Result<(), RoomError> {
         let topic = self.topic(room)?;
         for session in self.chosen()? {
@@ -166,7 +166,7 @@ impl Broadcast {
         self.cluster.topic(topic_of(self.namespace.name(), room)?.as_str())
     }
 
-    /// Returns the client whose id this is, on whichever node it is.
+    /// Returns the session whose socket id is `room`, on any node.
     fn find(&self, room: &str) -> Option<SessionId> {
         let clients = self.namespace.readers(sessions_like(room)?);
         clients.into_iter().find(|client| public_id(*client) == room)

@@ -45,7 +45,7 @@ pub struct Namespace {
     disconnected: Option<Function<(Socket, CloseReason), ()>>,
     events: BTreeMap<String, Function<(Socket, Event), Handled>>,
     any: Option<Function<(Socket, Event), Handled>>,
-    /// The events that end with a key.
+    /// The events whose last argument is an idempotency key.
     keyed: BTreeSet<String>,
     pub(super) started: Started,
 }
@@ -94,9 +94,9 @@ impl Namespace {
         self
     }
 
-    /// Sets the function that handles an event whose last argument is a key. The client makes the key up, a text that
-    /// it uses for no other event. If it sends the event again, as with its option `retries`, the function is not
-    /// called again, on whichever node. The client gets the acknowledgement of the first call.
+    /// Sets the function that handles an event whose last argument is an idempotency key: a unique
+    /// string that the client generates. If the client resends the event, as with its option `retries`,
+    /// no node calls the function again. The client gets the acknowledgement of the first call.
     ///
     /// If the node dies or the client moves before the function returns, another node calls its own. If the function
     /// fails, the next try calls it again. [`Session::push_id`](crate::Session::push_id) is the same in all these
@@ -124,8 +124,8 @@ impl Namespace {
         self
     }
 
-    /// Sets the function that learns that a client is gone for good. It is called once, on one node. With
-    /// recovery, this is when the client can no longer recover.
+    /// Sets the function that is called when a client is gone for good. It is called once, on one
+    /// node. With recovery, this is when the client can no longer recover.
     pub fn on_disconnect<F, Fut>(mut self, part: F) -> Self
     where
         F: Fn(Socket, CloseReason) -> Fut + Send + Sync + 'static,
@@ -237,7 +237,7 @@ impl Event {
         &self.arguments
     }
 
-    /// Reads the arguments: the only one as a `T`, or several as a tuple. See [`Arguments::parse`].
+    /// Deserializes the arguments: a single one as a `T`, or several as a tuple. See [`Arguments::parse`].
     ///
     /// # Errors
     ///
@@ -280,8 +280,8 @@ pub struct Connected {
 }
 
 impl Connected {
-    /// Returns whether the client goes on with its session and has missed nothing: it is in its rooms, and what
-    /// it missed is on its way.
+    /// Returns whether the client has resumed its session without loss: it is still in its rooms,
+    /// and receives the events that were emitted while it was disconnected.
     pub fn recovered(&self) -> bool {
         self.recovered
     }

@@ -63,7 +63,7 @@ impl Socket {
         Ok(self.session.send(message(event, arguments)?).await?)
     }
 
-    /// Emits an event that only the moment needs to this client, if it is connected now: see
+    /// Emits a best-effort event to this client, if it is connected now: see
     /// [`Broadcast::emit_volatile`].
     ///
     /// # Errors
@@ -158,7 +158,7 @@ impl Socket {
     }
 }
 
-/// Returns the message by which a topic carries an event.
+/// Encodes an event as a message for a topic.
 pub(super) fn message(event: &str, arguments: impl IntoArguments) -> Result<Message, EmitError> {
     check(event)?;
     Ok(arguments.into_arguments()?.0.to_message(event))
@@ -168,7 +168,7 @@ fn check(event: &str) -> Result<(), EmitError> {
     if is_reserved(event) { Err(EmitError::Reserved { event: event.to_owned() }) } else { Ok(()) }
 }
 
-/// What the name of a topic cannot contain, or what separates its parts.
+/// The characters escaped in a room's name: those that are invalid or special in a topic name.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 /// Returns the topic of a room.
@@ -202,7 +202,7 @@ pub enum EmitError {
     /// The event was not published.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// The name belongs to Socket.IO itself. Another name helps.
+    /// The event name is reserved by Socket.IO. Use another name.
     #[error("the event name {event:?} is reserved by Socket.IO: use another one")]
     Reserved {
         /// The name.
