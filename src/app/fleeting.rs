@@ -1,4 +1,4 @@
-//! Fleeting messages: typing indicators, cursors, and other news that only the moment needs.
+//! Fleeting messages: best-effort updates such as typing indicators and cursors, which are never stored.
 
 use super::{
     session::Session,
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Topic {
-    /// Sends a message that only the moment needs, such as a typing indicator, to the clients that are connected
-    /// now and read this topic, on every node.
+    /// Sends a best-effort message, such as a typing indicator, to the clients that are connected now and
+    /// read this topic, on every node.
     ///
     /// The message is never kept, acknowledged or sent again. It is the first to be dropped for a client that
     /// reads slowly: at most 32 such messages wait for a client. A [filter](crate::Builder::filter) sees it as any
@@ -37,8 +37,8 @@ impl Topic {
 }
 
 impl Session {
-    /// Sends a message that only the moment needs to everyone else in the topic of this session's
-    /// [path](Self::path): see [`Topic::publish_fleeting`].
+    /// Sends a best-effort message to everyone else in the topic of this session's [path](Self::path): see
+    /// [`Topic::publish_fleeting`].
     ///
     /// If the session does so again while the message still waits for a slow client, that client gets only the
     /// latest one.
@@ -77,8 +77,7 @@ impl Session {
         self.send_others(&self.cluster().topic(topic)?, message.into())
     }
 
-    /// Sends a message that only the moment needs to this client alone, if it is connected: see
-    /// [`Topic::publish_fleeting`].
+    /// Sends a best-effort message to this client alone, if it is connected: see [`Topic::publish_fleeting`].
     ///
     /// # Errors
     ///

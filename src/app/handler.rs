@@ -22,7 +22,7 @@ use crate::{
 ///
 /// For each session, the node makes one call at a time, in the order in which things happened. Calls for
 /// different sessions run at the same time, so a slow call delays only its own client. A call that waits
-/// without `.await` also holds up what that client is to receive: use `tokio::task::spawn_blocking` for it.
+/// without `.await` also delays delivery to that client: use `tokio::task::spawn_blocking` for it.
 ///
 /// Write the methods as `async fn`; the signatures here only add that their futures are [`Send`]. An
 /// `async fn` or a closure is enough for a handler that needs only [`message`](Self::message).
@@ -50,7 +50,7 @@ pub trait Handler: Send + Sync + 'static {
     /// before the method had returned.
     ///
     /// By default, the session joins the topic that has the name of its path. If you write this method, join
-    /// what the client is to read:
+    /// the topics that the client should read:
     ///
     /// ```
     /// # use exosphere::{Close, Handler, Message, Session};
@@ -176,7 +176,7 @@ where
 
 /// A [`Handler`] as a trait object.
 pub(crate) trait AnyHandler: Send + Sync {
-    /// Returns whether the handler knows the events of Socket.IO. Otherwise it gets their messages.
+    /// Returns whether the handler accepts Socket.IO events. Otherwise it gets only the messages in them.
     #[cfg(feature = "socketio")]
     fn knows_events(&self) -> bool {
         false

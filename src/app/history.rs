@@ -11,7 +11,7 @@ use crate::proto::{
 /// messages of several publishers in different orders.
 const LAST_VALUES: usize = 4;
 
-/// The most messages of a page.
+/// The maximum number of messages in a page.
 const MAX_MESSAGES: usize = 1_000;
 
 /// Some older messages of a topic: see [`Topic::history`].
@@ -22,10 +22,10 @@ pub struct HistoryPage {
     pub messages: Vec<PublishedMessage>,
     /// The position before the first of these messages. The next older page ends here.
     pub start: Position,
-    /// The position behind the last of these messages. A [subscription](crate::StartAt::Position) that begins
-    /// here continues without a gap and without a repetition.
+    /// The position after the last of these messages. A [subscription](crate::StartAt::Position) that begins
+    /// here continues without gaps or duplicates.
     pub end: Position,
-    /// What is older than this page.
+    /// Whether there are messages older than this page, and whether they are still kept.
     pub older: Older,
 }
 
@@ -45,9 +45,9 @@ impl Topic {
     /// Returns the last messages before a position, or the last ones of all: at most `at_most`, at most 1,000,
     /// and about a mebibyte of them.
     ///
-    /// A topic has older messages if [`Builder::history`](crate::Builder::history) says so. Otherwise only
-    /// those are left that some session has yet to receive, and those of the last seconds. Messages to named
-    /// sessions only are left out.
+    /// A topic keeps older messages if [`Builder::history`](crate::Builder::history) is set for it. Otherwise
+    /// it has only the messages that some session has yet to receive, and those of the last seconds. Messages
+    /// addressed to specific sessions are left out.
     ///
     /// # Examples
     ///
@@ -77,7 +77,7 @@ impl Topic {
     }
 }
 
-/// Which topics keep messages for later readers, and of which each new reader gets the latest one.
+/// The retention rules: which topics keep a history, and which send their last message to each new reader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
     history: Vec<(Pattern, History)>,
@@ -103,7 +103,7 @@ impl Retention {
         let pattern = pattern.parse::<Pattern>().map_err(|error| error.to_string())?;
         let bytes = LAST_VALUES * (MAX_MESSAGE_BYTES + 4_096);
         let history = History { messages: LAST_VALUES, bytes, kept_for: Duration::MAX };
-        // The first match counts, and a broader pattern may keep its messages for a shorter time.
+        // The first match wins, and a broader pattern may keep its messages for a shorter time.
         self.history.insert(self.latest.len(), (pattern.clone(), history));
         self.latest.push(pattern);
         Ok(())

@@ -11,7 +11,7 @@ use crate::{hub::current_question, message::Message, proto::Close};
 /// and sends the result as JSON to the destination that the [`Reply`] names.
 ///
 /// Use an `enum` for several kinds of messages. A message that cannot be read does not reach `answer`: its
-/// client alone receives `{"error": "..."}`, or a refusal if it has asked, and the session goes on.
+/// client alone receives `{"error": "..."}`, or a refusal if it used `ask`, and the session goes on.
 ///
 /// To handle more than messages, implement [`Handler`], and use [`Message::parse_json`] and
 /// [`Message::json`] there.

@@ -1,4 +1,4 @@
-//! [`Members`]: the nodes of the cluster, as applications and handlers follow them.
+//! [`Members`]: lets applications and handlers watch the cluster's membership.
 
 use std::{
     future::poll_fn,
@@ -19,12 +19,12 @@ use crate::proto::Roster;
 #[derive(Debug)]
 pub struct Members {
     roster: watch::Receiver<Roster>,
-    /// Waits for the next change, with a receiver of its own. It must outlive the poll that began it, or it
-    /// would forget whom to wake.
+    /// Waits for the next change, with its own receiver. The future is kept between polls, because dropping
+    /// it would unregister the waker.
     change: Option<ReusableBoxFuture<'static, Option<watch::Receiver<Roster>>>>,
 }
 
-// A panic can leave no half of a change behind: the future is replaced as a whole.
+// A panic cannot leave a partial update: the future is replaced as a whole.
 impl UnwindSafe for Members {}
 impl RefUnwindSafe for Members {}
 
@@ -34,7 +34,7 @@ impl Members {
         Self { roster, change: None }
     }
 
-    /// Returns the same nodes, for a caller that waits for changes from now on.
+    /// Returns a new handle that reports only the changes from now on.
     pub(crate) fn renewed(&self) -> Self {
         Self::new(self.roster.clone())
     }

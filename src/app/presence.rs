@@ -1,4 +1,4 @@
-//! [`Presence`]: who is in a topic, or in the whole cluster, as applications ask for it.
+//! [`Presence`]: the API that reports who is in a topic, or in the whole cluster.
 
 use std::{
     fmt,
@@ -67,7 +67,7 @@ impl Presence {
     /// Sets how many people may be present for [`people`](Self::people) and [`changes`](Self::changes) to
     /// list them. If there are more, these methods only count. Defaults to 100.
     ///
-    /// Each change of a list costs as much as the list is long.
+    /// The cost of each change is proportional to the length of the list.
     #[must_use]
     pub fn limit(self, people: usize) -> Self {
         Self { limit: people, ..self }
@@ -134,7 +134,7 @@ impl ClusterHandle {
     }
 }
 
-/// The changes of who is present, the first of which is who is present now. See [`Presence::changes`].
+/// A stream of presence changes. The first item reports who is present now. See [`Presence::changes`].
 ///
 /// This type is also a [`Stream`], which ends once the node has been shut down.
 pub struct PresenceChanges(Pin<Box<dyn Stream<Item = PresenceChange> + Send>>);
@@ -164,8 +164,8 @@ impl fmt::Debug for PresenceChanges {
     }
 }
 
-/// The changes of which watched people are online. The first one has everybody who is online now, perhaps
-/// nobody. See [`ClusterHandle::watch_people`].
+/// Reports when watched people come online or go offline. The first item lists those who are online now, and
+/// may be empty. See [`ClusterHandle::watch_people`].
 ///
 /// This type is also a [`Stream`], which ends once the node has been shut down.
 pub struct OnlineChanges(Pin<Box<dyn Stream<Item = OnlineChange> + Send>>);

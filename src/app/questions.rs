@@ -20,8 +20,8 @@ impl Session {
     /// very message, on whichever node it is by then. Any other client gets an ordinary message, as from
     /// [`send`](Self::send). The same goes for a second answer.
     ///
-    /// A client that has asked also learns if the handler returns without an answer, or with an error. To refuse a
-    /// message with a reason for its sender, return a [`Refusal`].
+    /// A client that used `ask` is also notified if the handler returns without an answer, or with an error.
+    /// To refuse a message and give its sender a reason, return a [`Refusal`].
     ///
     /// # Errors
     ///
@@ -66,18 +66,18 @@ impl Session {
             }
             Err(_) => return,
         };
-        // If the node is shutting down, the next node calls its handler, and answers.
+        // If this node is shutting down, the node that takes over calls its handler and answers.
         let _ = self.answer_to(question, answer, message);
     }
 
-    /// Returns the function that answers the event which the handler receives in the current call, if its client waits for
-    /// an answer.
+    /// Returns the acknowledgement callback for the event that is being handled, if the client waits for an
+    /// answer.
     #[cfg(feature = "socketio")]
     pub(crate) fn answering(&self) -> Option<crate::hub::Acknowledge> {
         let session = self.clone();
         let question = current_question(self.id())?;
         Some(Box::new(move |payload| {
-            // If the node is shutting down, the next node calls its handler, and answers.
+            // If this node is shutting down, the node that takes over calls its handler and answers.
             let _ = session.answer_to(question, Answer::Message, payload.to_answer());
         }))
     }
@@ -101,7 +101,7 @@ impl Session {
     /// [`ClientBuilder::on_question`](crate::client::ClientBuilder::on_question). All other clients get an ordinary
     /// message, and the call ends with [`AnswerError::TimedOut`].
     ///
-    /// If the client is away, it gets the question when it is back within this time.
+    /// If the client is away, it gets the question if it reconnects before the timeout.
     ///
     /// A handler that asks its own client holds up the client's next messages. Once more than 64 of them wait, the node
     /// stops reading from the client, and the answer does not arrive in time. If a client may send that much, ask from a

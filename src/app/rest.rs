@@ -27,10 +27,10 @@ use crate::{
 /// becomes a POST of `body` to the path `/below` under the client's path.
 ///
 /// A text is sent as `text/plain`, unless [`Rest::texts_as`] sets another type, and bytes as
-/// `application/octet-stream`. A client that has asked gets the response as its answer, or a refusal if its status is
-/// 400 or higher. The request does not repeat the headers and the query with which the client
-/// connected. [`Builder::authenticate`](crate::Builder::authenticate) and layers are asked only when the
-/// client connects. So the service alone decides who may send to a path below.
+/// `application/octet-stream`. A client that used `ask` gets the response as its answer, or a refusal if the
+/// status is 400 or higher. The request does not repeat the headers and the query with which the client
+/// connected. [`Builder::authenticate`](crate::Builder::authenticate) and layers run only when the client
+/// connects. So the service alone decides who may send to a subpath.
 ///
 /// Every request carries the client's [`Session`] as an extension, with which the service can publish. It
 /// also carries the client's [`Principal`](crate::Principal), if there is one. A response can carry a
@@ -85,7 +85,7 @@ impl<S> Rest<S> {
     }
 }
 
-/// The delimiter before and after the path in a message for a path below.
+/// The delimiter around the subpath in a message such as `@@/below@@body`.
 const PATH_DELIMITER: &str = "@@";
 
 impl<S, B> Rest<S>
@@ -154,8 +154,8 @@ where
     }
 }
 
-/// Sends the body of a response to the destination that its [`Reply`] names. Leaves only a body that is for
-/// the requesting client.
+/// Sends the body of a response to the destination that its [`Reply`] names. The body stays in the response
+/// only if it is for the requesting client.
 async fn deliver(session: &Session, response: &mut Response<Bytes>) -> Result<(), Close> {
     let reply = response.extensions_mut().remove::<Reply<()>>();
     let mut take_body = || to_message(std::mem::take(response.body_mut()));

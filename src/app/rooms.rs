@@ -1,8 +1,8 @@
 //! [`Rooms`]: the rooms of Atmosphere's own clients, on any number of nodes.
 //!
-//! A room is four topics: for each of the two dialects that clients speak, one with the messages and one with
-//! everything else. Who is in a room follows from an attribute of each session, so every node knows it. A
-//! client that has just joined reads the messages that are kept from its last one on.
+//! A room is four topics: each of the two client dialects has one for messages and one for all other events.
+//! Membership is stored in a session attribute, so every node knows it. A joining client gets a replay of the
+//! retained messages after the last one that it received.
 
 mod protocol;
 
@@ -32,7 +32,7 @@ const ATTRIBUTE: &str = "atmosphere.rooms";
 /// all members, so the cost would grow with the square of the room.
 const MAX_ANNOUNCED: usize = 100;
 
-/// How many sessions of a room are looked at when somebody comes or goes. One member can have several.
+/// How many sessions of a room are scanned when a member joins or leaves. One member can have several.
 const MAX_SCANNED: usize = 2 * MAX_ANNOUNCED;
 
 /// How many earlier messages a client gets if it joins without a `sinceId`.
@@ -48,8 +48,8 @@ type Authorize = Box<dyn Fn(&Session, &str, &str) -> bool + Send + Sync>;
 ///
 /// Members join and leave, see each other, talk to all or to one, and see who is typing. A member leaves
 /// when its session ends, and not when its connection is lost. A client that joins gets the messages since its
-/// `sinceId`, or the last 50, as far as the topics of the room still keep them. These are the topics below
-/// `messages`, behind the path of the route.
+/// `sinceId`, or the last 50, if the topics of the room still keep them. The names of these topics begin with
+/// the route's path, followed by `/messages/`.
 ///
 /// # Examples
 ///
@@ -146,8 +146,8 @@ impl Rooms {
         }
     }
 
-    /// Returns the number of the next message: the time, but more than the number of any message that this
-    /// node knows in the room.
+    /// Returns the number for the next message. It is a timestamp, raised if necessary above every message
+    /// number that this node knows in the room.
     fn next_number(&self, room: &Room<'_>) -> u64 {
         let since = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = u64::try_from(since.as_millis()).unwrap_or_default() * NUMBERS_PER_MS;
@@ -207,15 +207,15 @@ impl Handler for Rooms {
     }
 }
 
-/// Returns the rooms of a session, and who it is there.
+/// Returns the rooms that a session has joined, with its member record in each.
 fn rooms_of(session: &Session) -> BTreeMap<String, Member> {
     session.attribute(ATTRIBUTE).ok().flatten().unwrap_or_default()
 }
 
-/// The part of a room's topics that has its numbered messages.
+/// The segment in the names of the topics that carry a room's numbered messages.
 const MESSAGES: &str = "messages";
 
-/// The part of a room's topics that has everything else: who comes, goes and types.
+/// The segment in the names of the topics that carry a room's other events: joins, leaves and typing.
 const EVENTS: &str = "events";
 
 /// A room, as one of its sessions uses it.
@@ -246,7 +246,7 @@ impl<'a> Room<'a> {
     /// Returns the sessions of the member `named`, or else the first [`MAX_SCANNED`] of the room, as far as this
     /// node knows.
     fn members(&self, named: Option<&str>) -> Vec<(SessionId, Member)> {
-        // A search in the text spares parsing the attributes of all others.
+        // A substring search avoids parsing the attributes of all other sessions.
         let wanted = named.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
         let at_most = if named.is_some() { usize::MAX } else { MAX_SCANNED };
         let members: Vec<_> = self.session.hub().look(|core| {
@@ -328,7 +328,7 @@ impl<'a> Room<'a> {
     }
 }
 
-/// Returns the position from which a client reads that has the messages up to number `since`.
+/// Returns where the replay starts for a client that has the messages up to number `since`.
 fn replay_start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
     let replica = core.replica();
     let mut first = BTreeMap::new();

@@ -53,7 +53,7 @@ pub(crate) struct Routes {
 #[derive(Default)]
 struct Mailboxes {
     by_session: HashMap<SessionId, Weak<Mailbox>>,
-    /// The size at which mailboxes that no longer exist are removed.
+    /// The map size that triggers a sweep of the entries of dropped mailboxes.
     sweep_at: usize,
 }
 
@@ -235,7 +235,7 @@ pub(super) fn internal_error(body: impl Into<Bytes>) -> Response<Bytes> {
     response
 }
 
-/// The parts of a path that stand for the parameters of its route's template, by name.
+/// The path parameters that the route's template captured, by name.
 #[derive(Default)]
 pub(super) struct Params(Vec<(String, String)>);
 
@@ -264,7 +264,7 @@ struct BoundSession {
 }
 
 impl BoundSession {
-    /// Does the same as [`ready`](Self::ready), before each message.
+    /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
     async fn ready_for_message(&self) -> Result<(), Close> {
         if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { self.ready().await }
     }
@@ -288,13 +288,13 @@ impl BoundSession {
                 self.route.log_no_topics();
             }
         }
-        // A session that is unknown here may become known, and still wait for its `ready`.
+        // An unknown session may be replicated here later and still need its `ready` call.
         self.was_ready.store(known.is_some(), Ordering::Relaxed);
         Ok(())
     }
 
-    /// Passes the next push to the handler. Does nothing if the handler has had them all, or if another
-    /// node passes them to it.
+    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node handles
+    /// the session's pushes.
     async fn push(&self) -> Result<(), Close> {
         let id = self.session.id();
         let hub = self.session.hub();
@@ -334,7 +334,7 @@ impl Callee for BoundSession {
             let result = match call {
                 Call::Ready => self.ready().await,
                 Call::Push => self.push().await,
-                // The client may have come or gone since. Its handler learns how it is now.
+                // The client may have reconnected or left since this was queued. Report its current state.
                 Call::Detached(_) => match hub.absence(self.session.id()) {
                     Some(why) => {
                         self.route.handler().call(&self.session, Call::Detached(why)).await

@@ -112,7 +112,7 @@ impl Session {
     /// for every other message of any client.
     ///
     /// So a handler can write to a database once: put the text into a unique column, and ignore a row that is
-    /// there already. What a handler publishes counts once without it.
+    /// there already. Messages that a handler publishes are deduplicated without this id.
     ///
     /// Returns `None` outside of [`Handler::message`](crate::Handler::message), in tasks that the handler
     /// starts, and for messages of clients that do not number them: those are handled at most once.
@@ -174,9 +174,9 @@ impl Session {
     /// Adds this session to a topic, which its client reads from now on. Harmless if the session is in the
     /// topic already.
     ///
-    /// The client of a new session may hand in a position. The session then reads the topic of its path
+    /// The client of a new session may supply a position. The session then reads the topic of its path
     /// from there on, as far as messages are kept. So a client that may join a topic may also read the
-    /// messages that are kept of it.
+    /// topic's retained messages.
     ///
     /// # Errors
     ///
@@ -251,14 +251,14 @@ impl Session {
         })
     }
 
-    /// Warns once if a name is the session's path without the first slash: that is another topic.
+    /// Warns once if `name` is the session's path without the leading slash, which is a different topic.
     fn check_slash(&self, name: &str) {
         static WARNED: Once = Once::new();
         let path = self.inner.path.as_str();
         if path.strip_prefix('/') == Some(name) {
             WARNED.call_once(|| {
                 warn!(
-                    "{name:?} is another topic than {path:?}, which is that of the session's path"
+                    "topic {name:?} differs from the session's path {path:?}: it has no leading slash"
                 );
             });
         }
@@ -366,7 +366,7 @@ impl Session {
     }
 }
 
-/// How many bytes of its digest identify a push. Two pushes never have the same ones.
+/// The length of a push id, in digest bytes. It is long enough to rule out collisions.
 const PUSH_ID_BYTES: usize = 16;
 
 /// The longest name of an attribute, in bytes.
@@ -378,7 +378,7 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The nodes, topics and sessions of the cluster, as a [handler](crate::Handler) reaches them. Cheap to clone.
+/// A [handler](crate::Handler)'s access to the nodes, topics and sessions of the cluster. Cheap to clone.
 ///
 /// Handlers that use this handle can be simulated, because [`sim`](crate::sim) provides the same one.
 #[derive(Clone)]

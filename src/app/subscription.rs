@@ -29,7 +29,7 @@ use crate::{
 ///   [limits](crate::Limits) of the topic. If a limit removes a message first, the subscription returns a
 ///   [gap](SubscriptionEvent::Gap).
 /// - Messages that were published on one node to one topic come in that order.
-/// - Messages to named sessions only are left out: those of [`Topic::publish_to`] and
+/// - Messages addressed to specific sessions are left out: those of [`Topic::publish_to`] and
 ///   [`Session::send`](crate::Session::send).
 ///
 /// # Examples
@@ -58,10 +58,10 @@ use crate::{
 pub struct Subscription {
     hub: Arc<Hub>,
     key: SubscriptionKey,
-    /// What was read, and not returned yet.
+    /// Messages and gaps that were read from the logs but not yet returned.
     read: VecDeque<Reading>,
     position: Position,
-    /// Ends with the node.
+    /// Completes when the node shuts down.
     end: Pin<Box<dyn FusedFuture<Output = ()> + Send + Sync>>,
 }
 
@@ -72,7 +72,7 @@ pub enum SubscriptionEvent {
     /// A message.
     Message(PublishedMessage),
     /// Some messages of a topic are gone, because a limit was reached before the subscription read them, or
-    /// because a broker has removed them before a bridge did. The subscription continues behind them.
+    /// because a broker removed them before a bridge read them. The subscription continues after them.
     Gap(Gap),
 }
 
@@ -86,11 +86,11 @@ pub struct PublishedMessage {
     pub topic: TopicName,
     /// The message itself.
     pub message: Message,
-    /// The position behind this message. A subscription that [starts](StartAt::Position) there continues
+    /// The position after this message. A subscription that [starts](StartAt::Position) there continues
     /// with the next message, on any node.
     ///
-    /// A subscription to a pattern reads topic by topic. Its position moves on only when all topics are read
-    /// up to there. Whoever continues from it misses nothing, and may get some messages again.
+    /// A pattern subscription reads topic by topic, and its position advances only once all topics are read
+    /// that far. A subscriber that resumes from it misses nothing, but may get duplicates.
     pub position: Position,
 }
 
@@ -119,8 +119,8 @@ impl Subscription {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Returns the position behind everything that was returned so far. Before the first event, that is where
-    /// the subscription has begun.
+    /// Returns the position after all events returned so far. Before the first event, this is the
+    /// subscription's start position.
     pub fn position(&self) -> &Position {
         &self.position
     }
@@ -182,8 +182,8 @@ impl Topic {
     /// nodes, only one returns messages, and the others wait. If its node dies, another one continues about two
     /// seconds later.
     ///
-    /// Asking for the next message means that the last one was handled. After a crash, the messages of the last
-    /// moment may come again, on another node. During a partition, one subscription reads on each side.
+    /// Requesting the next message confirms the previous one. After a crash, the most recent messages may be
+    /// redelivered on another node. During a partition, one subscription reads on each side.
     ///
     /// The first subscription begins at `start`, and every later one where the last reader was.
     ///
@@ -218,7 +218,7 @@ impl Topics {
     }
 
     /// Reads all matching topics on one node of the cluster: see [`Topic::subscribe_exclusive`]. The pattern is
-    /// part of the name.
+    /// part of the subscription's name.
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
         let topics = Selection::Pattern(self.pattern.clone());
         Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))

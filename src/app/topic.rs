@@ -177,13 +177,13 @@ impl Topic {
 
     /// Publishes a message after a delay, even if this node has died by then.
     ///
-    /// `name` is any text of 1 to 128 bytes. The message replaces one of this topic that waits under the same name,
-    /// on whichever node that was scheduled. [`cancel`](Self::cancel) cancels it, on any node.
+    /// `name` is any text of 1 to 128 bytes. The message replaces any that is scheduled in this topic under
+    /// the same name, on any node. [`cancel`](Self::cancel) cancels it, on any node.
     ///
     /// Returns once another node has the message, if there is one. One of the live nodes publishes it when the
     /// delay is over, and up to two seconds later if a node dies just then. It is published once, within the
-    /// limits of [`publish_once`](Self::publish_once). Filters see it now, and not then. If the topic is closed
-    /// then, it is not published.
+    /// limits of [`publish_once`](Self::publish_once). Filters run when it is scheduled, not when it is due.
+    /// If the topic is closed when the message is due, it is not published.
     ///
     /// # Errors
     ///
@@ -218,7 +218,7 @@ impl Topic {
     /// Publishes a message again and again, first after one `period`, until it is [cancelled](Self::cancel). The
     /// shortest period is 100 ms.
     ///
-    /// All else is as for [`publish_in`](Self::publish_in). Times at which no node was there are skipped.
+    /// Otherwise like [`publish_in`](Self::publish_in). Repetitions due while no node was up are skipped.
     ///
     /// # Errors
     ///
@@ -236,7 +236,7 @@ impl Topic {
         self.publish_later(name, message.into(), period, Some(period)).await
     }
 
-    /// Cancels the message that waits in this topic under `name`. Returns whether this node knew of one.
+    /// Cancels the message scheduled in this topic under `name`. Returns whether this node knew of one.
     ///
     /// # Errors
     ///
@@ -245,7 +245,7 @@ impl Topic {
         Ok(self.hub.with(|core, now| core.cancel_later(self.name(), name, now))?)
     }
 
-    /// Returns whether a message waits in this topic under `name`, as far as this node knows.
+    /// Returns whether a message is scheduled in this topic under `name`, as far as this node knows.
     pub fn is_scheduled(&self, name: &str) -> bool {
         self.hub.with(|core, _| core.is_waiting(self.name(), name))
     }

@@ -1,4 +1,4 @@
-//! The two dialects of Atmosphere's room protocol. A client shows by its join which one it speaks.
+//! The two dialects of Atmosphere's room protocol. A client's join frame determines its dialect.
 //!
 //! | | `AtmosphereRooms` of atmosphere.js 5 | Atmosphere's servers and samples |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 //! | a message | `broadcast` or `direct` with `member` | `message` with `from` |
 //! | one recipient | `target` | `targetId` |
 //!
-//! Messages to all have a number in `id`, which clients can hand back as `sinceId` when they join again.
+//! Broadcasts have a number in `id`, which clients can send as `sinceId` when they rejoin.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ pub(super) enum RoomsDialect {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Member {
     pub(super) id: String,
-    /// What the client says about itself.
+    /// Metadata that the client provides about itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) info: Option<Value>,
     pub(super) dialect: RoomsDialect,
@@ -59,9 +59,9 @@ pub(super) enum Action {
 pub(super) enum ServerFrame<'a> {
     /// The client has joined, and these are the members.
     Joined(&'a [Member]),
-    /// A member has come, or gone for `false`.
+    /// A member has joined (`true`) or left (`false`).
     Presence(&'a Member, bool),
-    /// A message, with its number if it went to all.
+    /// A message, with its number if it is a broadcast.
     Message(&'a Member, &'a Value, Option<u64>),
     Typing(&'a Member, bool),
     Error(&'a str),
@@ -136,7 +136,7 @@ impl ClientFrame {
 impl RoomsDialect {
     pub(super) const ALL: [Self; 2] = [Self::Members, Self::Ids];
 
-    /// Returns the name of the dialect in names of topics.
+    /// Returns the dialect's segment in topic names.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Members => "members",
@@ -188,7 +188,7 @@ impl RoomsDialect {
     }
 }
 
-/// Returns the number of a message to all, as clients of either dialect receive it.
+/// Parses the number from an encoded broadcast of either dialect.
 pub(super) fn number_of(message: &Message) -> Option<u64> {
     #[derive(Deserialize)]
     struct Numbered {

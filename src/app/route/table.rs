@@ -50,16 +50,16 @@ pub(crate) struct SessionRoute {
     pub(super) ended: WarningLimiter,
     /// Counts the messages that the handler could not handle.
     pub(super) failed: WarningLimiter,
-    /// Done once the log says that sessions of this route join no topic.
+    /// Ensures that the hint about sessions that join no topic is logged once per route.
     no_topics_logged: Once,
-    /// Which attributes of people the route's clients may see, if they may see who is present.
+    /// The attributes that presence exposes to the route's clients. Unset if presence is not shared.
     pub(super) shared_attributes: OnceLock<Arc<[String]>>,
 }
 
 /// Limits how often the same warning is logged.
 #[derive(Default)]
 pub(super) struct WarningLimiter {
-    /// When the last warning was logged, and how many followed that were not.
+    /// When the last warning was logged, and how many have been suppressed since.
     last: Mutex<Option<(Instant, u64)>>,
 }
 

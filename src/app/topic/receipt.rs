@@ -67,15 +67,15 @@ impl Receipt {
         }
     }
 
-    /// Waits until every session that was to get the message has it or is gone, or until the message itself
-    /// is gone. Returns which of these happened.
+    /// Waits until every recipient session has received the message or ended, or until the message is
+    /// dropped. Returns which of these happened.
     ///
     /// A session whose client is away counts until it is closed: after two minutes, unless the client comes
     /// back.
     ///
-    /// Returns `None` if this node cannot tell. Either it has been shut down, or it never had the message,
-    /// or it dropped the message so long ago that it has forgotten how. [`report`](Self::report) tells
-    /// which.
+    /// Returns `None` if this node does not know the outcome: it has been shut down, it never had the
+    /// message, or it dropped the message too long ago to have a record. [`report`](Self::report)
+    /// distinguishes these cases.
     ///
     /// # Cancel safety
     ///
@@ -105,7 +105,7 @@ impl fmt::Debug for Receipt {
     }
 }
 
-/// How well a message is stored.
+/// How widely a message is replicated, and its storage level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Stored {

@@ -1,4 +1,4 @@
-//! The operations that steer a topic, from any node: withdraw messages, add and remove sessions, close and
+//! The operations that manage a topic, from any node: withdraw messages, add and remove sessions, close and
 //! open it.
 
 use thiserror::Error;
@@ -219,7 +219,7 @@ impl From<Refused> for WithdrawError {
     }
 }
 
-/// Why clients were not made to connect again. Nothing happened.
+/// Why a request to make clients reconnect failed. Nothing happened.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ResumeError {
