@@ -1,10 +1,10 @@
 //! The Rust client of a cluster. Each message that it pushes is handled once, and it receives each
 //! message once.
 //!
-//! A `Machine` decides everything, without I/O. It numbers pushes, keeps them and sends them again
-//! (`outbox`), and waits for answers to questions (`questions`). It knows what the application has had (`inbox`), and which messages came before (`seen`). It
-//! chooses where to connect next, and when (`backoff`). A task gives it the time, and a connection (`connector`):
-//! a WebSocket, or else `polls`, which use HTTP `requests`.
+//! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
+//! for answers (`questions`). It tracks what the application has consumed (`inbox`), and detects duplicates
+//! (`seen`). It chooses where and when to connect next (`backoff`). A task supplies the time and a connection
+//! (`connector`): a WebSocket, or else `polls`, which use HTTP `requests`.
 //!
 //! ```text
 //! Client, Pusher -> shared -> machine -> outbox, inbox, backoff

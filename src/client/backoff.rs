@@ -26,7 +26,7 @@ impl Backoff {
     /// How long the client waits at most, before jitter.
     pub(super) const LONGEST: Duration = Duration::from_secs(5);
 
-    /// The same for a client whose credentials are refused. It comes back before its session has expired.
+    /// The longest wait after credentials were refused. Short enough to retry before the session expires.
     pub(super) const LONGEST_REFUSED: Duration = Duration::from_secs(30);
 
     pub(super) const fn new(nodes: NonZeroUsize) -> Self {
@@ -49,7 +49,7 @@ impl Backoff {
         self.next = listed.get();
     }
 
-    /// Handles a connection that proved to be sound.
+    /// Resets the backoff after a connection has proved stable.
     pub(super) const fn handle_success(&mut self) {
         self.failed = 0;
     }
@@ -65,30 +65,30 @@ impl Backoff {
     }
 }
 
-/// How much later a credential must expire than the one that it replaces.
+/// How much later than the previous credential a new one must expire for its renewal to be scheduled.
 const LATER: Duration = Duration::from_secs(1);
 
-/// The renewals of a client's credential.
+/// Schedules the reconnects that renew a client's credential.
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
-    /// When the credential expires that the node has accepted last.
+    /// The expiry of the credential that a node accepted last.
     expires: Option<Instant>,
     /// When the client connects again.
     due: Option<Instant>,
-    /// When the credential expires, or expired, that was due last. It is not renewed twice: an application
-    /// that has no later one would only let the client connect again and again.
+    /// The expiry of the last credential whose renewal was due. A credential is renewed only once. Otherwise
+    /// the client would reconnect in a loop if the application has no newer one.
     renewed: Option<Instant>,
     /// True from the moment at which the client gives up its connection, until it has another one.
     is_under_way: bool,
 }
 
 impl Renewal {
-    /// Handles a node that accepts a credential, which expires in so many milliseconds, or never.
+    /// Schedules the renewal of an accepted credential, which expires in `millis`, or never if `None`.
     pub(super) fn handle_accepted(&mut self, millis: Option<u64>, dice: &mut Dice, now: Instant) {
         let left = millis.map(Duration::from_millis);
         self.expires = left.and_then(|left| now.checked_add(left));
         let is_new = |end: &Instant| self.renewed.is_none_or(|last| *end > last + LATER);
-        // Before the end by 10 to 20 % of the time, so that not all clients come at once.
+        // Renew with 10 to 20 % of the lifetime left. The jitter spreads out the clients' reconnects.
         let due = self.expires.filter(is_new).zip(left);
         self.due = due.map(|(end, left)| end - dice.shorten(left) / 5);
     }
@@ -107,7 +107,7 @@ impl Renewal {
         is_due
     }
 
-    /// Notes that the client gives up its connection for another one.
+    /// Marks the start of a renewal: the client drops its connection to open a new one.
     pub(super) const fn begin(&mut self) {
         self.is_under_way = true;
     }

@@ -36,10 +36,10 @@ use tokio_tungstenite::{
 use super::{handle::ConnectError, machine::Dial};
 use crate::{hub::pem, postman};
 
-/// How much is read at once. Each connection touches all of this memory, so it should not be much.
+/// The size of the read buffer. It is small because each connection touches all of this memory.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
-/// The longest frame of a node: a message of 1 MiB as JSON, and some reserve.
+/// The size limit for a frame from a node: a message of 1 MiB as JSON, plus headroom.
 pub(super) const MAX_FRAME_BYTES: usize = 8 << 20;
 
 /// How much is buffered before the client waits for the socket.
@@ -80,8 +80,8 @@ impl Address {
         Ok(Self { uri, authority, certified })
     }
 
-    /// Returns the address of the same path on the node at `url`, which another node has sent. `None` if
-    /// that would give up TLS: the client's session and its headers are secrets.
+    /// Returns the address of the same path at the redirect target `url`. `None` if that would downgrade from
+    /// TLS: the client's session id and headers are secrets.
     pub(super) fn at(&self, url: &str) -> Option<Self> {
         let authority = url.strip_prefix("http")?;
         let path = self.uri.path_and_query()?.as_str();
@@ -180,7 +180,7 @@ impl Connector {
     }
 
     /// Returns the settings for TLS. A client that began without TLS reads the certificates when a node
-    /// sends it to an address with TLS.
+    /// redirects it to an address with TLS.
     fn tls(&self) -> Result<Arc<ClientConfig>, ConnectError> {
         self.tls.get_or_init(|| client_config(self.ca_file.as_deref())).clone()
     }
@@ -274,10 +274,10 @@ impl Connector {
 pub(super) const TRACKING_ID: &str = "X-Atmosphere-tracking-id";
 pub(super) const POSITION: &str = "X-Exosphere-Position";
 
-/// Returns whether polls may work after a request for a WebSocket had an answer with this status.
+/// Returns whether to fall back to polling after a WebSocket upgrade failed with this status.
 ///
-/// Proxies that forward no upgrade answer with various ones, or pass on an ordinary request. But 401 means
-/// that the credentials are refused, and 503 that no node accepts clients now.
+/// Proxies without WebSocket support return various statuses, or forward a plain request. But 401 means that
+/// the credentials are refused, and 503 that no node accepts clients now.
 fn may_poll(status: StatusCode) -> bool {
     !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE)
 }
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_send_a_client_to_another_with_or_without_tls() {
+    fn a_redirect_may_add_tls_but_not_remove_it() {
         let address = Address::parse("ws://one.example/chat?token=1").unwrap();
         let plain = address.at("http://two.example:8080").unwrap();
         assert_eq!(plain.uri, "ws://two.example:8080/chat?token=1");

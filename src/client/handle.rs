@@ -67,7 +67,7 @@ use crate::{
 #[must_use = "a client that is dropped ends its session"]
 pub struct Client {
     pub(super) shared: Arc<Shared>,
-    /// Ready, with an error, when the task has ended.
+    /// Resolves, with an error, when the client's task has ended.
     pub(super) ended: oneshot::Receiver<()>,
 }
 
@@ -132,9 +132,9 @@ impl Client {
         self.shared.push(message.into()).await
     }
 
-    /// Pushes a message that only the moment needs, such as a typing indicator. It is not stored, sent again or
-    /// acknowledged. It is dropped if there is no connection, if the handler is busy, or if the next one comes
-    /// before it is sent.
+    /// Pushes a best-effort message, such as a typing indicator. It is not stored, resent or acknowledged. It
+    /// is dropped if there is no connection, if the handler is busy, or if the next one is pushed before it
+    /// is sent.
     ///
     /// # Errors
     ///
@@ -176,7 +176,7 @@ impl Client {
     /// Connects again at once, with new values for the headers that [`ClientBuilder::header_with`] has set.
     ///
     /// Call this when the application has a new credential and should not wait until the old one expires. The
-    /// session continues, no message is lost, and no event tells of it unless the client cannot connect.
+    /// session continues, no message is lost, and no event is emitted unless the client cannot connect.
     ///
     /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
     /// before that time by itself.
@@ -316,7 +316,7 @@ pub enum ConnectError {
     /// There are no certificate authorities to verify nodes with. Another file helps.
     #[error("cannot verify nodes over TLS: {reason}")]
     NoCertificates {
-        /// The file and its problem, for people.
+        /// A human-readable description of the file and its problem.
         reason: String,
     },
     /// No URL was given. Trying again does not help.
@@ -325,12 +325,12 @@ pub enum ConnectError {
     /// No node answered, or none that understands this client. Trying again may help.
     #[error("no node can be reached; the last one tried: {reason}")]
     Unreachable {
-        /// The error of the last attempt, for people.
+        /// The human-readable error of the last attempt.
         reason: String,
     },
 }
 
-/// Returns what a URL should be instead of this one.
+/// Returns a hint on how to correct an invalid URL.
 fn expected(url: &str) -> &'static str {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
     match &*scheme {
@@ -352,7 +352,7 @@ pub enum PushError {
     /// reason is a temporary one.
     #[error("the push was refused: {reason}")]
     Refused {
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// The push is too long. Nothing was pushed, and trying again does not help.
@@ -379,7 +379,7 @@ pub struct ClientBuilder {
     pub(super) answering: Option<Answering>,
 }
 
-// A builder only stores what it is given, also the function that renews a credential.
+// A builder only stores its settings. It does not call the function that renews a credential.
 impl UnwindSafe for ClientBuilder {}
 impl RefUnwindSafe for ClientBuilder {}
 
@@ -412,8 +412,8 @@ impl ClientBuilder {
 
     /// Makes a client that uses long polls and never tries a WebSocket.
     ///
-    /// By default, a client uses long polls only if the answer to its request for a WebSocket is not one. So
-    /// this is for a proxy that gives no answer, or cuts WebSockets off.
+    /// By default, a client falls back to long polls only if its WebSocket upgrade is rejected. Use this
+    /// behind a proxy that never responds to the upgrade, or cuts WebSockets off.
     pub const fn long_polling_only(mut self) -> Self {
         self.only_polls = true;
         self
@@ -428,7 +428,7 @@ impl ClientBuilder {
     }
 
     /// Sends a header with each request, and calls `value` for its value each time. So a client that
-    /// reconnects after hours shows a token that is still valid.
+    /// reconnects after hours presents a token that is still valid.
     ///
     /// A WebSocket is one request. With long polls, there are many. `value` must not block. If it panics, the
     /// request fails, and the client tries again.
@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_of_an_invalid_url_says_what_helps() {
+    fn the_error_for_an_invalid_url_suggests_a_fix() {
         let told = |url: &str| ConnectError::InvalidUrl { url: url.to_owned() }.to_string();
         assert!(told("https://chat.example/chat").contains("use wss://"));
         assert!(told("http://chat.example/chat").contains("use ws://"));

@@ -1,4 +1,4 @@
-//! Pages of older messages, which a client reads by requests of its own, next to its connection.
+//! Pages of older messages, which a client fetches with HTTP requests, separately from its connection.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::{postman::FromNode, proto::Older};
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How often the client asks again for a page, and how long it waits after the first attempt. The time doubles. A node may have
-/// yet to hear of the session, or of messages that the client has.
+/// How often the client retries a page, and the first delay, which then doubles. The session, or messages
+/// that the client has, may not be replicated to the node yet.
 const RETRIES: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
@@ -28,11 +28,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct OlderMessages {
-    /// The messages, the oldest first. Those are left out that the client gets from [`Client::next`].
+    /// The messages, oldest first, except those that [`Client::next`] delivers.
     pub messages: Vec<Received>,
     /// The position before these messages, at which the next older page ends.
     pub start: String,
-    /// What is older than this page.
+    /// Whether there are messages older than this page, and whether they are still kept.
     pub older: Older,
 }
 
@@ -43,13 +43,13 @@ pub enum HistoryError {
     /// The client is not connected, or its node gave no answer. Trying again may help.
     #[error("no node answers: {reason}")]
     Unreachable {
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// A node refused the request. Trying again helps only if the reason is a temporary one.
     #[error("the node refuses to show older messages: {reason}")]
     Refused {
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
 }
@@ -61,7 +61,7 @@ impl Client {
     /// Each message comes once: on one of these pages, or from [`next`](Self::next). No message is missing between them.
     /// After [`Event::Expired`](super::Event::Expired), begin with the last page again.
     ///
-    /// The application says with `Builder::history` how much is kept.
+    /// `Builder::history` on the nodes sets how much is kept.
     ///
     /// # Errors
     ///

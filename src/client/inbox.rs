@@ -1,9 +1,8 @@
-//! Messages and events that have come, until the application has had them.
+//! Queues received messages and events until the application has consumed them.
 //!
-//! After some messages, a node sends a mark, which names a place in what it has sent. The
-//! application has had a message once it asks for the next event. A mark is passed once the
-//! application has had all that came before it. Only then does the client confirm the mark, and
-//! only on the connection on which it came.
+//! After some messages, a node sends a mark: a numbered checkpoint in its stream. A message is consumed once
+//! the application asks for the next event. A mark is *passed* once everything before it is consumed. Only
+//! then does the client confirm the mark, and only on the connection on which it arrived.
 //!
 //! # Invariants
 //!
@@ -18,10 +17,10 @@ use crate::{
     message::Message,
 };
 
-/// The number of the connection on which something came.
+/// Identifies the connection on which a frame arrived.
 pub(super) type ConnectionNumber = u64;
 
-/// The queue of what came and the application has not had yet.
+/// The queue of received events that the application has not consumed yet.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     waiting: VecDeque<Item>,
@@ -33,9 +32,9 @@ pub(super) struct Inbox {
     passed: Option<Mark>,
     /// The application's position in the route's topic, from the last passed mark that had one.
     position: Option<String>,
-    /// The first position in the route's topic that came in this session.
+    /// The position in the route's topic from this session's first mark that had one.
     live_since: Option<String>,
-    /// Who is present now, if the application has not received that. A newer state replaces it.
+    /// The latest presence event, until the application receives it. A newer one replaces it.
     presence: Option<Event>,
     /// Fleeting messages that the application has not received.
     fleeting: VecDeque<Event>,
@@ -52,7 +51,7 @@ struct Item {
     mark: Option<Mark>,
 }
 
-/// A place in what a node has sent.
+/// A checkpoint in a node's stream of frames, which the client confirms.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Mark {
     pub(super) connection: ConnectionNumber,
@@ -68,7 +67,7 @@ impl Inbox {
     /// read from the node.
     pub(super) const MAX_BYTES: usize = 4 << 20;
 
-    /// How many fleeting messages may wait for the application. At the limit, the first one is dropped.
+    /// How many fleeting messages may wait for the application. At the limit, the oldest is dropped.
     const MAX_FLEETING: usize = 32;
 
     pub(super) fn new(is_push_only: bool) -> Self {
@@ -86,7 +85,7 @@ impl Inbox {
         self.live_since.as_deref()
     }
 
-    /// Handles a message that came.
+    /// Queues a received message, unless it is a duplicate or the client is push-only.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<String>) {
         if self.is_push_only || !self.seen.record(&received.topic, received.id, cause) {
             return;
@@ -116,7 +115,7 @@ impl Inbox {
         self.check();
     }
 
-    /// Handles a mark that came.
+    /// Handles a mark from the node.
     pub(super) fn handle_mark(&mut self, mark: Mark) {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
@@ -189,7 +188,7 @@ impl Inbox {
         }
     }
 
-    /// Queues a refusal, unless the application has yet to receive one since the last message.
+    /// Queues a refusal, unless one is already queued after the last message.
     fn refuse(&mut self, event: Event) {
         let last = self.waiting.iter().rev().map(|item| &item.event);
         let mut since = last.take_while(|event| !is_counted(event));
@@ -243,7 +242,7 @@ const fn is_counted(event: &Event) -> bool {
 pub enum Event {
     /// A message.
     Message(Received),
-    /// A fleeting message, such as a typing indicator. It has no id, and nobody waits until it arrives.
+    /// A fleeting message, such as a typing indicator. It has no id, and delivery is best-effort.
     Fleeting {
         /// The topic.
         topic: TopicName,
@@ -275,21 +274,21 @@ pub enum Event {
     PresenceRefused {
         /// The topic.
         topic: TopicName,
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The connection was lost, and the client looks for another. No message is lost by that yet.
+    /// The connection was lost, and the client is reconnecting. No message is lost yet.
     Interrupted {
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The nodes refuse the credentials of this client, with 401 or 403, so it cannot reconnect. It tries
-    /// again, down to once every 30 s, and reports no further refusal until it is connected. Close the client if
-    /// its credentials will not be accepted again.
+    /// The nodes refuse this client's credentials, with 401 or 403, so it cannot reconnect. It retries with a
+    /// backoff of up to 30 s, and reports no further refusal until it is connected. Close the client if its
+    /// credentials will not be accepted again.
     Refused {
         /// The HTTP status.
         status: u16,
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// The session continues on the same node.
@@ -302,8 +301,8 @@ pub enum Event {
         /// The node.
         node: NodeId,
     },
-    /// The session was away for too long, and a new one began. Messages of the time between may be
-    /// lost. Pushes that were not acknowledged may be handled a second time.
+    /// The client was away for too long, and a new session began. Messages published in between may be lost.
+    /// Pushes that were not acknowledged may be handled a second time.
     Expired {
         /// The new session.
         session: SessionId,
@@ -314,7 +313,7 @@ pub enum Event {
     Ended {
         /// The WebSocket close code: see [`CloseCode`](crate::CloseCode).
         code: u16,
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
 }
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_passed_once_the_application_has_had_all_before_it() {
+    fn a_mark_is_passed_once_all_earlier_events_are_consumed() {
         let mut inbox = Inbox::new(false);
         inbox.handle_mark(mark(1, 1));
         assert_eq!(inbox.poll_passed(1), Some(1), "there is nothing before it");
@@ -452,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_wants_no_messages_confirms_all() {
+    fn a_push_only_client_drops_messages_and_confirms_marks_at_once() {
         let mut inbox = Inbox::new(true);
         inbox.handle_event(interrupted());
         inbox.handle_message(received(1), None);

@@ -1,5 +1,5 @@
 //! The state machine of the client's side of a session. It decides where to connect, what to send,
-//! and what follows from the frames of a node.
+//! and how to react to a node's frames.
 //!
 //! ```text
 //!            poll_dial            handle_open             hello
@@ -14,9 +14,9 @@
 //!   any --- close ---> Closed
 //! ```
 //!
-//! To renew its credential, a live client goes to `Waiting` for no time.
+//! To renew its credential, a live client goes to `Waiting` with a delay of zero.
 //!
-//! A node may identify itself again, if the connection continues on another one.
+//! A second hello may arrive if the connection continues on another node.
 
 use std::{
     fmt::Display,
@@ -53,12 +53,12 @@ pub(super) struct Machine {
     backoff: Backoff,
     /// How many nodes there are in the list.
     listed: NonZeroUsize,
-    /// The URL to which a node sent this client last. It is tried in turn with the list.
+    /// The URL of the last redirect. The client tries it in rotation with the listed nodes.
     destination: Option<String>,
     pub(super) heartbeat: Duration,
     /// The reason why the last connection was lost.
     lost: String,
-    /// True if the application knows that the credentials are refused.
+    /// True once the refusal of the credentials has been reported to the application.
     is_refused: bool,
     renewal: Renewal,
     /// True if the application wants a new credential, and the client was already connecting with an older one.
@@ -124,7 +124,7 @@ pub(super) enum Transmit {
 }
 
 impl Machine {
-    /// How long it may take to connect to a node, until that has identified itself.
+    /// The timeout for connecting to a node, including the wait for its hello.
     pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
     /// How long a connection must last to count as a success.
@@ -201,7 +201,7 @@ impl Machine {
             return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
         self.handle_lost(&lost, now);
-        // The node may name another one. The client dials that at once, then the list, and then that node again.
+        // The close frame may redirect. Dial its target at once, then the list, then the target again.
         if let Some(url) = Close::destination(code, reason)
             && let State::Waiting { until } = &mut self.state
         {
@@ -219,14 +219,14 @@ impl Machine {
     /// Handles a node that refuses the client's credentials, with this HTTP status.
     pub(super) fn handle_refused(&mut self, status: u16, reason: &dyn Display, now: Instant) {
         let is_lost = self.lose(reason, Backoff::LONGEST_REFUSED, now);
-        // An application without a session learns it from `connect`.
+        // Before there is a session, `connect` reports the refusal instead.
         if is_lost && self.session.is_some() && !self.is_refused {
             self.is_refused = true;
             self.inbox.handle_event(Event::Refused { status, reason: self.lost.clone() });
         }
     }
 
-    /// Waits before the next attempt, at most `longest`. Returns whether there was a connection or an attempt.
+    /// Schedules the next attempt within `longest`. Returns whether the client was connected or connecting.
     fn lose(&mut self, reason: &dyn Display, longest: Duration, now: Instant) -> bool {
         if !self.is_connected() {
             return false;
@@ -371,7 +371,7 @@ impl Machine {
         }
     }
 
-    /// Returns whether the client is connected or connects. If not, the task gives up the connection.
+    /// Returns whether the client is connected or connecting. If not, the task drops the connection.
     pub(super) const fn is_connected(&self) -> bool {
         matches!(self.state, State::Dialing { .. } | State::Greeting { .. } | State::Live { .. })
     }
@@ -395,7 +395,7 @@ impl Machine {
         self.session
     }
 
-    /// Returns the application's position in the route's topic, if a node accepts it.
+    /// Returns the application's position in the route's topic, unless the token is too long for a node.
     pub(super) fn position(&self) -> Option<String> {
         let position = self.inbox.position();
         position.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS).map(str::to_owned)

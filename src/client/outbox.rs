@@ -36,11 +36,11 @@ pub(super) struct Outbox {
     epoch: u64,
     /// `None` is a push that was refused while others before it were still in flight.
     queue: VecDeque<Option<(Ticket, Message)>>,
-    /// The number of the first in `queue`.
+    /// The number of the first push in `queue`.
     oldest: u64,
-    /// The number of the next to be sent on this connection.
+    /// The number of the next push to send on this connection.
     cursor: u64,
-    /// The number of the first that was not sent on any connection.
+    /// The number of the first push that was never sent on any connection.
     sent: u64,
     tickets: Ticket,
     /// How long to wait for an acknowledgement.
@@ -194,7 +194,7 @@ impl Outbox {
         }
     }
 
-    /// Resets the wait for an acknowledgement to its first length.
+    /// Resets the acknowledgement timeout to its initial value.
     fn reset_backoff(&mut self) {
         self.backoff = self.ack_interval;
         self.retry_after = self.ack_interval;
@@ -218,7 +218,7 @@ impl Outbox {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Acknowledgement {
-    /// How well the push is stored. This may be less than the cluster is configured for, if too few
+    /// The push's storage level. It may be lower than the cluster is configured for, if too few
     /// nodes are reachable.
     pub level: Level,
     /// How many nodes have it, including the one that acknowledges it.

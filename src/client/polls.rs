@@ -1,4 +1,4 @@
-//! A connection to a node without a WebSocket, for proxies that forward none.
+//! A long-polling connection to a node, for proxies that do not forward WebSockets.
 //!
 //! Polls bring the frames of the node, and posts carry those of the client, each one after the other. Any of
 //! these requests may reach another node, which then takes the session over. Its answer begins with a hello,
@@ -26,19 +26,19 @@ use crate::{
     proto::CloseCode,
 };
 
-/// The longest time that a node is asked to wait for something to send. Proxies wait longer.
+/// The longest time that the client asks a node to hold a poll open. Proxy timeouts are longer.
 const LONGEST_POLL_SECONDS: u64 = 25;
 
-/// How long an answer may take in addition to that.
+/// How long a response may take, on top of the time that a poll is held open.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// How long the next poll waits for a confirmation, after another node has answered.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
-/// The longest post with several pushes. A longer push is posted alone.
+/// The size limit for a post with several pushes. A larger push is posted alone.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// How long the client waits before it posts again what was not accepted. The time doubles up to the longest.
+/// The delay before the client retries a failed post. It doubles up to `LONGEST_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ pub(super) struct Polls<'a> {
     confirmed: Notify,
 }
 
-/// The name of a series, and how many answers to polls the client has in it.
+/// The name of a series, and how many poll responses the client has received in it.
 #[derive(Debug)]
 struct Series {
     name: String,
@@ -94,7 +94,7 @@ impl<'a> Polls<'a> {
         Self { shared, connector, address, series: Mutex::new(None), confirmed: Notify::new() }
     }
 
-    /// Polls, and passes what comes to the machine. Does not poll while the application has enough to do.
+    /// Polls, and passes the received frames to the machine. Pauses while the inbox is full.
     pub(super) async fn read(&self) -> Lost {
         let mut requests = Requests::new(self.connector, self.address);
         // A bit less than the heartbeat, so that an idle connection needs no pings.
@@ -117,7 +117,7 @@ impl<'a> Polls<'a> {
             let mut confirmed = pin!(self.confirmed.notified());
             confirmed.as_mut().enable();
             match self.handle_answer(answer) {
-                // The next poll may reach a third node, which must know what the application has.
+                // Confirm first: the next poll may reach a third node, which must know what was consumed.
                 Ok(true) => _ = timeout(CONFIRM_WITHIN, confirmed).await,
                 Ok(false) => {}
                 Err(lost) => return lost,
@@ -147,7 +147,7 @@ impl<'a> Polls<'a> {
                     self.shared.with_quietly(|machine, now| machine.handle_heard(now));
                     self.handle_posted(answer.body.lines());
                 }
-                // This is the limit of a proxy, because a node accepts each push of this client.
+                // This 413 is from a proxy: the client sends no push that exceeds a node's limit.
                 Ok(answer)
                     if answer.status == StatusCode::PAYLOAD_TOO_LARGE && pushes.len() == 1 =>
                 {
@@ -182,7 +182,7 @@ impl<'a> Polls<'a> {
         (TRACKING_ID, session.map(|(session, _)| session.to_string()))
     }
 
-    /// Handles the answer to a poll. Returns whether it has messages, and begins another series than the last.
+    /// Handles a poll response. Returns true if it has messages and also switches to a new series.
     fn handle_answer(&self, answer: HttpResponse) -> Result<bool, Lost> {
         let frames: Vec<_> =
             answer.body.lines().filter_map(|line| line.strip_prefix("data:")).collect();
@@ -216,7 +216,7 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Counts an answer that begins with this frame. Returns whether it begins another series than the last.
+    /// Counts a poll response, given its first frame. Returns whether it switches to a new series.
     fn count(&self, first: &str) -> bool {
         let mut series = self.series.lock();
         if let Ok(Some(FromNode::Hello { series: Some(name), .. })) = FromNode::decode(first) {

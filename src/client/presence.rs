@@ -1,4 +1,4 @@
-//! Who is present, as a client asks for it and learns it.
+//! The client's API for presence: subscribing to who is in a topic.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -58,7 +58,7 @@ fn encode(people: Vec<String>) -> String {
 pub struct Person {
     /// The principal, if the application has authenticated the person.
     pub principal: Option<String>,
-    /// A name that means nothing, for a person without a principal. It is the same for the same session.
+    /// An opaque id for a person without a principal. It is stable within a session.
     pub guest: Option<String>,
     /// The attributes that the application shares, by name, as JSON.
     pub attributes: BTreeMap<String, String>,

@@ -1,7 +1,7 @@
-//! Questions: those of the client until they are answered, and those of the application on the node.
+//! Tracks pending questions in both directions: from the client to the handler, and to the client.
 //!
 //! A question, and an answer to one, is a push with a key of its own. It is sent again on each new connection, until a
-//! node has stored it. Unlike other pushes, it can be given up.
+//! node has stored it. Unlike other pushes, it can be cancelled.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,7 +23,7 @@ use crate::{
 /// The result of a question of the client: what the handler has answered, if anything.
 pub(super) type Answer = Result<Option<Message>, AnswerError>;
 
-/// The questions of a client and to it.
+/// A client's outgoing and incoming questions.
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     epoch: u64,
@@ -54,7 +54,7 @@ impl Questions {
         key
     }
 
-    /// Gives a question up. It is not sent any more.
+    /// Cancels a question, so that it is not sent any more.
     pub(super) fn forget(&mut self, key: &PushKey) {
         self.open.remove(key);
         self.unstored.retain(|(unstored, ..)| unstored != key);
@@ -107,7 +107,7 @@ impl Questions {
         self.forget(key);
     }
 
-    /// Handles a question of the application.
+    /// Handles a question from the application on the node.
     pub(super) fn handle_question(&mut self, id: String, message: Message) {
         if self.incoming.len() < Self::MAX_INCOMING {
             self.incoming.push_back((id, message))
@@ -128,12 +128,12 @@ impl Questions {
         self.answered.pop_front()
     }
 
-    /// Returns whether there is a question for the application.
+    /// Returns whether an incoming question waits for the client's application.
     pub(super) fn has_incoming(&self) -> bool {
         !self.incoming.is_empty()
     }
 
-    /// Returns the next question for the application.
+    /// Returns the next incoming question for the client's application.
     pub(super) fn poll_incoming(&mut self) -> Option<(String, Message)> {
         self.incoming.pop_front()
     }
@@ -160,7 +160,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives the question up. It may have been handled.
+    /// Dropping the future cancels the question. It may have been handled.
     ///
     /// # Examples
     ///

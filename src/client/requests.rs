@@ -39,7 +39,7 @@ impl<'a> Requests<'a> {
     ) -> io::Result<HttpResponse> {
         let request = self.connector.request(self.address, own, body)?;
         let answer = timeout(within, self.exchange(request)).await;
-        answer.unwrap_or_else(|_| Err(io::Error::other("a request is not answered")))
+        answer.unwrap_or_else(|_| Err(io::Error::other("the request timed out")))
     }
 
     async fn exchange(&mut self, request: Request<Full<Bytes>>) -> io::Result<HttpResponse> {
@@ -97,7 +97,7 @@ pub(super) struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// How much of a refusal is passed on.
+    /// The maximum length of the reason that is taken from an error response.
     const MAX_REASON_BYTES: usize = 500;
 
     pub(super) fn new(status: StatusCode, body: &[u8]) -> Self {

@@ -1,4 +1,4 @@
-//! Remembers which messages have come before, so that the application gets each once.
+//! Deduplicates received messages, so that the application gets each once.
 //!
 //! A node sends the messages that one node published to one topic in the order in which they were
 //! published. So one number for each topic and origin shows which messages are new.
@@ -12,7 +12,7 @@ use lru::LruCache;
 
 use crate::id::{MessageId, NodeId, Seq, TopicName};
 
-/// A record of the messages that have come before.
+/// The record of received messages that detects duplicates.
 #[derive(Debug)]
 pub(super) struct Seen {
     /// The progress of each topic and origin.
@@ -25,7 +25,7 @@ pub(super) struct Seen {
 struct Progress {
     /// The first message that this session's connection delivered. Pages of history end before it.
     live: Option<Seq>,
-    /// The lowest number that is new.
+    /// The lowest sequence number that is not a duplicate.
     next: Seq,
 }
 
@@ -42,7 +42,7 @@ impl Seen {
     /// How many causes are remembered.
     const CAUSES: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not zero");
 
-    /// Records a message that came. Returns whether it is new.
+    /// Records a received message. Returns whether it is new.
     pub(super) fn record(
         &mut self,
         topic: &TopicName,
@@ -52,8 +52,8 @@ impl Seen {
         self.is_next(topic, id) && cause.is_none_or(|cause| self.is_first_of(cause))
     }
 
-    /// Records a message of a page of older messages. Returns whether the application gets it from this page only. If it
-    /// is still on its way, it is not new any more when it comes.
+    /// Records a message from a history page. Returns whether the application gets it from this page only. If
+    /// the message is also in flight on the connection, that copy then counts as a duplicate.
     pub(super) fn record_older(
         &mut self,
         topic: &TopicName,
@@ -70,7 +70,7 @@ impl Seen {
             }
         }
         if let Some(cause) = cause {
-            self.is_first_of(cause); // So that a second copy is not new.
+            self.is_first_of(cause); // Record the cause, so that a second copy is a duplicate.
         }
         true
     }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_comes_by_itself_or_on_a_page_of_older_ones() {
+    fn a_message_is_delivered_live_or_on_a_history_page_but_not_both() {
         let (mut seen, topic) = (Seen::default(), topic("a"));
         let older = |seen: &mut Seen, seq| seen.record_older(&topic, id(1, seq), None);
         assert!(older(&mut seen, 4) && older(&mut seen, 5), "nothing came yet");
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_messages_with_the_same_cause_only_the_first_is_new() {
+    fn a_second_message_with_the_same_cause_is_a_duplicate() {
         let mut seen = Seen::default();
         let cause = || Some("s/e.1/0".to_owned());
         assert!(seen.record(&topic("a"), id(1, 5), cause()));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_entry_that_was_unused_for_longest_is_removed() {
+    fn the_least_recently_used_entry_is_evicted() {
         let mut recent = lru_map(NonZeroUsize::new(2).unwrap());
         recent.put("a", 1);
         recent.put("b", 2);

@@ -34,17 +34,17 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// Room for pushes, in bytes.
+    /// The free capacity of the push queue, in bytes.
     room: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
     pub(super) transmit: Notify,
     /// Notified when the next timeout has changed.
     pub(super) timer: Notify,
-    /// Notified when the application has made room.
+    /// Notified when the application has made room in the inbox.
     pub(super) reading: Notify,
     /// Notified when the application on the node has asked something.
     asked: Notify,
-    /// Where the client is connected, or was last, for requests of history.
+    /// The node that the client is or was last connected to. History requests go there.
     pub(super) last_node: Mutex<Option<(Arc<Connector>, Address)>>,
     /// Wakes the application, which waits in one place only: see [`poll_news`](Self::poll_news).
     pub(super) news: AtomicWaker,
@@ -62,7 +62,7 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     result: oneshot::Sender<Result<Acknowledgement, PushError>>,
-    /// Its room in the queue, which is free again once this is dropped.
+    /// The push's share of the queue's capacity, released on drop.
     _room: OwnedSemaphorePermit,
 }
 
@@ -73,7 +73,7 @@ impl Shared {
     /// How many bytes of pushes are kept until they are acknowledged. At the limit, pushing waits.
     const MAX_PUSHED_BYTES: usize = 4 << 20;
 
-    /// The least room that a push takes, so that [`MAX_PUSHES`](Self::MAX_PUSHES) of them take all the room.
+    /// The minimum size charged for a push, so that [`MAX_PUSHES`](Self::MAX_PUSHES) of them fill the queue.
     const LEAST_ROOM: usize = Self::MAX_PUSHED_BYTES / Self::MAX_PUSHES;
 
     pub(super) fn new(machine: Machine) -> Self {
@@ -107,13 +107,13 @@ impl Shared {
         done
     }
 
-    /// Waits until `look` finds something.
+    /// Polls `look`, and is ready once it returns `Some`.
     pub(super) fn poll_news<T>(
         &self,
         cx: &Context<'_>,
         look: impl FnOnce(&Self) -> Option<T>,
     ) -> Poll<T> {
-        self.news.register(cx.waker()); // Before it looks, so that it misses nothing.
+        self.news.register(cx.waker()); // Register before checking, so that no wakeup is lost.
         look(self).map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -233,7 +233,7 @@ const MAX_ESCAPED_BYTES: usize = 6;
 /// Returns an error if a node would refuse this message for its length.
 pub(super) fn check_length(message: &Message) -> Result<(), PushError> {
     if message.len().saturating_mul(MAX_ESCAPED_BYTES) <= MAX_MESSAGE_BYTES - PushKey::MAX_BYTES {
-        return Ok(()); // However it is encoded.
+        return Ok(()); // It fits even with worst-case escaping.
     }
     let key = PushKey::Counted { epoch: u64::MAX, number: u64::MAX };
     let bytes = FromClient::Push { key, message: message.clone() }.encode().len();

@@ -155,7 +155,7 @@ impl Task {
         lost
     }
 
-    /// Passes what comes to the machine. Does not read while the application has enough to do.
+    /// Passes received frames to the machine. Pauses while the inbox is full.
     async fn read(&self, mut stream: SplitStream<Socket>) -> Lost {
         loop {
             self.shared.wait_for_room().await;
@@ -190,7 +190,7 @@ impl Task {
                 has_written = true;
             }
             if has_written {
-                // The machine may wait for an acknowledgement from now on.
+                // Sending may have started the machine's acknowledgement timer.
                 self.shared.timer.notify_one();
                 if let Err(err) = sink.flush().await {
                     return Lost::Failed(err);
@@ -207,7 +207,7 @@ impl Task {
             self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
             self.shared.transmit.notify_one();
         }
-        // Not in the loop: an application that waits for news wakes this task, which would wake it again.
+        // Outside the loop, or this task and an application waiting for events would keep waking each other.
         self.shared.news.wake();
     }
 
@@ -245,7 +245,7 @@ mod tests {
     use crate::client::handle::Client;
 
     #[tokio::test(start_paused = true)]
-    async fn an_application_that_waits_for_news_sleeps() {
+    async fn waiting_for_an_event_does_not_busy_loop() {
         let shared = Arc::new(Shared::dialing());
         let connector = Arc::new(Connector::new(&[], Vec::new(), None).unwrap());
         let task = Task { shared: Arc::clone(&shared), addresses: Vec::new(), connector };

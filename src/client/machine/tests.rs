@@ -104,7 +104,7 @@ impl World {
 }
 
 #[test]
-fn a_session_continues_on_another_node_where_the_application_is() {
+fn a_session_resumes_on_another_node_at_the_applications_position() {
     let mut world = World::new(2);
     assert_eq!(world.dial(), Dial { node: 0, destination: None, session: None, position: None });
     world.machine.handle_open();
@@ -139,10 +139,10 @@ fn a_session_continues_on_another_node_where_the_application_is() {
     assert_eq!(world.said(), [FromClient::Confirm(1)]);
 }
 
-/// Goal: a client that is sent to another node goes there at once. If that node is gone, the client
-/// tries the list, and then that node again.
+/// Goal: a redirected client dials the target node at once. If that node is gone, the client tries the list,
+/// and then that node again.
 #[test]
-fn a_client_that_is_sent_to_another_node_goes_there() {
+fn a_client_follows_a_redirect_to_another_node() {
     let mut world = World::connected(2);
     let reason = Close::go_to("http://b.example:81").reason;
     world.machine.handle_closed(1001, &reason, world.now);
@@ -251,9 +251,9 @@ fn nodes_that_do_not_answer_are_tried_in_turn_with_growing_waits() {
     assert_eq!(world.machine.unreachable(), Some("the node does not answer"));
 }
 
-/// Goal: an application learns once that its credentials are refused, and the client tries again less and less.
+/// Goal: refused credentials are reported to the application once, and the client backs off.
 #[test]
-fn a_client_whose_credentials_are_refused_tries_again_seldom() {
+fn a_client_backs_off_when_its_credentials_are_refused() {
     let mut world = World::connected(1);
     world.lose();
     let mut wait = Duration::ZERO;
@@ -316,7 +316,7 @@ fn a_connection_can_continue_on_another_node() {
 }
 
 #[test]
-fn an_invalid_frame_costs_only_the_connection() {
+fn an_invalid_frame_ends_only_the_connection() {
     for text in ["", "{}", "hello", r#"{"mark":1}"#, r#"{"ack":"x"}"#] {
         let mut world = World::new(1);
         world.dial();
@@ -353,7 +353,7 @@ fn a_final_close_ends_the_session() {
 }
 
 #[test]
-fn a_gap_is_reported_in_its_place() {
+fn a_gap_is_reported_in_order_with_the_messages() {
     let mut world = World::connected(1);
     let topic = TopicName::parse("/chat").unwrap();
     let (from, to) = ("AQ".to_owned(), "AR".to_owned());
@@ -368,7 +368,7 @@ fn a_gap_is_reported_in_its_place() {
 /// Goal: the client connects again before its credential expires, and the application notices nothing. If the
 /// next credential lasts no longer, the client does not try again and again.
 #[test]
-fn a_credential_is_renewed_in_time_and_only_once_in_vain() {
+fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
     let mut world = World::connected(1);
     let (session, node) = (SessionId::from_bits(1), NodeId::from_bits(1));
     let hear = |world: &mut World, millis| {
@@ -398,7 +398,7 @@ fn a_credential_is_renewed_in_time_and_only_once_in_vain() {
 }
 
 #[test]
-fn a_client_that_is_to_renew_while_it_connects_does_so_afterwards() {
+fn a_renewal_requested_while_connecting_happens_after_the_hello() {
     let mut world = World::connected(1);
     world.lose();
     world.dial();
