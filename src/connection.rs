@@ -1,4 +1,4 @@
-//! The connection of a client: its transport, its request, and how the node learns what the client has.
+//! The connection of a client: its transport, its request, and how the node learns that a message arrived.
 
 mod credentials;
 mod request;

@@ -111,7 +111,7 @@ pub(super) fn names_credential(name: &str) -> bool {
 
 /// Returns whether a word means a credential, alone or written together with other words.
 fn is_credential(word: &str) -> bool {
-    /// Returns whether `rest` consists of known words, with a word for a credential in it or before it.
+    /// Returns whether `rest` splits into known words, and `has_credential` is set or one means a credential.
     fn consists(rest: &str, has_credential: bool) -> bool {
         let goes_on = |words: &[&str], has_credential| {
             let mut rests = words.iter().filter_map(|word| rest.strip_prefix(word));
@@ -175,7 +175,7 @@ mod tests {
         "x",
     ];
 
-    /// Random numbers that are the same each time (splitmix64).
+    /// A deterministic random number generator (splitmix64).
     struct Dice(u64);
 
     impl Dice {
@@ -201,7 +201,7 @@ mod tests {
 
     /// Goal: in every style, a name is that of a credential exactly if one of its words means a credential.
     #[test]
-    fn a_name_is_judged_by_its_whole_words() {
+    fn only_whole_words_mark_a_name_as_a_credential() {
         for seed in 0..2_000 {
             let mut dice = Dice(seed);
             let mut words: Vec<_> =

@@ -46,7 +46,7 @@ const URLS: [&str; 3] = ["referer", "uri", "url"];
 const HIDDEN: &str = "***";
 
 impl ClientRequest {
-    /// Keeps what is not secret of a request that a client at `address` made at `since`.
+    /// Creates a redacted copy of a request that a client at `address` made at `since`.
     pub(crate) fn new(
         uri: &Uri,
         headers: &HeaderMap,
@@ -98,7 +98,7 @@ impl ClientRequest {
         self.headers().find(|(kept, _)| kept.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
-    /// Returns the name of the program that the client claims to be.
+    /// Returns the client's `User-Agent` header.
     pub fn user_agent(&self) -> Option<&str> {
         self.header(header::USER_AGENT.as_str())
     }
@@ -125,7 +125,7 @@ fn without_query<'a>(name: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Returns as much of a text as is kept.
+/// Truncates a text to at most `MAX_VALUE_BYTES`.
 fn truncate(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_VALUE_BYTES)]
 }
