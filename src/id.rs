@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_read_what_they_print() {
+    fn ids_round_trip_through_their_text_form() {
         let node = NodeId::from_bits(0x0198_c9c4_0000_00ff);
         let message = MessageId::new(node, Seq::new(17));
         let session = SessionId::from_bits(0x1234_5678_9abc_def0_1234_5678_9abc_def0);

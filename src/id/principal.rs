@@ -21,7 +21,7 @@ use thiserror::Error;
 #[derive(Clone)]
 pub struct Principal {
     name: Arc<str>,
-    /// The end of the client's credential, in milliseconds since 1970. It belongs to one connection: it is
+    /// The expiry of the client's credential, in milliseconds since 1970. It belongs to one connection: it is
     /// neither compared nor sent to other nodes.
     end_millis: Option<NonZeroU64>,
 }
@@ -42,8 +42,8 @@ impl Principal {
         }
     }
 
-    /// Limits the connection that is being authenticated to this time, which is usually the one at which the
-    /// client's token expires.
+    /// Sets when the connection that is being authenticated expires. This is usually the expiry of the
+    /// client's token.
     ///
     /// At that time, the node closes the WebSocket or stream, and the client connects again with a new
     /// credential. `exosphere.js` and the Rust client do so earlier, by themselves. The session continues, and
@@ -71,7 +71,7 @@ impl Principal {
         self
     }
 
-    /// Returns for how long the client's credential is still valid at `now`, if it has an end.
+    /// Returns the remaining lifetime of the client's credential at `now`, or `None` if it never expires.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node has clients"))]
     pub(crate) fn time_left(&self, now: SystemTime) -> Option<Duration> {
         let end = Duration::from_millis(self.end_millis?.get());
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_credential_ends_at_its_time_and_never_without_one() {
+    fn a_credential_expires_only_if_an_expiry_is_set() {
         let (now, second) = (UNIX_EPOCH + Duration::from_secs(1_000), Duration::from_secs(1));
         let alice = Principal::new("alice").unwrap();
         let left = |end| alice.clone().until(end).time_left(now);

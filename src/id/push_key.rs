@@ -25,12 +25,12 @@ pub enum PushKey {
     /// The key of an exosphere client, which counts its pushes. Its text is 16 hexadecimal digits, a dot, and
     /// the number.
     Counted {
-        /// 64 random bits of one run of the client, such as one load of a page.
+        /// 64 random bits that identify one run of the client, such as one page load.
         epoch: u64,
         /// 1 for the first push of this run, 2 for the next, and so on without gaps.
         number: u64,
     },
-    /// Any text that another client makes up. It is remembered for a limited time only.
+    /// Any text chosen by another kind of client. Nodes remember it for a limited time only.
     Named(Arc<str>),
 }
 
@@ -46,7 +46,7 @@ impl PushKey {
         }
     }
 
-    /// Returns whether the same run of a client counted this push before `other`.
+    /// Returns whether both keys are counted keys of the same epoch, and this one has the lower number.
     pub(crate) fn is_before(&self, other: &Self) -> bool {
         match (self, other) {
             (
@@ -125,7 +125,7 @@ impl Cause {
         Self { session, key, index }
     }
 
-    /// Returns the cause of a message that the application publishes with a key. The key counts within one
+    /// Returns the cause of a message that the application publishes with a key. The key is scoped to one
     /// topic.
     pub const fn published(key: PushKey) -> Self {
         Self::new(Self::NO_SESSION, key, 0)

@@ -1,5 +1,5 @@
-//! Questions: pushes and messages whose sender waits for an answer. Keys and causes tell them from others, so they are
-//! stored, replicated and delivered as all pushes and messages are.
+//! Questions: pushes and messages whose sender waits for an answer. Only their keys and causes mark them, so
+//! they are stored, replicated and delivered like all other pushes and messages.
 //!
 //! | who asks | the question | the answer |
 //! |---|---|---|
@@ -8,9 +8,9 @@
 //!
 //! An id is 16 hexadecimal digits, a dot, and a number from 1 on. Clients may use any other text as a key for ordinary pushes.
 //!
-//! An event that a client of Socket.IO may send again is a question, too, with the key `event:` and an id. The number in the
-//! id counts how often a handler got the event, because it gets the event again after it has failed. `failed:` and the id
-//! is then a key that the session remembers.
+//! A Socket.IO event that the client may retry is also a question, with the key `event:` and an id. The
+//! number in the id is the attempt, because a handler that fails gets the event again. The session records a
+//! failed attempt under the key `failed:` and the id.
 
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
@@ -45,8 +45,8 @@ impl PushKey {
         Self::Named(format!("{EVENT}{id:016x}.{attempt}").into())
     }
 
-    /// Returns the key that a session remembers if the handler fails for this push. `None` if the push is no event that
-    /// the client sends again.
+    /// Returns the key that a session records if the handler fails for this push. `None` unless the push is
+    /// an event that the client may retry.
     pub(crate) fn failed(&self) -> Option<Self> {
         let Self::Named(name) = self else { return None };
         id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
@@ -86,7 +86,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// Returns the index in the cause of such an answer. No handler makes that many operations for one push.
+    /// Returns the cause index reserved for this kind. No handler makes that many operations for one push.
     const fn index(self) -> u32 {
         match self {
             Self::Message => u32::MAX,
@@ -115,8 +115,8 @@ impl Cause {
 
     /// Returns the id of the question to a client, if this is the cause of one in `topic`.
     ///
-    /// A question is in the private topic of the session that its cause names. Clients choose the keys of their pushes, so
-    /// what a push leads to elsewhere can have such a key, too. In its own topic, a client can fool only itself.
+    /// A question must be in the private topic of its cause's session. Clients choose their push keys, so
+    /// they could forge such a cause in other topics. In its own topic, a client can fool only itself.
     pub(crate) fn as_question(&self, topic: &TopicName) -> Option<&str> {
         match &self.key {
             PushKey::Named(name) if topic.private_session() == Some(self.session) => {
@@ -134,7 +134,7 @@ mod tests {
     const ID: &str = "00000000000000ff.2";
 
     #[test]
-    fn keys_and_causes_tell_questions_and_answers_from_others() {
+    fn keys_and_causes_identify_questions_and_answers() {
         let (session, asked) = (SessionId::from_bits(1), PushKey::question(0xab, 7));
         let own = TopicName::private(session);
         assert_eq!(asked.to_string(), "ask:00000000000000ab.7");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_a_question_whose_name_lasts() {
+    fn an_event_is_a_question_whose_name_is_stable_across_retries() {
         let [first, second] = [1, 2].map(|attempt| PushKey::event(0xab, attempt));
         assert!(first.is_question() && first.answered().is_none());
         assert_eq!(first.lasting(), second.lasting());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_clients_make_up_are_those_of_ordinary_pushes() {
+    fn a_key_without_a_valid_question_id_is_an_ordinary_push_key() {
         for id in
             ["", "17", "1.2", "00000000000000FF.2", "00000000000000ff.0", "00000000000000ff.2 "]
         {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_cannot_make_a_question_of_what_others_receive() {
+    fn a_push_cannot_forge_a_question_to_other_clients() {
         let (asked, other) = (SessionId::from_bits(1), SessionId::from_bits(2));
         let question = Cause::question(asked, ID);
         let published = Cause::published(question.key.clone());

@@ -77,7 +77,7 @@ impl fmt::Display for TopicName {
     }
 }
 
-/// So that a name can stand wherever its text can, as in `session.join(session.path())`.
+/// Lets a name be used as a `&str`, as in `session.join(session.path())`.
 impl Deref for TopicName {
     type Target = str;
 
