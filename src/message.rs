@@ -77,8 +77,8 @@ impl Message {
         self.as_bytes().is_empty()
     }
 
-    /// Returns the message with a span of a trace. Its deliveries are then part of the same trace. With the
-    /// feature `otel`, a message without a span gets the span in which it is published.
+    /// Attaches a trace context to the message, so that its deliveries are part of that trace. With the
+    /// feature `otel`, a message without one gets the span in which it is published.
     #[must_use]
     pub fn traced(self, trace: TraceContext) -> Self {
         Self { trace: Some(Box::new(trace)), ..self }
@@ -168,7 +168,7 @@ pub enum AnswerError {
     /// The other side refused the question. Whether trying again helps depends on the reason.
     #[error("refused: {reason}")]
     Refused {
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs another session.

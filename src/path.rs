@@ -10,7 +10,7 @@ use crate::id::{InvalidTopicName, TopicName};
 pub(crate) enum InvalidPath {
     #[error("invalid path: an encoded slash (%2F) is not allowed")]
     Slash,
-    #[error("invalid path: a percent sign needs two hexadecimal digits behind it")]
+    #[error("invalid path: a percent sign needs two hexadecimal digits after it")]
     Percent,
     #[error("invalid path: it is not UTF-8")]
     NotText,
@@ -26,10 +26,10 @@ pub(crate) enum InvalidPath {
 ///
 /// # Errors
 ///
-/// [`InvalidPath`] if a guard in front of the node could read the path differently, or if the path is not a
-/// valid topic name.
+/// [`InvalidPath`] if an access check in front of the node could read the path differently, or if the path is
+/// not a valid topic name.
 pub(crate) fn read(path: &str) -> Result<TopicName, InvalidPath> {
-    // A guard in front of the node would see one segment where the handler sees two.
+    // An access check in front of the node would see one segment where the handler sees two.
     if path.to_ascii_lowercase().contains("%2f") {
         return Err(InvalidPath::Slash);
     }

@@ -27,8 +27,8 @@
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
 //!
-//! A fleeting message needs a KEY that no other has: nodes of earlier versions take it for a push. So it is posted
-//! alone, and the answer is ignored.
+//! A fleeting message needs a unique KEY, because nodes of earlier versions treat it as a push. So it is
+//! posted alone, and the response is ignored.
 //!
 //! KEY is a [`PushKey`]. The acknowledgement of a counted key also acknowledges all pushes before it in its
 //! epoch. On each connection, after the hello, the client first sends the pushes that are not acknowledged,
@@ -43,7 +43,7 @@
 //! A push whose KEY is `ask:` and a counted key is a question. The client gets an `answer` once the handler has returned, wherever
 //! it is connected by then. A message with `"ask": ID` is a question of the application. A client answers it with a push
 //! whose KEY is `answer:ID`, or refuses with `refusal:ID` and the reason as the message. Only nodes whose hello has
-//! `"answers": true` know questions and answers. To others, they are pushes for the handler.
+//! `"answers": true` support questions and answers. Other nodes pass them to the handler as ordinary pushes.
 //!
 //! `expires` is the number of milliseconds until the client's credential expires. The client connects again
 //! before that, with a new credential. Otherwise the node closes the connection, with 1001.
@@ -52,7 +52,7 @@
 //! most 100. Then only those of the list are shown and counted. Earlier versions take a list for `1`,
 //! and ignore one of more than 256 characters. PERSON is
 //! `{"principal": TEXT, "attributes": {NAME: any JSON}}`. Without a principal, there is `guest` in its place: a
-//! text that is the same for the same session. Without `people`, they are too many to be listed.
+//! text that is stable within a session. `people` is omitted if there are too many to list.
 //!
 //! LEVEL is `local`, `replicated` or `disk`. `nodes` counts the nodes that have stored the push, including
 //! the node that acknowledges it. The position of a mark is the position in the route's topic. The client
@@ -85,7 +85,7 @@ pub(crate) enum FromClient {
     Push { key: PushKey, message: Message },
     /// A message for the handler that is not stored. Nodes of earlier versions take it for a push.
     Fleeting { key: PushKey, message: Message },
-    /// The application has everything before the mark with this number.
+    /// The client's application has consumed everything before the mark with this number.
     Confirm(u64),
 }
 
@@ -134,7 +134,7 @@ pub(crate) enum FromNode {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Present {
     pub(crate) count: usize,
-    /// `None` if they are too many to be listed.
+    /// `None` if there are too many people to list.
     pub(crate) people: Option<Vec<Shown>>,
 }
 
