@@ -14,8 +14,8 @@ use bytes::Bytes;
 use exosphere::{Limits, Node, ServeError};
 use tokio::{io::AsyncReadExt, net::TcpStream, task::JoinHandle};
 
-/// Starts a node with this limit of connections and an idle timeout of one second. The application around
-/// it has a page and an echo.
+/// Starts a node with this connection limit and an idle timeout of one second. The application that embeds
+/// the node has a page and an echo route.
 async fn start(
     place: &Place,
     connections: usize,

@@ -1,7 +1,7 @@
 //! Bad input and exceeded limits: each gets a defined response, publishes nothing, and
 //! leaves the node running.
 //!
-//! Errors of peers that know the secret are tested next to the links. Garbage from strangers is
+//! Bad input from authenticated peers is tested next to the link code. Garbage from other senders is
 //! tested in `tests/cluster/strangers.rs`.
 
 use std::{
@@ -426,9 +426,9 @@ async fn a_topic_beyond_the_limit_is_refused_and_private_topics_do_not_count() {
 }
 
 /// Goal: posts count towards the limit until their handlers have returned. A client that only announces a
-/// large body takes nothing from others.
+/// large body uses none of that budget.
 #[tokio::test]
-async fn the_bytes_posted_at_a_time_are_limited() {
+async fn the_total_size_of_concurrent_posts_is_limited() {
     let (told, mut tells) = mpsc::unbounded_channel();
     let go_on = Arc::new(Semaphore::new(0));
     let released = Arc::clone(&go_on);

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// How long a question may take. Nodes die and the database restarts meanwhile.
+/// Timeout for a client's request. It allows for node crashes and database restarts.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Signs in, and returns the token.
@@ -35,18 +35,18 @@ async fn sign_in(http: SocketAddr, name: &str) -> String {
     answer["token"].as_str().unwrap().to_owned()
 }
 
-/// What a window has been told.
+/// The updates that a window has received.
 #[derive(Default)]
 struct Told {
-    /// By conversation, the numbers of its messages, in the order in which they came.
+    /// The message numbers of each conversation, in order of arrival.
     lines: BTreeMap<String, Vec<i64>>,
-    /// By conversation, up to which message the person has seen it.
+    /// The number of the last message that the user has seen in each conversation.
     seen: BTreeMap<String, i64>,
-    /// How often messages may have been missed.
+    /// The number of gaps and session expiries, at which messages may have been missed.
     gaps: usize,
 }
 
-/// A window of a person, without a browser.
+/// A client that stands in for one browser window of a user.
 struct Window {
     pusher: Pusher,
     told: Arc<Mutex<Told>>,
@@ -73,13 +73,13 @@ impl Window {
         Self { pusher, told }
     }
 
-    /// Asks the node, which must not refuse.
+    /// Sends a request to the node, and returns the answer. Panics if the node refuses it.
     async fn ask(&self, question: Value) -> Value {
         let answer = self.pusher.ask(question.to_string(), WITHIN).await;
         serde_json::from_str(answer.unwrap().unwrap().as_text().unwrap()).unwrap()
     }
 
-    /// Returns the conversations of the person, as the node knows them, by their ids.
+    /// Fetches the user's conversations by id, each with its last and its last seen message number.
     async fn conversations(&self) -> BTreeMap<String, (i64, i64)> {
         let entries = self.ask(json!({ "type": "conversations" })).await;
         let number = |entry: &Value, name: &str| entry[name].as_i64().unwrap();
@@ -115,10 +115,10 @@ impl Told {
     }
 }
 
-/// The messages that a node has answered for, by text.
+/// The conversation and number of each message that a node has acknowledged, by its text.
 type Said = Arc<Mutex<BTreeMap<String, (String, i64)>>>;
 
-/// Lets a person talk until the test says stop.
+/// Spawns a task that sends chat messages as one user until `stop` is set.
 fn talk(
     window: &Window,
     name: &'static str,
@@ -142,7 +142,7 @@ fn talk(
     })
 }
 
-/// Returns the node that publishes: the last one that has logged this.
+/// Returns the node that publishes the outbox: the last one to log that it does.
 fn publisher(nodes: &[Chat]) -> usize {
     let last = |node: &Chat| {
         let lines = node.since(support::Mark::default());
@@ -164,7 +164,7 @@ async fn three(place: &Place, database: &Postgres) -> Vec<Chat> {
 }
 
 /// Kills a node in each of `ROUNDS` rounds, mostly the one that publishes, and restarts the database in every
-/// fourth. `grows` waits until people have said more.
+/// fourth. `grows` waits until the users have sent more messages.
 async fn disturb(
     place: &Place,
     nodes: &mut [Chat],
@@ -187,7 +187,7 @@ async fn disturb(
     }
 }
 
-/// Goal: four windows of a browser show each message once, and count right what is unread, whatever dies.
+/// Goal: four browser windows show each message once and correct unread counts, whichever process dies.
 #[tokio::test]
 async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
     let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
@@ -214,7 +214,7 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
     assert_eq!([result["said"].as_i64(); 2], [row.get(0), row.get(1)], "{result}");
 }
 
-/// Goal: each message is stored once and reaches every window, whatever dies.
+/// Goal: each message is stored once and reaches every window, whichever process dies.
 ///
 /// Method: people talk in two conversations, over three nodes. Meanwhile they are [disturbed](disturb).
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn each_message_is_stored_once_and_reaches_all_windows() {
     judge(&database, &windows, &said).await;
 }
 
-/// Compares what was said with the database, and both with what the windows have.
+/// Compares the acknowledged messages with the database, and both with what the windows received.
 async fn judge(database: &Postgres, windows: &[Window], said: &BTreeMap<String, (String, i64)>) {
     let select = "SELECT text, conversation, number FROM buddies.messages";
     let rows = database.answers().await.query(select, &[]).await.unwrap();
@@ -273,7 +273,7 @@ async fn judge(database: &Postgres, windows: &[Window], said: &BTreeMap<String, 
         until(&format!("window {at} has all messages"), has_all).await;
         let told = window.told.lock().unwrap();
         assert_eq!(told.gaps, 0);
-        assert_eq!(told.lines.contains_key("ana bob"), at != 3, "cem reads what is not for him");
+        assert_eq!(told.lines.contains_key("ana bob"), at != 3, "only ana and bob get their chat");
         let twice =
             told.lines.values().flatten().count() as i64 - lobby - if at == 3 { 0 } else { pair };
         assert_eq!(twice, 0, "window {at} has received messages twice");

@@ -189,7 +189,7 @@ async fn the_member_watch_waits_for_the_next_change() {
     let (first, _second) = (chat(&place).await, chat(&place).await);
     sees(&first, 2).await;
     let mut members = first.members();
-    // What a node announces comes a moment after the node, and is a change.
+    // A node's description arrives shortly after the node joins, and counts as another change.
     let has_told = async {
         while !members.current().members().iter().all(|member| member.has_told()) {
             members.changed().await.unwrap();
@@ -293,7 +293,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
         }
         other = client.next() => panic!("{other:?}"),
     }
-    // Nobody waits for a closed session.
+    // A receipt does not wait for a closed session.
     let receipt = topic.publish("late").await.unwrap();
     client.close().await;
     within(PATIENCE, "no session is left", receipt.settled()).await;
@@ -491,7 +491,7 @@ async fn a_session_begins_once_and_ends_once_when_its_client_moves() {
     assert_eq!(ready(&mut tells).await.id().to_string(), back.id);
 }
 
-/// Joins each session to its topic late.
+/// A handler that delays before it joins a session to its topic.
 struct Slow;
 
 impl Handler for Slow {

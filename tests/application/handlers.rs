@@ -114,7 +114,7 @@ async fn a_rest_service_answers_requests_and_messages() {
 }
 
 /// Goal: a service sees the sender and the content type of a message, as with a request. No message
-/// gets past a guard of paths.
+/// bypasses a path-based access check.
 #[tokio::test]
 async fn a_message_becomes_a_request_of_its_sender_to_a_valid_path() {
     let place = Place::new("rest-below");
@@ -217,7 +217,7 @@ async fn halve(session: Session, message: Message) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Goal: the client loses nothing except that message.
+/// Goal: if the handler fails on a message, the client loses only that message.
 #[tokio::test]
 async fn a_session_survives_a_message_that_cannot_be_handled() {
     let place = Place::new("fallible");

@@ -30,7 +30,7 @@ const UPGRADE: [&str; 4] = [
     "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
 ];
 
-/// Answers `who` to its client alone, and publishes all other messages. Tells the test whose sessions end.
+/// Replies privately to `who`, and publishes all other messages. Reports the principal of each ended session.
 #[derive(Clone)]
 struct Talk(mpsc::UnboundedSender<String>);
 
@@ -103,7 +103,7 @@ async fn attach(http: SocketAddr, how: &str, id: &str, headers: &[&str]) -> (Str
     (stream, id)
 }
 
-/// Connects with a WebSocket. `who` has further parameters.
+/// Connects with a WebSocket. `who` holds extra query parameters.
 async fn connect(http: SocketAddr, id: &str, who: &str) -> Client {
     Client::resume(http, "/chat/a", &format!("{id}&{who}")).await
 }
@@ -214,7 +214,7 @@ async fn a_client_that_the_application_refuses_gets_only_its_response() {
     assert_eq!(alice.text().await, "own", "nothing else was published");
 }
 
-/// Trusts the name in a client's cookie, and renews the cookie. The length belongs to the node.
+/// Trusts the name in a client's cookie, and renews the cookie. The node must ignore the `content-length`.
 async fn renew(request: Parts) -> Result<(Option<Principal>, HeaderMap), Response<Bytes>> {
     let mut headers = HeaderMap::new();
     let cookie = request.headers.get("cookie").and_then(|cookie| cookie.to_str().ok());
@@ -282,7 +282,7 @@ fn cookie(stream: &Stream) -> Option<String> {
     set.split(';').next().map(|pair| format!("Cookie: {pair}"))
 }
 
-/// Goal: this holds on every node. A client that keeps no cookies can still resume its own session.
+/// Goal: every node checks the cookie. A client that keeps no cookies can still resume its own session.
 #[tokio::test]
 async fn a_session_begun_with_a_cookie_can_only_be_resumed_with_it() {
     let configure =
@@ -301,7 +301,7 @@ async fn a_session_begun_with_a_cookie_can_only_be_resumed_with_it() {
     forged.push(if last == 'A' { 'Q' } else { 'A' });
     for how in TRANSPORTS {
         let (stream, id) = attach(two.http[0], how, "0", &[&browser]).await;
-        assert_eq!(cookie(&stream), None, "the browser has one");
+        assert_eq!(cookie(&stream), None, "the browser already has a cookie");
         let (_other_tab, other) = attach(two.http[1], how, "0", &[&browser]).await;
         for http in two.http {
             for shown in [&[&*stranger][..], &[&*forged], &[]] {

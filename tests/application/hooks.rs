@@ -32,7 +32,7 @@ impl Handler for Room {
 }
 
 #[tokio::test]
-async fn a_handler_of_json_can_have_other_hooks() {
+async fn a_json_handler_can_have_other_hooks() {
     let place = Place::new("json-hooks");
     let node = place.node().route("/chat/{room}", Room).start().await.unwrap();
     let http = serve(&node);

@@ -187,8 +187,8 @@ async fn issue_2444_a_session_is_the_same_over_any_connection() {
     }
 }
 
-/// A client that reads more slowly than others publish gets everything: what its socket does
-/// not take waits in the log.
+/// A client that reads more slowly than others publish gets everything: messages that do not fit
+/// in its socket buffer wait in the topic's log.
 ///
 /// <https://github.com/Atmosphere/atmosphere/issues/2264>
 #[tokio::test]
@@ -372,7 +372,7 @@ async fn come_and_go(http: SocketAddr, publishers: usize, each: u64) {
     }
 }
 
-/// Does the same with polls.
+/// Long-polls until it has every message of every publisher, in the order of each publisher.
 async fn poll_and_poll(http: SocketAddr, publishers: usize, each: u64) {
     let (id, _handshake) = poll(http, "0").await;
     let mut sequences: Vec<_> = (0..publishers).map(|_| Sequence::default()).collect();

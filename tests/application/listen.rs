@@ -14,7 +14,7 @@ async fn start(place: &Place) -> Node {
     place.node().route("/chat/{room}", publish).start().await.unwrap()
 }
 
-/// Asserts that a server has its port at once, and answers a request that came before it was awaited.
+/// Asserts that a server binds its port at once, and answers a request sent before the server is awaited.
 async fn serves_an_early_request(server: NodeServer) {
     let addr = server.local_addr();
     assert_ne!(addr.port(), 0);
@@ -51,16 +51,16 @@ async fn a_node_listens_on_addresses_and_on_sockets_of_std_and_of_tokio() {
 
 /// Goal: many clients can connect at once, also to a socket that the application has opened.
 ///
-/// Method: more clients connect than the standard library lets wait, before the node accepts any.
+/// Method: before the node accepts any client, more connect than fit in the standard library's backlog.
 #[tokio::test]
-async fn hundreds_of_clients_can_wait_on_the_socket_of_an_application() {
+async fn an_applications_listener_gets_a_backlog_for_hundreds_of_clients() {
     let node = start(&Place::new("backlog")).await;
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let server = node.listen(socket).unwrap();
     let mut clients = Vec::new();
     for _ in 0..300 {
         let connecting = TcpStream::connect(server.local_addr());
-        clients.push(within(PATIENCE, "a place to wait", connecting).await.unwrap());
+        clients.push(within(PATIENCE, "room in the backlog", connecting).await.unwrap());
     }
     serves_an_early_request(server).await;
 }

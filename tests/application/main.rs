@@ -1,4 +1,4 @@
-//! What an application does with the library, and what its users, errors and manual say.
+//! The library as applications use it, including user-reported problems, error messages and the manual.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -123,7 +123,7 @@ fn unknown_targets(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_command_of_cargo_names_a_target_that_exists() {
+fn every_cargo_command_names_an_existing_target() {
     for page in pages() {
         let wrong = unknown_targets(&fs::read_to_string(&page).unwrap());
         assert!(wrong.is_empty(), "{}: {wrong:?}", page.display());

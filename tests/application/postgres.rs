@@ -1,4 +1,4 @@
-//! A PostgreSQL server of a test's own, on loopback.
+//! A private PostgreSQL server for one test, on loopback.
 
 use std::{
     os::unix::fs::chown,
@@ -114,7 +114,7 @@ fn programs() -> Option<PathBuf> {
     folders.filter(|folder| folder.join("postgres").exists()).max()
 }
 
-/// Returns the user and the group that run the server if the test is run by root, which the server refuses.
+/// Returns the uid and gid for the server if the test runs as root, because PostgreSQL refuses root.
 fn user() -> Option<(u32, u32)> {
     if !geteuid().is_root() {
         return None;

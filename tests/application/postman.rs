@@ -77,7 +77,7 @@ async fn a_client_is_greeted_with_its_session_and_its_node() {
     let again = Postman::again(http, &first, "").await;
     assert_eq!(again.hello["session"], first.hello["session"]);
     assert_eq!(again.hello["resumed"], true);
-    // A client with another version of the protocol is not taken for one without the protocol.
+    // The node must not mistake a client with another postman version for a client without postman.
     let refused = support::get(http, &format!("{ROOM}?X-Exosphere-Postman=2")).await;
     assert_eq!(refused.status, 501);
     assert!(refused.body.contains("version 1"), "{}", refused.body);

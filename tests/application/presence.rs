@@ -1,4 +1,4 @@
-//! Who is present: counted by people, on every node, and without flicker.
+//! Presence: every node counts each person once, and a brief reconnect causes no leave and join.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -56,7 +56,7 @@ fn changes_in(
 }
 
 #[test]
-fn a_person_counts_once_whatever_the_windows_and_nodes() {
+fn a_person_counts_once_across_windows_and_nodes() {
     let cluster = cluster(1);
     let windows = [0, 1, 1].map(|node| enter(&cluster, "ana", node));
     let others = [enter(&cluster, "bob", 2), cluster.client(0, ROOM), cluster.client(1, ROOM)];
@@ -80,7 +80,7 @@ fn a_person_counts_once_whatever_the_windows_and_nodes() {
 }
 
 #[test]
-fn nobody_flickers_at_a_reload_or_a_move() {
+fn presence_does_not_change_when_a_client_reloads_or_moves() {
     for seed in 0..4 {
         let cluster = cluster(seed);
         let (ana, bob) = (enter(&cluster, "ana", 0), enter(&cluster, "bob", 0));
@@ -103,9 +103,9 @@ fn nobody_flickers_at_a_reload_or_a_move() {
 }
 
 #[test]
-fn people_of_a_dead_node_leave_once_its_death_is_noticed_unless_they_are_back() {
+fn people_leave_once_their_node_is_detected_dead_unless_they_reconnected() {
     for seed in 0..4 {
-        let grace = seconds(600); // It is not waited for.
+        let grace = seconds(600); // The grace period does not apply when a node dies.
         let cluster = Cluster::builder(seed).presence_grace(grace).route(ROOM, || ignore);
         let cluster = cluster.start().unwrap();
         let (ana, bob) = (enter(&cluster, "ana", 0), enter(&cluster, "bob", 0));
@@ -122,9 +122,9 @@ fn people_of_a_dead_node_leave_once_its_death_is_noticed_unless_they_are_back() 
     }
 }
 
-/// Goal: the cost of a large audience grows with the number of those who come, not with its square.
+/// Goal: the cost of presence grows linearly with the number of people who join, not quadratically.
 #[test]
-fn a_large_audience_is_counted_and_changes_are_gathered() {
+fn a_large_audience_is_counted_and_changes_are_batched() {
     let cluster = cluster(3);
     let mut changes = cluster.topic(2, ROOM).unwrap().presence().limit(20).changes();
     let (mut seen, mut clients) = (Vec::new(), Vec::new());
@@ -180,7 +180,7 @@ async fn set_status(session: Session, message: Message) -> Result<(), Close> {
 }
 
 #[test]
-fn an_attribute_is_known_on_every_node_and_outlives_the_one_that_set_it() {
+fn an_attribute_is_replicated_and_outlives_the_node_that_set_it() {
     let cluster = Cluster::builder(5).route(ROOM, || set_status).start().unwrap();
     let ana = enter(&cluster, "ana", 0);
     cluster.run_for(seconds(1));

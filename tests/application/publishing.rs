@@ -1,4 +1,4 @@
-//! What counts once although it is done again: messages with a key, and what handlers write.
+//! Idempotency: messages that are published with a key, and writes of handlers that run again.
 
 use std::{
     sync::{Arc, Mutex},
@@ -66,10 +66,10 @@ fn two_nodes_that_publish_with_one_key_at_once_give_each_client_one_message() {
     }
 }
 
-/// Goal: whatever is to be published later is published once, at its time, although the node that accepted it dies.
+/// Goal: a scheduled message is published once and on time, even if the node that accepted it dies.
 /// Another node can replace or cancel it.
 #[test]
-fn a_message_is_published_later_although_its_node_dies() {
+fn a_scheduled_message_is_published_although_its_node_dies() {
     for seed in 0..5 {
         let writer = Writer::default();
         let handler = move || writer.clone();
@@ -102,7 +102,7 @@ fn a_message_is_published_later_although_its_node_dies() {
     }
 }
 
-/// Notes when a session leaves its room, as the manual recommends for rooms that may be empty now.
+/// Schedules a message when a session leaves its room, as the manual recommends for detecting empty rooms.
 struct Room;
 
 impl Handler for Room {
@@ -156,7 +156,7 @@ fn an_empty_room_is_noticed_once_in_the_cluster() {
 }
 
 #[test]
-fn a_handler_that_runs_again_sees_the_same_id_and_another_message_has_another() {
+fn a_push_id_is_unique_and_stays_the_same_when_the_handler_runs_again() {
     let writer = Writer::default();
     let handler = writer.clone();
     let cluster = Cluster::builder(3).route("/chat/{room}", move || handler.clone());

@@ -185,7 +185,7 @@ async fn a_mounted_secret_is_used_with_a_warning() {
     sees(&node, 2).await;
 }
 
-/// Goal: the authority can be replaced, too.
+/// Goal: the certificate authority can also be replaced while nodes run.
 ///
 /// Method: replace all files of one node, and then start a node that accepts only the new authority.
 #[tokio::test]
@@ -257,7 +257,7 @@ async fn cookies_and_multicast_need_a_secret_to_seal_with() {
     sees(&second, 2).await;
 }
 
-/// An application's own register of nodes.
+/// A registry of node addresses, as an application's own discovery would have it.
 #[derive(Clone, Default)]
 struct Register(Arc<Mutex<Vec<SocketAddr>>>, Arc<AtomicUsize>);
 
@@ -278,7 +278,7 @@ async fn nodes_are_found_by_dns_by_seeds_and_by_the_application() {
     let addr = first.addr();
     let second = start(Discovery::seeds([addr.to_string()])).await.unwrap();
     let third = start(Discovery::dns(format!("localhost:{}", addr.port()))).await.unwrap();
-    // This node finds no other, but others find it once it is in the register.
+    // This node finds no peers, but they find it once it is in the registry.
     let lonely = start(Discovery::dns("no-such-host.invalid")).await.unwrap();
     for node in [&first, &second, &third] {
         sees(node, 3).await;
@@ -294,7 +294,7 @@ async fn nodes_are_found_by_dns_by_seeds_and_by_the_application() {
 
 /// Goal: two sides that have forgotten each other become one cluster again, whatever the kind of discovery.
 ///
-/// Method: add a node to the register only after several lookups in vain.
+/// Method: add a node to the registry only after several failed lookups.
 #[tokio::test]
 async fn a_peer_that_appears_after_a_node_started_is_found() {
     let place = Place::new("later");

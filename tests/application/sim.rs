@@ -331,7 +331,7 @@ fn a_handler_gets_one_disconnect_with_its_reason() {
     }
 }
 
-/// Asks the client back before it answers, which takes a while.
+/// Waits two seconds, sends the client's question back to it, and answers with the client's reply.
 async fn confirm(session: Session, message: Message) -> Result<(), Close> {
     tokio::time::sleep(seconds(2)).await;
     let answer = session.ask(message, seconds(30)).await;

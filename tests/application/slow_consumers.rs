@@ -63,7 +63,7 @@ impl World {
         self.node.topic("/room").unwrap().publish(text).await.unwrap();
     }
 
-    /// Publishes more than a topic keeps, each message once `reading` has the one before.
+    /// Publishes more than a topic keeps. Each publish waits until `reading` has the previous message.
     async fn flood(&self, reading: &mut Client) {
         let rest = "x".repeat(LONG_BYTES);
         for number in 0..MESSAGES {
@@ -83,7 +83,7 @@ async fn a_slow_consumer_is_closed_under_the_close_policy() {
     let mut reading = Client::bare(world.http, "/room").await;
     world.flood(&mut reading).await;
     until("the slow client is closed", || session.connection().is_none()).await;
-    // Messages that the system had already taken come first.
+    // Messages that were already in the socket buffers arrive first.
     let mut received = 0;
     let closed = loop {
         match stopped.next().await {

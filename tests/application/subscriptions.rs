@@ -19,10 +19,10 @@ async fn text(subscription: &mut Subscription) -> String {
     }
 }
 
-/// Goal: whoever stores a position gets every message once, and those of each node in order, although the
-/// node that he read from dies.
+/// Goal: a subscriber that stores its position gets every message once, and those of each node in order,
+/// even if the node that it read from dies.
 #[test]
-fn a_subscription_continues_on_another_node_where_it_was() {
+fn a_subscription_resumes_from_its_position_on_another_node() {
     for seed in 0..10 {
         let cluster = Cluster::builder(seed).nodes(3).start().unwrap();
         cluster.run_for(Duration::from_secs(1));
@@ -58,7 +58,7 @@ fn a_subscription_continues_on_another_node_where_it_was() {
     }
 }
 
-/// Returns what a subscription has to read now.
+/// Returns the messages that are available to a subscription now.
 async fn rest(subscription: &mut Subscription) -> Vec<u32> {
     let mut read = Vec::new();
     while let Ok(text) = timeout(Duration::from_millis(20), text(subscription)).await {
@@ -67,8 +67,8 @@ async fn rest(subscription: &mut Subscription) -> Vec<u32> {
     read
 }
 
-/// Goal: of three nodes, one reads. When it dies, another one continues. Nothing is missing, and only what was being
-/// handled comes again.
+/// Goal: only one of three nodes reads the subscription, and another takes over when it dies. No message is
+/// lost, and only the one that was being handled is redelivered.
 #[test]
 fn an_exclusive_subscription_continues_on_another_node() {
     for seed in 0..5 {
@@ -133,7 +133,7 @@ async fn a_client_that_joins_gets_the_last_value_of_its_topic() {
 }
 
 #[tokio::test]
-async fn a_subscription_to_a_pattern_has_new_topics_and_ends_with_its_node() {
+async fn a_pattern_subscription_includes_new_topics_and_ends_with_its_node() {
     let node = Place::new("subscriptions").node().start().await.unwrap();
     let mut rooms = node.topics("/chat/*").unwrap().subscribe(StartAt::Now);
     for (topic, said) in [("/chat/a", "1"), ("/news", "2"), ("/chat/b", "3")] {
@@ -145,10 +145,10 @@ async fn a_subscription_to_a_pattern_has_new_topics_and_ends_with_its_node() {
     assert_eq!(within(PATIENCE, "the end", ends).await, None);
 }
 
-/// Goal: whoever reads the history page by page, and then what is published from then on, gets every message
+/// Goal: a subscriber that pages through the history and then reads live messages gets every message
 /// once. The node that published the first ones is gone.
 #[tokio::test]
-async fn history_joins_what_is_published_from_then_on() {
+async fn live_messages_follow_the_history_without_a_gap_or_a_duplicate() {
     let place = Place::new("history");
     let kept = History { messages: 30, ..History::default() };
     let start = async || place.node().history("/chat/{room}", kept).start().await.unwrap();
