@@ -19,7 +19,7 @@ use crate::support::{
 const JOIN: Duration = Duration::from_secs(2);
 const DEATH: Duration = Duration::from_secs(2);
 
-/// How long the broker is away if that happens more than once.
+/// The length of each broker outage if the test runs more than one round.
 const OUTAGE: Duration = Duration::from_secs(10);
 
 const PATH: &str = "/chat/room";
@@ -47,8 +47,8 @@ async fn nodes_without_udp_are_one_cluster_through_redis() {
     serves_a_cluster(broker, &url).await;
 }
 
-/// Creates an authority in the directory of a test, and lets it certify `localhost`. Returns the paths of the
-/// authority's certificate, the server's, and the server's key.
+/// Creates a CA in the test's directory, and issues a certificate for `localhost`. Returns the paths of the
+/// CA's certificate, the server's certificate, and the server's key.
 fn certify(place: &Place) -> [String; 3] {
     let [authority, server] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let mut params = CertificateParams::default();
@@ -64,9 +64,9 @@ fn certify(place: &Place) -> [String; 3] {
     })
 }
 
-/// Goal: nodes reach brokers over TLS if they trust the authority, and not otherwise.
+/// Goal: nodes reach a broker over TLS only if they trust its certificate authority.
 #[tokio::test]
-async fn brokers_may_have_certificates_of_an_authority_of_your_own() {
+async fn brokers_may_have_certificates_from_a_private_ca() {
     let (Some(nats), true) = (nats_server(), has_program("redis-server")) else { return };
     let _alone = alone().await;
     let place = Place::new("tls");
@@ -92,7 +92,7 @@ async fn brokers_may_have_certificates_of_an_authority_of_your_own() {
 }
 
 /// Goal: three processes that have only a broker in common form a cluster. They lose no message if the broker
-/// is killed, and notice if one of them is.
+/// is killed, and notice if a node is killed.
 async fn serves_a_cluster(mut broker: Broker, url: &str) {
     let place = Place::new("backplane");
     let started = Stamp::now();
@@ -112,7 +112,7 @@ async fn serves_a_cluster(mut broker: Broker, url: &str) {
     let publisher = Publisher::start(chats[0].http(), PATH, Duration::from_millis(4)).await;
     for _ in 0..rounds(1) {
         for (reader, sequence) in readers.iter_mut().zip(&mut sequences) {
-            // A client that reads less than is published would be cut off after a while.
+            // Catch up with the publisher, because a client that keeps falling behind is cut off.
             receive(reader, sequence, publisher.published() + 50).await;
         }
         let marks: Vec<_> = chats.iter().map(Chat::mark).collect();
@@ -237,7 +237,7 @@ async fn an_unusable_backplane_is_reported_without_its_password() {
     }
 }
 
-/// Goal: a node whose broker is away starts all the same, says so once, and joins when the broker is there.
+/// Goal: a node starts although its broker is down, logs that once, and joins when the broker is up.
 #[tokio::test]
 async fn a_node_starts_without_its_broker_and_joins_later() {
     if !has_program("redis-server") {
@@ -248,7 +248,7 @@ async fn a_node_starts_without_its_broker_and_joins_later() {
     let mut broker = Broker::start("redis-server".into(), &arguments).await;
     broker.kill().await;
     let url = format!("redis://127.0.0.1:{}", broker.port);
-    // Nodes of one machine need no secret of their own if the broker is on it, too.
+    // Nodes need no configured secret if they and the broker are all on one machine.
     let place = Place::new("later");
     let options = ["--http", "127.0.0.1:0", "--backplane", &url];
     let chats = [Chat::start(&place, &options).await, Chat::start(&place, &options).await];

@@ -41,7 +41,7 @@ async fn every_health_check_reports_whether_the_node_accepts_clients() {
     let place = Place::new("health");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let http = serve(&node);
-    // The first is the request of haproxy with a plain `option httpchk`.
+    // The first request is what haproxy sends with a plain `option httpchk`.
     let asked = [
         "OPTIONS / HTTP/1.0\r\n\r\n",
         "OPTIONS * HTTP/1.1\r\nHost: a.localhost\r\nConnection: close\r\n\r\n",

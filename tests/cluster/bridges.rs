@@ -24,10 +24,10 @@ use crate::support::{
 /// The time limit for another node to run the bridges of one that has died.
 const TAKEOVER: Duration = Duration::from_secs(2);
 
-/// The time limit for a call that publishes. JetStream needs several seconds to choose a leader.
+/// The time limit for one publish call. It is less than the seconds that a JetStream leader election takes.
 const PUBLISH: Duration = Duration::from_secs(1);
 
-/// A node with threads of its own, so that it can end without a word.
+/// A node with its own threads, so that a test can kill it without notice to its peers.
 struct Mortal {
     node: Node,
     runtime: Option<Runtime>,
@@ -76,7 +76,7 @@ async fn nats() -> Option<Broker> {
     Some(Broker::start(nats_server()?, &arguments).await)
 }
 
-/// A client of a broker, as another application has it.
+/// A direct client of a broker, which stands in for another application.
 #[derive(Clone)]
 enum Other {
     Redis(redis::aio::MultiplexedConnection),
@@ -123,7 +123,7 @@ impl Other {
                     .unwrap();
             }
             Self::JetStream(context) => {
-                // The server may be about to choose a leader.
+                // The server may be about to elect a leader.
                 let id = format!("order {text}");
                 let message = || PublishMessage::build().payload(text.clone().into());
                 let add = async || {
@@ -159,7 +159,7 @@ impl Other {
     }
 }
 
-/// Reads the stream `chats`. Fails while its servers choose a leader.
+/// Reads the stream `chats`. Fails during a leader election.
 async fn read_chats(context: &jetstream::Context) -> Result<Vec<String>, async_nats::Error> {
     let stream = context.get_stream("chats").await?;
     // A server that waits for acknowledgements sends no more than 1,000 messages.
@@ -291,11 +291,11 @@ impl Load {
     }
 }
 
-/// Goal: messages wait while the servers of JetStream choose a new leader, and each arrives once.
+/// Goal: messages wait while JetStream elects a new leader, and each arrives once.
 ///
 /// Method: kill the server that leads the streams, under load.
 #[tokio::test]
-async fn jetstream_may_lose_its_leader() {
+async fn bridges_survive_a_jetstream_leader_election() {
     let _alone = alone().await;
     let Some(server) = nats_server() else { return };
     let mut brokers = nats_cluster(server).await;
@@ -315,7 +315,7 @@ async fn jetstream_may_lose_its_leader() {
         while seen.len() < enough {
             count_next(&mut orders, &mut seen).await;
         }
-        let Other::JetStream(context) = &other else { unreachable!("it is no Redis") };
+        let Other::JetStream(context) = &other else { unreachable!("the broker is JetStream") };
         let leader = &mut brokers[leader(context, ["orders", "chats"][round % 2]).await];
         leader.kill().await;
         let (killed, enough) = (now(), seen.len() + 100);
@@ -328,8 +328,8 @@ async fn jetstream_may_lose_its_leader() {
     load.arrives(orders, seen, other).await;
 }
 
-/// Returns the number of the server that leads a stream, once all servers have everything. Otherwise, none could
-/// lead without the one that is about to be killed.
+/// Returns the number of a stream's leader, once all replicas have caught up. Otherwise, no replica could
+/// take over when the test kills the leader.
 async fn leader(context: &jetstream::Context, stream: &str) -> usize {
     let all_current = async {
         loop {
@@ -343,7 +343,7 @@ async fn leader(context: &jetstream::Context, stream: &str) -> usize {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    within(PATIENCE, "the servers are whole again", all_current).await
+    within(PATIENCE, "all replicas have caught up", all_current).await
 }
 
 /// Starts three servers whose names are their numbers.
@@ -373,7 +373,7 @@ async fn text(messages: &mut Subscription) -> String {
     }
 }
 
-/// Goal: what a source dropped while nobody read it is reported, and the rest arrives.
+/// Goal: entries that the broker trimmed before the bridge read them are reported, and the rest arrive.
 #[tokio::test]
 async fn a_trimmed_stream_is_reported_as_a_gap() {
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
@@ -428,7 +428,7 @@ async fn a_trimmed_stream_is_reported_as_a_gap() {
     }
 }
 
-/// Goal: two clusters share a topic through the streams of a broker, and no message goes in circles.
+/// Goal: two clusters share a topic through the streams of a broker, and no message loops between them.
 #[tokio::test]
 async fn two_clusters_share_topics() {
     let Some(broker) = redis_server().await else { return };
@@ -468,9 +468,9 @@ async fn two_clusters_share_topics() {
     }
 }
 
-/// Goal: publishers do not wait for a broker that is away. What they publish reaches it later.
+/// Goal: publishers do not wait for a broker that is down. Their messages reach it later.
 #[tokio::test]
-async fn messages_wait_for_a_broker_that_is_away() {
+async fn messages_wait_for_a_broker_that_is_down() {
     let (Some(mut redis), Some(mut nats)) = (redis_server().await, nats().await) else { return };
     drop(Other::jetstream(std::slice::from_ref(&nats)).await);
     redis.kill().await;
@@ -501,7 +501,7 @@ async fn messages_wait_for_a_broker_that_is_away() {
 }
 
 #[tokio::test]
-async fn subjects_of_nats_are_topics() {
+async fn nats_subjects_are_bridged_to_and_from_topics() {
     let Some(broker) = nats().await else { return };
     let url = broker.nats_url();
     let place = Place::new("subjects");
@@ -519,7 +519,7 @@ async fn subjects_of_nats_are_topics() {
     client.publish("orders.eu", "17".into()).await.unwrap();
     assert_eq!(text(&mut orders).await, "17");
     let mut chats = client.subscribe("out.>").await.unwrap();
-    // The answer, that nobody has the subject, shows that the server has the subscription.
+    // The "no responders" reply proves that the server has processed the subscription above.
     client.request("nobody", "".into()).await.unwrap_err();
     node.topic("/chat/a b").unwrap().publish("hi").await.unwrap();
     let message = within(PATIENCE, "the message comes", chats.next()).await.unwrap();

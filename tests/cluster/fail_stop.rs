@@ -1,5 +1,5 @@
-//! A node stops as a whole when one of its parts fails, so that others take over. Failures of what is not its
-//! own, such as handlers and logs, do not stop it.
+//! A node stops as a whole when one of its parts fails, so that others take over. Failures in application
+//! code, such as handlers and log subscribers, do not stop it.
 
 use std::{
     collections::BTreeSet,
@@ -38,7 +38,7 @@ const PATH: &str = "/chat/room";
 type Served = JoinHandle<Result<(), ServeError>>;
 
 struct Cluster {
-    /// A seed of all nodes that never answers.
+    /// A socket that never answers. Every node has its address as a seed.
     _silent: UdpSocket,
     nodes: Vec<Node>,
     served: Vec<Served>,
@@ -147,7 +147,7 @@ async fn breaks(part: &str) {
         let client = Client::builder(urls(&cluster, first)).connect().await.unwrap();
         listening.push(Got::listen(client));
     }
-    // Pushing begins only now, so that every listener is to get every message.
+    // Pushing begins only now, so every listener must get every message.
     for first in 0..3 {
         let client = Client::builder(urls(&cluster, first)).push_only().connect().await.unwrap();
         pushing.push(push(client, first, &stop));

@@ -48,7 +48,7 @@ impl Cluster {
     /// Restarts the killed node.
     async fn restart(&mut self) {
         self.serving[1] = Chat::join(&self.place).await;
-        // Its list still contains the dead node until that is removed.
+        // The member list still contains the dead node until that node is removed.
         self.serving[1].logs("Members [", Mark::default()).await;
         until("the new node is known", || self.serving[1].knows(&self.serving[0])).await;
     }

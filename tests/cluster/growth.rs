@@ -1,4 +1,4 @@
-//! What real nodes send for a message as their cluster grows. `src/proto/core/tests/costs.rs` counts the frames of
+//! Traffic per message as a cluster of real nodes grows. `src/proto/core/tests/costs.rs` counts the frames of
 //! up to twenty simulated nodes.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn sent_bytes(nodes: &[Node]) -> f64 {
     links.map(|link| link.sent_bytes as f64).sum()
 }
 
-/// Returns the bytes that a message costs for each further node, without what idle nodes send.
+/// Returns the bytes sent per message and per receiving node, excluding idle traffic.
 async fn bytes_for_each_further_node(count: usize) -> f64 {
     let place = Place::new("growth");
     let mut nodes = Vec::new();
@@ -45,7 +45,7 @@ async fn bytes_for_each_further_node(count: usize) -> f64 {
     let began = now();
     publish(MESSAGES).await;
     let busy = sent_bytes(&nodes);
-    // This waits for no event. It measures what the nodes send in the same time without messages.
+    // This sleep measures idle traffic over an equally long period. It waits for no event.
     tokio::time::sleep(now() - began).await;
     let idle = sent_bytes(&nodes) - busy;
     for node in &nodes {
@@ -54,9 +54,9 @@ async fn bytes_for_each_further_node(count: usize) -> f64 {
     (busy - before - idle) / f64::from(MESSAGES) / (count - 1) as f64
 }
 
-/// If each node confirmed each message to all others, ten nodes would need more than twice as much.
+/// If each node acknowledged each message to all others, the cost per node would more than double at ten.
 #[tokio::test]
-async fn bytes_of_a_message_grow_linearly_with_real_nodes() {
+async fn traffic_per_message_grows_linearly_with_the_number_of_real_nodes() {
     let _alone = alone().await;
     let of_three = bytes_for_each_further_node(3).await;
     let of_ten = bytes_for_each_further_node(10).await;

@@ -50,7 +50,7 @@ fn today() -> SystemTime {
     SystemTime::now()
 }
 
-/// Goal: with a licence for four that only the first node has, four nodes run. The fifth is refused with an
+/// Goal: four nodes run although only the first has the four-node licence. The fifth is refused with an
 /// error that says so, and does not disturb the others.
 #[tokio::test]
 async fn a_node_beyond_the_licence_is_refused() {
@@ -73,7 +73,7 @@ async fn a_node_beyond_the_licence_is_refused() {
     }
     client.send("still here").await;
     assert_eq!(client.text().await, "still here");
-    // A node that leaves frees its place at once.
+    // A node that leaves frees its licence place at once.
     others[0].shutdown().await;
     assert!(others[0].ended().await.is_ok());
     let next = product(&place).start().await.unwrap();
@@ -86,7 +86,7 @@ async fn a_node_beyond_the_licence_is_refused() {
 }
 
 #[tokio::test]
-async fn exactly_one_of_two_nodes_gets_the_last_place() {
+async fn exactly_one_of_two_nodes_gets_the_last_licence_place() {
     let place = Place::new("last");
     let _first = product(&place).license(license_for(2)).start().await.unwrap();
     let both = join_all((0..2).map(|_| product(&place).start())).await;
@@ -97,7 +97,7 @@ async fn exactly_one_of_two_nodes_gets_the_last_place() {
 }
 
 #[tokio::test]
-async fn a_standby_node_starts_once_there_is_a_place() {
+async fn a_standby_node_starts_once_a_licence_place_is_free() {
     let place = Place::new("standby");
     let first = product(&place).start().await.unwrap();
     let waiting = spawn(product(&place).standby(true).start());
@@ -133,8 +133,8 @@ async fn a_node_without_a_vendor_key_is_neither_limited_nor_counted() {
     assert!(matches!(refused, StartError::MaxLicenses { max: 1, active: 1 }), "{refused:?}");
 }
 
-/// Goal: this holds for a licence that has expired, has not begun, or is for another cluster. The error of
-/// every further node gives the reason.
+/// Goal: only one node starts if the licence has expired, is not valid yet, or is for another cluster. The
+/// error of every further node gives the reason.
 #[tokio::test]
 async fn a_licence_that_is_not_in_force_lets_only_one_node_start() {
     let new = || Grant::new("Example Ltd", 4).unwrap();
@@ -242,7 +242,7 @@ fn the_vendors_tool_reads_files_that_were_mailed_or_saved_on_windows() {
     assert!(said.contains("a vendor's secret key, not a vendor's public key"), "{said}");
 }
 
-/// Goal: the chat exits in this way at its start, and also later, when it learns of another node.
+/// Goal: a chat beyond the licensed number exits, either at its start or when it later finds another node.
 ///
 /// Method: start the second chat while the first is suspended, so that it knows no other node. Half a minute
 /// after the first continues, the second leaves and sends its client away.

@@ -46,7 +46,7 @@ async fn processes_form_one_cluster_and_notice_a_killed_member() {
         }
         let is_late = round % 2 == 1;
         if is_late {
-            // This waits for no event. It sets the age at which the process is killed.
+            // This sleep sets the process's uptime at the kill. It waits for no event.
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
         let mut victim = chats.remove(round % nodes);

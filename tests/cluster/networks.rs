@@ -11,7 +11,7 @@ const PARTITION: Duration = Duration::from_millis(2_500);
 const HEAL: Duration = Duration::from_secs(2);
 
 /// Runs a test in a network of its own, on a thread that runs nothing else.
-#[expect(clippy::disallowed_methods, reason = "the tests are no node")]
+#[expect(clippy::disallowed_methods, reason = "a test is not a node")]
 fn on_hosts<F: Future<Output = ()>>(
     hosts: usize,
     name: &'static str,
@@ -31,7 +31,7 @@ fn on_hosts<F: Future<Output = ()>>(
 }
 
 /// Waits until each chat has logged this many members since its mark. Returns the time from
-/// `since` to the last of them.
+/// `since` to the last of those log lines.
 async fn all_see(chats: &[&Chat], members: usize, marks: &[Mark], since: Stamp) -> Duration {
     let mut longest = Duration::ZERO;
     for (chat, &mark) in chats.iter().zip(marks) {
@@ -87,9 +87,9 @@ fn two_processes_on_each_of_three_hosts_find_each_other_by_multicast() {
     });
 }
 
-/// Method: another program uses the port of beacons on one host, and gives it back.
+/// Method: another program occupies the beacon port on one host, and then releases it.
 #[test]
-fn nodes_find_each_other_once_the_port_of_beacons_is_free() {
+fn nodes_find_each_other_once_the_beacon_port_is_free() {
     on_hosts(2, "occupied", async |hosts, place| {
         let occupied = hosts.occupy(0, 54570);
         let mut chats = Vec::new();
@@ -137,10 +137,10 @@ fn a_cluster_splits_when_a_node_moves_to_another_switch_and_heals_when_it_return
     });
 }
 
-/// Goal: the others remove a node that they cannot hear, although it hears them. It
-/// returns once they hear it again.
+/// Goal: peers remove a node whose outgoing packets are lost, although it still receives theirs. It
+/// rejoins once its packets arrive again.
 #[test]
-fn a_node_that_cannot_be_heard_is_removed_until_it_can() {
+fn a_node_is_removed_while_its_outgoing_packets_are_lost() {
     on_hosts(3, "one-way", async |hosts, place| {
         let chats = one_on_each(&hosts, 3, &place, &["--multicast"]).await;
         let chats: Vec<_> = chats.iter().collect();

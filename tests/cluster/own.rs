@@ -79,14 +79,14 @@ async fn an_application_can_carry_datagrams_itself() {
     assert!(sent.load(Ordering::Relaxed) > 50);
 }
 
-/// A broker in memory. It sends its oldest order again and again, until somebody acknowledges it.
+/// An in-memory broker. It redelivers its oldest order until a consumer acknowledges it.
 #[derive(Default)]
 struct Broker {
     orders: Mutex<VecDeque<u64>>,
     received: Mutex<Vec<String>>,
 }
 
-/// Publishes orders, as the manual shows it.
+/// Publishes the broker's orders to `/orders`, as the manual shows.
 async fn follow(broker: Arc<Broker>, node: Node) {
     let orders = node.topic("/orders").unwrap();
     loop {
@@ -101,7 +101,7 @@ async fn follow(broker: Arc<Broker>, node: Node) {
     }
 }
 
-/// Sends what is said to the broker, as the manual shows it.
+/// Forwards the messages of `/chats` to the broker, as the manual shows.
 async fn lead(broker: Arc<Broker>, node: Node) {
     let mut chats = node.topic("/chats").unwrap().subscribe_exclusive("broker", StartAt::Oldest);
     while let Some(event) = chats.next().await {
@@ -121,7 +121,7 @@ async fn an_application_can_bring_its_own_broker() {
         spawn(follow(Arc::clone(&broker), node.clone()));
         spawn(lead(Arc::clone(&broker), node.clone()));
     }
-    // A change of the reader may repeat a message.
+    // A message may be repeated if the exclusive subscription moves to another node.
     let reader = |node: &Node| node.subscription_reports(None, NonZeroUsize::MIN).items.pop()?.node;
     let agree = || reader(&nodes[0]).is_some_and(|first| reader(&nodes[1]) == Some(first));
     until("the nodes agree on who reads the chats", agree).await;

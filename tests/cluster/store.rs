@@ -196,7 +196,7 @@ async fn a_message_is_durable_once_it_is_on_disk_and_never_without_a_store() {
     assert_eq!((plain.store_state(), plain.recovered()), (None, None));
 }
 
-/// Goal: the node reports how many bytes it cut off, and uses everything before them.
+/// Goal: the node reports how many bytes it truncated from the journal, and recovers everything before them.
 #[tokio::test]
 async fn a_damaged_journal_is_truncated_and_the_cut_is_reported() {
     let place = Place::new("torn");

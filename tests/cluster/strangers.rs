@@ -36,7 +36,7 @@ async fn a_process_survives_garbage_without_growing() {
     for n in 0..10_000 {
         let mut datagram = dice.bytes(1 + n % 1400);
         if n % 3 == 0 {
-            // A long header of QUIC's first version.
+            // A QUIC version 1 long header.
             datagram.splice(..5.min(datagram.len()), [0xc3, 0, 0, 0, 1]);
             datagram.resize(1200, 0);
         }

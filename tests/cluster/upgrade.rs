@@ -69,7 +69,7 @@ async fn push(publisher: usize, client: &Client, stop: &watch::Receiver<bool>) -
     number
 }
 
-/// Receives messages until it has as many from each publisher as `totals` says in the end.
+/// Receives messages until the count from each publisher reaches its final value in `totals`.
 #[expect(clippy::disallowed_methods, reason = "a test that measures")]
 async fn get(mut client: Client, totals: watch::Receiver<Option<Vec<u64>>>) -> Got {
     let mut got = Got { of: BTreeMap::new(), longest: Duration::ZERO, moves: 0 };
@@ -111,7 +111,7 @@ async fn get(mut client: Client, totals: watch::Receiver<Option<Vec<u64>>>) -> G
     }
 }
 
-/// Goal: a cluster is upgraded node by node to a version whose frames contain more, while its clients push
+/// Goal: a cluster is upgraded node by node to a version with extended frames, while its clients push
 /// and listen. No client misses a message, gets one twice or out of order, or gets a gap.
 ///
 /// Method: the next version is this one with another array in every frame, and with a frame of an
@@ -137,7 +137,7 @@ async fn a_rolling_upgrade_loses_and_repeats_nothing() {
         let listener = Client::builder(urls(at)).connect().await.unwrap();
         getting.push(spawn(get(listener, totals.clone())));
     }
-    // Pushing begins only now, so that every listener is to get every message.
+    // Pushing begins only now, so every listener must get every message.
     for at in 0..CLIENTS {
         let pusher = Client::builder(urls(at)).push_only().connect().await.unwrap();
         let stop = stop.clone();

@@ -1,4 +1,4 @@
-//! Messages, topics and places that stop one message, but not the bridge.
+//! Faults of messages, topics and stored stream positions, which stop one message but not the bridge.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::{Broker, PATIENCE, Place, alone, publish, sees, serve, until
 async fn connected(broker: &Broker) -> MultiplexedConnection {
     match Other::redis(broker).await {
         Other::Redis(redis) => redis,
-        Other::JetStream(_) => unreachable!("it is no NATS"),
+        Other::JetStream(_) => unreachable!("the broker is Redis"),
     }
 }
 
@@ -44,11 +44,11 @@ fn subscribe(node: &Node, topic: &str) -> Subscription {
     node.topic(topic).unwrap().subscribe(StartAt::Now)
 }
 
-/// Goal: a bridge begins anew if its place is unreadable, and reads fields with any name.
+/// Goal: a bridge starts over if its stored position is unreadable, and accepts any field name.
 ///
-/// The bridge to Redis stores its place although nothing but messages of the other bridge has come.
+/// The outbound bridge stores its position even if it has only seen messages from the inbound bridge.
 #[tokio::test]
-async fn a_place_that_is_unreadable_is_replaced() {
+async fn an_unreadable_bridge_position_is_replaced() {
     let Some(broker) = redis_server().await else { return };
     let (place, mut redis) = (Place::new("unreadable"), connected(&broker).await);
     let keys = ["in", "out"].map(|name| format!("exosphere:{}:{name}", place.cluster()));
@@ -61,7 +61,7 @@ async fn a_place_that_is_unreadable_is_replaced() {
     let builder = builder.bridge(bridge("chats").from_topics("/a").name("out"));
     let node = builder.start().await.unwrap();
     until("both are connected", || runs(&node, "in") && runs(&node, "out")).await;
-    until("both have begun anew", || node.bridges().iter().all(|it| it.gaps == 1)).await;
+    until("both have started over", || node.bridges().iter().all(|it| it.gaps == 1)).await;
     let mut topic = subscribe(&node, "/a");
     let id = add(&mut redis, "/a", b"caf\xe9", "1").await;
     assert_eq!(text(&mut topic).await, "{\"caf\u{fffd}\":\"1\"}");
@@ -71,7 +71,7 @@ async fn a_place_that_is_unreadable_is_replaced() {
     until("the message was sent", || node.bridges()[1].messages == 1).await;
 }
 
-/// Goal: what comes before a message for a closed topic is done, and the rest waits until the topic is open.
+/// Goal: a bridge delivers all entries before one for a closed topic. The rest wait until the topic opens.
 #[tokio::test]
 async fn a_closed_topic_holds_back_later_messages_only() {
     let Some(broker) = redis_server().await else { return };
@@ -94,9 +94,9 @@ async fn a_closed_topic_holds_back_later_messages_only() {
     until("each was counted once", || node.bridges()[0].messages == 3).await;
 }
 
-/// Goal: a message whose subject the stream does not have is left out, once the stream has taken another one.
+/// Goal: a bridge skips a message whose subject is not in the stream, once the stream accepts a later one.
 #[tokio::test]
-async fn a_subject_that_a_stream_lacks_stops_no_other_message() {
+async fn a_message_with_a_subject_outside_the_stream_blocks_no_other_message() {
     let Some(broker) = nats().await else { return };
     let client = async_nats::connect(broker.nats_url()).await.unwrap();
     let subjects = vec!["chat.*".to_owned()];
@@ -141,7 +141,7 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
     for subscription in &mut subscriptions {
         assert_eq!(text(subscription).await, "1");
     }
-    // Nobody can read the stream in between.
+    // The bridge cannot read the stream between these commands.
     let mut commands = pipe();
     commands.atomic();
     for number in 2..=4 {
@@ -155,7 +155,7 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
         assert_eq!((text(subscription).await, text(subscription).await), ("4".into(), "5".into()));
     }
     for expected in ["1", "gap", "4", "5"] {
-        let event = within(PATIENCE, "the client hears of it", client.next()).await;
+        let event = within(PATIENCE, "the client gets the gap", client.next()).await;
         let event = event.map(|event| match event {
             Event::Message(it) => it.message.as_text().unwrap().to_owned(),
             Event::Gap { .. } => "gap".to_owned(),
@@ -204,7 +204,7 @@ async fn a_broker_that_hangs_delays_messages_only() {
         other.add("1".into()).await;
         assert_eq!(text(orders).await, "1");
     }
-    // Bridges do not count what a broker has taken without an answer in time. So the streams must tell.
+    // Bridges do not count messages that a broker stored but acknowledged too late, so check the streams.
     for other in &mut others {
         within(PATIENCE, "the stream has everything", async {
             while other.chats().await.len() < 100 {
@@ -216,10 +216,10 @@ async fn a_broker_that_hangs_delays_messages_only() {
     }
 }
 
-/// Goal: a bridge that is connected misses nothing if somebody deletes the place that its broker keeps for it, or
-/// the stream, and makes the stream again.
+/// Goal: a connected bridge misses nothing if its position is deleted from the broker, or if the stream is
+/// deleted and created again.
 #[tokio::test]
-async fn a_deleted_place_or_stream_costs_no_message() {
+async fn deleting_a_bridge_position_or_stream_loses_no_message() {
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
     let place = Place::new("deleted");
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", redis.port), "orders");
@@ -244,7 +244,7 @@ async fn a_deleted_place_or_stream_costs_no_message() {
     assert!(node.bridges().iter().all(|it| it.lost == 0), "{:?}", node.bridges());
 }
 
-/// Deletes what a bridge needs, and ends its connections to Redis, so that it must look for its place.
+/// Deletes a bridge's position or stream, and closes its Redis connections, so that it reloads the position.
 async fn delete(other: &mut Other, place: &Place, what: &str) {
     let redis = match other {
         Other::Redis(redis) => redis,
@@ -275,7 +275,7 @@ async fn delete(other: &mut Other, place: &Place, what: &str) {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_trimmed_to_nothing_is_a_gap_without_a_further_entry() {
+async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
     let Some(broker) = super::redis_server().await else { return };
     let place = Place::new("emptied");
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", broker.port), "orders");
@@ -295,7 +295,7 @@ async fn a_bridge_from_core_nats_stays_on_its_node_when_others_join() {
     let Some(broker) = super::nats().await else { return };
     let _alone = crate::support::alone().await;
     let place = Place::new("staying");
-    // Of so many bridges, the new node has the higher weight for some.
+    // With this many bridges, the new node has the higher placement weight for at least some.
     let start = async || {
         let mut builder = place.node();
         for number in 0..20 {
@@ -315,9 +315,9 @@ async fn a_bridge_from_core_nats_stays_on_its_node_when_others_join() {
     assert_eq!([running(&first, "in"), running(&second, "in")], [20, 0]);
 }
 
-/// Goal: the last node that knows what was not sent may end as soon as another one has started.
+/// Goal: the only node that knows a bridge's position can stop as soon as another node has started.
 #[tokio::test]
-async fn a_node_that_has_started_knows_how_far_a_bridge_is() {
+async fn a_new_node_knows_the_bridge_position_once_it_has_started() {
     let _alone = alone().await;
     let Some(broker) = nats().await else { return };
     let place = Place::new("informed");
