@@ -19,7 +19,7 @@ fn chat(builder: Builder) -> Builder {
     builder.route("/chat/{room}", publish)
 }
 
-/// Returns each verb of each path in the API's own description.
+/// Returns every method and path in the OpenAPI description.
 async fn described(tower: &Tower) -> Vec<(String, String)> {
     let api = tower.get("/api/v1/openapi.json").await;
     let mut described = Vec::new();
@@ -309,7 +309,7 @@ async fn a_node_can_be_drained_from_another_and_followers_get_the_event() {
     assert_eq!(entry["node"], other.node.id().to_string(), "the node that was asked logs it");
 }
 
-/// Goal: an operator who follows one node gets an event when another brings a licence.
+/// Goal: a node's event stream reports when another node adds a licence to the cluster.
 #[tokio::test]
 async fn a_licence_from_another_node_emits_an_event() {
     let place = Place::new("licence");
@@ -406,7 +406,7 @@ async fn an_invalid_request_gets_a_problem_document() {
     assert_eq!(long.status, 413, "{}", long.body);
 }
 
-/// Goal: a flood of requests with a read-only token does not use up the turns of others. On this node and on
+/// Goal: a flood of requests with a read-only token does not starve other operators. On this node and on
 /// the others, they still get answers from all nodes, with the same verdict.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_requests_does_not_delay_other_operators() {

@@ -76,7 +76,7 @@ async fn an_operator_changes_nodes_and_messages_in_a_browser() {
         })
     };
     let [a, b, c] = Tower::three(&place, plan).await;
-    // The console also works below a path of another server.
+    // The console also works under a path prefix of another server.
     let (own, token) = (mounted::serve(&a.node).await, support::encoded(mounted::ADMIN));
     let control = format!("http://{own}/ops/tower?token={token}");
     let urls = [&b, &c].map(|tower| format!("http://{}", tower.http));

@@ -69,7 +69,7 @@ fn series(text: &str) -> BTreeMap<&str, f64> {
     pairs.map(|(name, value)| (name, value.parse().unwrap())).collect()
 }
 
-/// Returns the families that have a line of the kind `what`: a help text or a type.
+/// Returns the metric families that have a `HELP` or a `TYPE` line, as `what` selects.
 fn families<'a>(text: &'a str, what: &str) -> BTreeSet<&'a str> {
     let told = text.lines().filter_map(|line| line.strip_prefix(what));
     told.map(|rest| rest.split(' ').next().unwrap()).collect()

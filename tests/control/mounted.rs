@@ -1,4 +1,4 @@
-//! Tower Control in the application's own server, below a path.
+//! Tower Control mounted under a path prefix in the application's own server.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ fn control() -> Control {
     control.token("hand", Role::Operate, OPERATOR).token("head", Role::Admin, ADMIN)
 }
 
-/// Serves an application with Tower Control at `/ops/tower`, as axum's users nest services.
+/// Serves an axum application with Tower Control nested at `/ops/tower`.
 pub(crate) async fn serve(node: &Node) -> SocketAddr {
     let tower = node.control_service("/ops/tower", control()).unwrap();
     let app = Router::new()
@@ -36,10 +36,10 @@ async fn ask(http: SocketAddr, token: &str, method: &str, path: &str, body: &str
         .await
 }
 
-/// Goal: below a path of another server, everything is where the console and the tools look for it, and the
-/// tokens protect it as they do on an address of its own.
+/// Goal: under a path prefix of another server, the console and the tools find every endpoint, and
+/// tokens protect Tower Control as they do on its own address.
 #[tokio::test]
-async fn an_axum_server_has_tower_control_below_a_path() {
+async fn an_axum_server_mounts_tower_control_under_a_path_prefix() {
     let place = Place::new("mounted");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let http = serve(&node).await;
@@ -66,9 +66,9 @@ async fn an_axum_server_has_tower_control_below_a_path() {
     assert_eq!(ask(http, READER, "GET", events, "").await.status, 204);
 }
 
-/// Goal: a server that removes no path from requests, as those written with hyper, can serve it, too.
+/// Goal: a server that does not strip the path prefix, such as plain hyper, can also serve Tower Control.
 #[tokio::test]
-async fn the_service_finds_its_path_by_itself() {
+async fn the_control_service_strips_its_own_path_prefix() {
     let node = Place::new("unstripped").node().start().await.unwrap();
     let mut tower = node.control_service("/tower/", control()).unwrap();
     let target = format!("/tower/metrics?token={}", READER.replace(' ', "+"));

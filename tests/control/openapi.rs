@@ -14,7 +14,7 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 #[tokio::test]
 async fn the_openapi_description_is_valid_and_matches_the_api() {
     let Some(program) = schemathesis() else { return };
-    // Beside a browser, the nodes may be so slow that they lose each other.
+    // While a browser test runs, the nodes may be so slow that they declare each other dead.
     let _alone = alone().await;
     let place = Place::new("openapi");
     let plan = |builder: exosphere::Builder| builder.route("/chat/{room}", publish);

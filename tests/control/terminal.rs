@@ -154,7 +154,7 @@ async fn top_follows_the_cluster_until_its_output_is_closed() {
 }
 
 /// Goal: the clients move one after the other, and the program shows the progress. It ends once the node is
-/// gone, even if that is the node that it asks.
+/// gone, even if it sends its requests to that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_clients_of_a_drained_node_move_to_another() {
     let place = Place::new("drain");
@@ -269,7 +269,7 @@ async fn a_proxy_is_not_used_for_local_nodes_and_is_named_if_it_fails() {
     assert!(said.contains(&named) && !said.contains("SECRET"), "{said}");
 }
 
-/// Goal: the program fails with such an error, whatever the operator's mistake.
+/// Goal: whatever the operator's mistake, the program fails with an error that names the cause and a fix.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_error_says_what_is_wrong_and_what_helps() {
     let place = Place::new("wrong");
