@@ -1,4 +1,4 @@
-//! A datagram is refused, or it is a beacon that seals and opens to itself.
+//! Any datagram is either rejected, or is a beacon that is unchanged after it is sealed and opened again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

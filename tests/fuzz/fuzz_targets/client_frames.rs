@@ -1,4 +1,4 @@
-//! What a client sends after the upgrade reads the same however it is cut, and never panics.
+//! The WebSocket reader never panics, and parses a client's bytes the same however they are split.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

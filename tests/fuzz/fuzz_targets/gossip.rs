@@ -1,4 +1,4 @@
-//! Whatever a member says in gossip is refused, or can be read by who keeps track of members.
+//! Any gossip message from a member is either rejected, or can be processed by the membership protocol.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

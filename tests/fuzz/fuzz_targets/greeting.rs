@@ -1,5 +1,5 @@
-//! Any bytes for a greeting are refused, or are one that is read as it is written, and that nobody is
-//! believed without a proof.
+//! Any `Hello` header is either rejected or survives an encode/decode round trip. The handshake accepts no
+//! peer that has not proved its node id.
 #![no_main]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,8 +14,8 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let Ok(Frame::Hello(theirs)) = Frame::decode(&frame(data)) else { return };
-    let again = Frame::decode(&Encoded::hello(&theirs).to_bytes()).expect("what is written is read");
-    let Frame::Hello(again) = again else { panic!("a greeting is read as one") };
+    let again = Frame::decode(&Encoded::hello(&theirs).to_bytes()).expect("a Hello round-trips");
+    let Frame::Hello(again) = again else { panic!("expected a Hello frame") };
     assert_eq!(again, theirs);
 
     let (own, addr) = (NodeId::from_bits(7), ([127, 0, 0, 1], 5701).into());
@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// A greeting whose header is these bytes.
+/// Returns a `Hello` frame with this header.
 fn frame(header: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u32(6 + header.len() as u32);

@@ -1,4 +1,4 @@
-//! What a node tells of its place is refused, or it is read as what it was written.
+//! Any text is either rejected as a node's licence claim, or parses and formats back to the same text.
 #![no_main]
 
 use exosphere::proto::licensing::Claim;

@@ -1,7 +1,7 @@
-//! Any bytes from a peer are either refused, or frames that a node takes and goes on.
+//! Any bytes from a peer are either rejected, or decode to frames that leave the node working.
 //!
-//! The first byte says how the others are read: as a stream; as frames whose lengths are put right;
-//! or as changes to the golden vectors of `proto-notes.md`.
+//! The first byte selects how the rest is used: as a raw stream, as frames with corrected lengths,
+//! or as mutations of the golden vectors in `proto-notes.md`.
 #![no_main]
 
 use std::{sync::OnceLock, time::Duration};
@@ -36,7 +36,7 @@ fuzz_target!(|data: &[u8]| {
     node.go_on();
 });
 
-/// Reading and writing are inverse.
+/// Checks that a frame survives an encode/decode round trip.
 fn check(bytes: &Bytes, frame: &Frame) {
     let again = match frame {
         Frame::Goodbye => Encoded::goodbye(),
@@ -48,17 +48,17 @@ fn check(bytes: &Bytes, frame: &Frame) {
         Frame::Report(report) => Encoded::report(report),
         Frame::Snapshot { number, index, part } => Encoded::snapshot(*number, *index, part),
         Frame::Operation { id, op, encoded } => {
-            assert_eq!(encoded.to_bytes(), bytes, "it is passed on as it came");
+            assert_eq!(encoded.to_bytes(), bytes, "an operation is forwarded unchanged");
             let again = Encoded::op(*id, op).to_bytes();
             let Ok(Frame::Operation { id: id2, op: op2, .. }) = Frame::decode(&again) else {
-                panic!("an operation is read as one");
+                panic!("expected an operation frame");
             };
             assert_eq!((*id, op), (id2, &op2));
             return;
         }
         _ => return,
     };
-    let again = Frame::decode(&again.to_bytes()).expect("what is written can be read");
+    let again = Frame::decode(&again.to_bytes()).expect("an encoded frame decodes");
     assert_eq!(format!("{frame:?}"), format!("{again:?}"));
 }
 
@@ -82,13 +82,13 @@ impl Node {
         self.core.handle_frame(peer(), frame, self.now);
     }
 
-    /// Whatever came, the node still does all that it does.
+    /// Checks that the node can still publish, deliver, transmit and handle timeouts after the input.
     fn go_on(&mut self) {
         let (core, mut now) = (&mut self.core, self.now);
         let message = Message::from("m");
         match core.publish(&topic(), Recipients::Everyone, message, now) {
-            Ok(_) | Err(Refused::TopicClosed) => {} // As a peer may have decided.
-            Err(refused) => panic!("it is small: {refused:?}"),
+            Ok(_) | Err(Refused::TopicClosed) => {} // A frame from the peer may have closed the topic.
+            Err(refused) => panic!("a small message was refused: {refused:?}"),
         }
         if let Some(key) = core.attachment_of(session()) {
             core.read(key, Budget { messages: 100, bytes: 1 << 20 });
@@ -99,7 +99,7 @@ impl Node {
         for pass in [1, 10, 1_000] {
             for frame in Lane::ALL.map(|lane| core.poll_transmit(peer(), lane, 1 << 20, now)) {
                 for frame in frame {
-                    Frame::decode(&frame.to_bytes()).expect("what a node says is a frame");
+                    Frame::decode(&frame.to_bytes()).expect("a node sends valid frames");
                 }
             }
             now += Duration::from_secs(pass);
@@ -121,10 +121,10 @@ fn session() -> SessionId {
 }
 
 fn topic() -> TopicName {
-    TopicName::parse("/chat/lobby").expect("it is a name")
+    TopicName::parse("/chat/lobby").expect("the name is valid")
 }
 
-/// Frames of kind, flags, length of header, length of payload, header and payload.
+/// Builds frames with valid lengths from records of: kind, flags, header and payload length, header, payload.
 fn with_lengths(mut data: &[u8]) -> BytesMut {
     let mut stream = BytesMut::new();
     while let [kind, flags, header, payload, rest @ ..] = data {
@@ -136,7 +136,7 @@ fn with_lengths(mut data: &[u8]) -> BytesMut {
     stream
 }
 
-/// Frames of a vector's number, how many changes follow, and changes: where, and to what.
+/// Builds mutated golden vectors from records of: vector index, mutation count, (offset, byte) pairs.
 fn with_changes(mut data: &[u8]) -> BytesMut {
     let mut stream = BytesMut::new();
     while let [vector, changes, rest @ ..] = data {
@@ -161,7 +161,7 @@ fn put_frame(stream: &mut BytesMut, kind: u8, flags: u8, header: &[u8], payload:
     stream.put_slice(payload);
 }
 
-/// The frames that the notes give as examples.
+/// Returns the golden vectors of `proto-notes.md` that are frames.
 fn vectors() -> &'static [Vec<u8>] {
     static VECTORS: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
     VECTORS.get_or_init(|| {
@@ -169,7 +169,7 @@ fn vectors() -> &'static [Vec<u8>] {
         let blocks = notes.split("```vector\n").skip(1).filter_map(|block| {
             let hex = block.split("```").next()?.split("hex:").nth(1)?;
             let bytes = hex.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).ok());
-            bytes.collect::<Option<Vec<_>>>() // A token has more lines, and is no frame.
+            bytes.collect::<Option<Vec<_>>>() // Skips tokens, which have more lines and are not frames.
         });
         blocks.collect()
     })

@@ -1,4 +1,4 @@
-//! Any text is either no token, or the one token of a position.
+//! Any text is either rejected, or is the canonical token of a position.
 #![no_main]
 
 use exosphere::proto::Position;

@@ -1,6 +1,6 @@
-//! Two nodes that do whatever the bytes say, on a link that comes and goes, know the same in the end.
+//! Two nodes converge after any sequence of actions and link failures that the input encodes.
 //!
-//! Each step takes two bytes: what happens, and to whom. Frames may wait for any time and are lost
+//! Each step takes two bytes: an action and its target. Frames may be delayed for any time and are lost
 //! with the link, but keep their order within a lane.
 #![no_main]
 
@@ -21,7 +21,7 @@ use exosphere::{
 };
 use libfuzzer_sys::fuzz_target;
 
-/// The most steps of one run, so that it is over soon.
+/// The maximum number of steps, which keeps a run short.
 const MAX_STEPS: usize = 400;
 
 fuzz_target!(|data: &[u8]| {
@@ -42,9 +42,9 @@ struct World {
     /// The newest sessions.
     sessions: [SessionId; 4],
     next_session: u128,
-    /// What is on its way to each node, by lane.
+    /// The frames in flight to each node, by lane.
     wires: [BTreeMap<Lane, VecDeque<Bytes>>; 2],
-    /// The attachments on each node, and what each has been given of each topic and origin.
+    /// The attachments on each node, each with the last sequence number that it read from each origin.
     attachments: [Vec<(AttachmentKey, BTreeMap<NodeId, Seq>)>; 2],
 }
 
@@ -74,7 +74,7 @@ impl World {
     fn step(&mut self, what: u8, arg: usize) {
         let (node, rest, now) = (arg % 2, arg / 2, self.now);
         let session = self.sessions[rest % self.sessions.len()];
-        let topic = TopicName::parse(["/a", "/b"][rest / 4 % 2]).expect("it is a name");
+        let topic = TopicName::parse(["/a", "/b"][rest / 4 % 2]).expect("the name is valid");
         let core = &mut self.nodes[node];
         match what % 16 {
             0..=2 => {
@@ -83,13 +83,13 @@ impl World {
                     1 => Recipients::only([session]),
                     _ => Recipients::Everyone,
                 };
-                core.publish(&topic, to, Message::from("m"), now).expect("it is small");
+                core.publish(&topic, to, Message::from("m"), now).expect("the message is small");
             }
             3 => {
                 let _ = core.send(session, Message::from("m"), None, now);
             }
             4 => {
-                self.next_session += 1; // A name is never used again.
+                self.next_session += 1; // Session ids are never reused.
                 let fresh = SessionId::from_bits(self.next_session);
                 let attached = core.attach(Some(session), fresh, "/", &Holder::default(), now);
                 self.attachments[node].push((attached.key, BTreeMap::new()));
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// The link is gone, and perhaps each node believes that the other is dead.
+    /// Takes the link down. With `are_dead`, each node also declares the other dead.
     fn link_down(&mut self, are_dead: bool) {
         self.linked = false;
         self.wires = Default::default();
@@ -143,7 +143,7 @@ impl World {
     fn transmit(&mut self, node: usize, lane: Lane) {
         let peer = self.nodes[1 - node].id();
         for frame in self.nodes[node].poll_transmit(peer, lane, 1_000, self.now) {
-            assert!(self.linked, "nothing is said without a link");
+            assert!(self.linked, "nothing is sent without a link");
             self.wires[1 - node].entry(lane).or_default().push_back(frame.to_bytes());
         }
     }
@@ -152,7 +152,7 @@ impl World {
         let peer = self.nodes[1 - node].id();
         let wire = self.wires[node].entry(lane).or_default();
         for bytes in wire.drain(..wire.len().min(most)) {
-            let frame = Frame::decode(&bytes).expect("what a node says is a frame");
+            let frame = Frame::decode(&bytes).expect("a node sends valid frames");
             self.nodes[node].handle_frame(peer, frame, self.now);
         }
     }
@@ -166,7 +166,7 @@ impl World {
             *of_this_batch.entry(entry.id()).or_insert(0) += 1;
             given.insert(entry.id().origin, entry.id().seq);
         }
-        assert!(of_this_batch.values().all(|&times| times == 1), "nothing is given twice at once");
+        assert!(of_this_batch.values().all(|&times| times == 1), "a batch has no duplicates");
         if rest / 8 % 2 == 0
             && let Some(mark) = core.mark(*key)
         {
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Nodes that are parted for longer than closes are remembered may disagree.
+    /// Returns the run's remaining time. Nodes may diverge if a partition outlasts closed sessions' records.
     fn time_left(&self) -> Duration {
         Duration::from_secs(500).saturating_sub(self.now.saturating_duration_since(self.start))
     }
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// The link is up from here on, and nothing happens any more.
+    /// Restores the link, and lets the nodes converge without further actions.
     fn heal(&mut self) {
         self.link_up();
         for _ in 0..40 {
@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// Memberships may differ: a join that is older than a leave, and comes after it is over, counts.
+    /// Checks convergence, except of topic memberships: a stale join applies once a newer leave is forgotten.
     fn check(&self) {
         let [a, b] = &self.nodes;
         assert_eq!(a.replica().applied(), b.replica().applied(), "both have stored the same");

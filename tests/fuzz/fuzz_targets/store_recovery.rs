@@ -1,4 +1,4 @@
-//! Whatever stands in a store's files, what is read of them is a beginning of what was written, and
+//! Whatever a store's files contain, recovery returns a prefix of what was written, and
 //! nothing panics.
 #![no_main]
 
