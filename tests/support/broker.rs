@@ -40,7 +40,7 @@ impl Broker {
         self.server.kill().await.unwrap();
     }
 
-    /// Stops the server without closing its connections, or lets it go on.
+    /// Sends a signal, to suspend the server with its connections open or to resume it.
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = self.server.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
         kill_process(pid.unwrap(), signal).unwrap();

@@ -1,4 +1,4 @@
-//! Processes of the chat example, and of examples that are started as it is.
+//! Processes of the chat example, and of other examples that start in the same way.
 
 use std::{
     ffi::OsStr,

@@ -60,7 +60,7 @@ impl Namespace {
         format!("/proc/{}/ns/{kind}", self.0.id())
     }
 
-    /// Returns the words to put before a command to run it in this namespace.
+    /// Returns the command prefix that runs a program in this namespace.
     fn launcher(&self) -> Vec<String> {
         let file =
             |kind| format!("--{}={}", if kind == "mnt" { "mount" } else { kind }, self.file(kind));

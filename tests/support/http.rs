@@ -9,7 +9,7 @@ use tokio::{
 
 use super::{PATIENCE, within};
 
-/// The answer to a request.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -42,7 +42,7 @@ pub(crate) async fn post(http: SocketAddr, path: &str, body: &[u8]) -> Answer {
     request(http, "POST", path, &[], body).await
 }
 
-/// Sends a request, and reads the whole answer.
+/// Sends a request, and reads the whole response.
 pub(crate) async fn request(
     http: SocketAddr,
     method: &str,
@@ -69,7 +69,7 @@ pub(crate) async fn request(
             let _ = writing.write_all(body).await;
         };
         let (read, ()) = tokio::join!(reading.read_to_end(&mut answer), write);
-        let _ = read; // If the node did not read the whole request, a reset may follow the answer.
+        let _ = read; // If the node did not read the whole request, a reset may follow the response.
         answer
     };
     let answer = within(PATIENCE, "the node answers", exchange).await;

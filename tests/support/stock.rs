@@ -45,7 +45,7 @@ pub(crate) fn kosoku() -> Option<PathBuf> {
     python("kosoku-0.1.0", "kosoku", "KOSOKU")
 }
 
-/// Returns the program that tests an API by its description, if there is one. If not, prints the reason, or
+/// Returns the path of Schemathesis, the OpenAPI tester, if it is installed. If not, prints the reason, or
 /// fails if `CI` is set.
 pub(crate) fn schemathesis() -> Option<PathBuf> {
     python("schemathesis-4.32.5", "st", "SCHEMATHESIS")

@@ -1,4 +1,4 @@
-//! Answers that are read piece by piece, such as event streams.
+//! HTTP responses that are read incrementally, such as event streams.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use tokio::{
 
 use super::{PATIENCE, within};
 
-/// An answer whose head has been received. Its body usually comes in chunks.
+/// A response whose head has been received. Its body is usually chunked.
 pub(crate) struct Stream {
     stream: TcpStream,
     pub(crate) status: u16,
@@ -30,7 +30,7 @@ pub(crate) struct Event {
 }
 
 impl Stream {
-    /// Sends a request, and receives the head of the answer.
+    /// Sends a request, and receives the response head.
     pub(crate) async fn open(http: SocketAddr, target: &str, headers: &[&str]) -> Self {
         Self::try_open(http, target, headers).await.expect("the node sends the head of an answer")
     }
@@ -107,7 +107,7 @@ impl Stream {
         }
     }
 
-    /// Reads a script to its end. From then on, the text that the script passes to the page counts as the
+    /// Reads a JSONP script to its end. From then on, the text that it passes to the page counts as the
     /// body. An incomplete script does nothing in a browser, so it leaves the body empty here.
     pub(crate) async fn script(&mut self, callback: &str) {
         let script = self.rest().await;
