@@ -7,10 +7,10 @@ use bytes::Bytes;
 use exosphere::{Close, Message, Node, Principal, WebSocket, WebSocketHandler};
 use http::{Response, request::Parts};
 
-/// How long a credential is valid that its client does not renew.
+/// The lifetime of a credential that the client does not renew.
 const LIFE: Duration = Duration::from_millis(1500);
 
-/// The same for a client that renews it. A busy machine needs some of this time.
+/// The lifetime of a credential that the client renews. It leaves a margin for busy machines.
 const RENEWED_LIFE: Duration = Duration::from_secs(4);
 
 const ROOM: &str = "/chat/room";
@@ -24,7 +24,7 @@ impl WebSocketHandler for Listener {
     }
 }
 
-/// Returns a credential that is valid for `life` from now on. It is the time at which it expires.
+/// Returns a credential that is valid for `life` from now on. Its text is its expiry time.
 fn token(life: Duration) -> String {
     #[expect(clippy::disallowed_methods, reason = "a credential expires at a calendar time")]
     let end = SystemTime::now() + life;
@@ -84,7 +84,7 @@ async fn the_rust_client_renews_its_credential_without_an_event() {
     }
 }
 
-/// Goal: the same for the script, over each of its transports.
+/// Goal: `exosphere.js` also renews its credential in time and misses nothing, over each of its transports.
 #[tokio::test]
 async fn the_script_renews_its_credential_over_every_transport() {
     if !support::has_stock_clients() {

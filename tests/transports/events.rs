@@ -1,4 +1,4 @@
-//! Event streams, as read by the client from npm and by Chromium's own.
+//! Event streams, as read by the `EventSource` from npm and by the one in Chromium.
 //!
 //! Every text arrives unchanged as one event, wherever the stream is cut into pieces. Nothing in a text ends
 //! the event, begins another, or is taken for a field.

@@ -214,7 +214,7 @@ async fn an_interrupted_response_comes_again() {
     assert!((0..10).eq(heard));
 }
 
-/// Goal: this holds even if the node learns of the message before it notices the cut.
+/// Goal: the message is not lost even if it reaches the node before the node notices the broken connection.
 ///
 /// Method: use one thread, so that the node does nothing between the cut and the message.
 #[tokio::test]
@@ -296,7 +296,7 @@ async fn a_session_changes_transports_and_misses_nothing() {
     }
 }
 
-/// Answers each message with the transport of its client and the evidence for what the client has.
+/// Answers each message with the client's transport and its kind of delivery evidence.
 async fn describe(session: Session, _: Message) -> Result<(), Close> {
     let told = session.connection().map(|it| format!("{:?} {:?}", it.transport, it.evidence));
     session.send(told.unwrap_or_default()).await?;
@@ -304,7 +304,7 @@ async fn describe(session: Session, _: Message) -> Result<(), Close> {
 }
 
 /// Goal: a handler can see the transport of its client, and the evidence by which the node
-/// knows what the client has.
+/// knows that a message was delivered.
 #[tokio::test]
 async fn a_handler_sees_how_its_client_is_connected() {
     let place = Place::new("connections");
@@ -455,7 +455,7 @@ fn has_all(heard: &[(usize, u64)], last: u64) -> bool {
     (0..3).all(|publisher| heard.contains(&(publisher, last)))
 }
 
-/// Reads a message of this test: the number of its publisher, and its own.
+/// Parses a message of this test into its publisher's index and its sequence number.
 fn read(text: &str) -> Option<(usize, u64)> {
     let (publisher, n) = text.split_once(' ')?;
     Some((publisher.parse().ok()?, n.parse().ok()?))

@@ -446,7 +446,7 @@ async fn an_invalid_request_is_refused_and_its_stream_goes_on() {
         assert_eq!(refused.code(), code, "{topic}");
     }
     let post = post(grpc, path("Send").as_str(), b"\0\0\0\0\0").await;
-    assert_eq!(post.status, 505, "a web page could send that");
+    assert_eq!(post.status, 505, "HTTP/1 is refused, because a web page could send it");
 }
 
 /// Goal: a stream can have topics and messages up to the limits, and no further.

@@ -1,4 +1,4 @@
-//! Clients read a topic's older messages next to the new ones: each message once, and none is missing.
+//! Clients read a topic's history together with its live messages, and get each message exactly once.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ async fn start(place: &Place) -> (Node, SocketAddr) {
     (node, addr)
 }
 
-/// Publishes the numbers of a range, and lets others run after each.
+/// Publishes the numbers of a range, and yields to other tasks after each.
 async fn count(node: &Node, numbers: std::ops::Range<u32>) {
     let topic = node.topic(PATH).unwrap();
     for number in numbers {
@@ -107,7 +107,7 @@ impl Filter for Even {
 }
 
 #[tokio::test]
-async fn a_page_lacks_what_filters_withhold() {
+async fn a_history_page_omits_messages_that_filters_withhold() {
     let place = Place::new("history-filters");
     let builder = place.node().route(PATH, publish).filter("even", PATH, Even);
     let node = builder.history(PATH, History::default()).start().await.unwrap();

@@ -19,7 +19,7 @@ async fn three(name: &str) -> (Place, [Node; 3], [SocketAddr; 3]) {
     (place, nodes, http)
 }
 
-/// The version that atmosphere.js names up to 4.x, and the one that it names from 5.0 on.
+/// The version that atmosphere.js sends up to 4.x, and the one that it sends from 5.0 on.
 const VERSIONS: [&str; 2] = ["3.1.3-javascript", "5.0.7"];
 
 /// Returns the request target of a stock client that polls.
@@ -131,10 +131,10 @@ async fn a_client_that_polls_nodes_in_turn_with_an_etag_gets_every_message_once(
     polls_in_turn("tags-in-turn", None).await;
 }
 
-/// Goal: a client that polls another node each time gets what waits for it in a few answers. If each answer had
+/// Goal: a client that polls another node each time gets its backlog in a few responses. If each response had
 /// one message only, a client behind a balancer would fall behind in a busy room.
 #[tokio::test]
-async fn a_poll_of_another_node_returns_all_that_waits() {
+async fn a_poll_to_another_node_returns_the_whole_backlog() {
     const COUNT: u64 = 100;
     let (_place, nodes, http) = three("moved-polls").await;
     for version in VERSIONS {
@@ -158,7 +158,7 @@ async fn a_poll_of_another_node_returns_all_that_waits() {
             }
         }
         assert!((1..=COUNT).eq(heard.iter().copied()), "{version}");
-        // A node that hears of the client's last node too late answers with one message, to be safe.
+        // A node that learns too late which node the client polled last returns one message, to be safe.
         assert!(answers < heard.len(), "{version}: {answers} answers");
     }
 }

@@ -231,7 +231,7 @@ async fn polls_say_which_responses_have_arrived_and_may_reach_any_node() {
     topic.publish("one").await.unwrap();
     let first = poll(a, &format!("{}.1", name(&hello))).await;
     assert_eq!((&first[0]["message"], &first[1]["mark"]), (&json!("one"), &json!(1)));
-    // The response was lost: the client asks once more, and then begins another series.
+    // The response was lost: the client repeats its poll, and then begins a new series of polls.
     assert_eq!(try_poll(a, &format!("{}.1", name(&hello))).await.status, 409);
     let session = format!("&X-Atmosphere-tracking-id={}", hello["session"].as_str().unwrap());
     let back = poll(a, &session).await.remove(0);

@@ -48,7 +48,7 @@ async fn shown(client: &mut Client, expected: usize) -> Vec<String> {
                 && count == expected
             {
                 assert_eq!(topic.as_str(), PATH);
-                let people = people.expect("they are few");
+                let people = people.expect("a small audience is listed");
                 assert!(people.iter().all(|it| it.guest.is_some() && it.principal.is_none()));
                 return people.iter().map(|it| format!("{:?}", it.attributes)).collect();
             }
@@ -87,7 +87,7 @@ async fn clients_of_two_nodes_see_who_is_in_their_topic() {
     assert!(matches!(refused, Some(Event::PresenceRefused { .. })), "{refused:?}");
 }
 
-/// Waits until a client that watches some people sees these, and never anybody else.
+/// Waits until a watching client sees the `expected` people. It must never see anybody else.
 async fn watched(client: &mut Client, expected: &[&str]) {
     let seen = async {
         loop {

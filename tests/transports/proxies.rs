@@ -1,7 +1,7 @@
 //! Clients behind nginx, haproxy and Apache in their default configuration. Each proxy
-//! asks two nodes in turn.
+//! balances requests round-robin over two nodes.
 //!
-//! No request needs to reach the node that got the one before. nginx forwards no upgrade unless it is
+//! Sticky sessions are not needed. nginx forwards no WebSocket upgrade unless it is
 //! configured to. A stock client then falls back to another transport by itself.
 //!
 //! `bash tests/all.sh` installs the proxies if it runs as root. Without them, the tests print that they are
@@ -73,7 +73,7 @@ impl Kind {
         }
     }
 
-    /// Returns the settings that are not defaults: the port, the nodes, and what the proxy cannot do without.
+    /// Returns a minimal configuration: the port, the nodes, and the settings that the proxy requires.
     fn config(self, dir: &str, port: u16, nodes: &[String]) -> String {
         let [a, b] = [&nodes[0], &nodes[1]];
         let servers: String = nodes.iter().map(|node| format!("server {node}; ")).collect();

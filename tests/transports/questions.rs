@@ -1,4 +1,4 @@
-//! Clients wait for the handler's answer, and the application for a client's.
+//! Request and reply in both directions: a client asks the handler, and the application asks a client.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -116,7 +116,7 @@ async fn the_application_asks_a_client_of_another_node() {
     assert_eq!(session.ask("how many?", PATIENCE).await, refused("what?"));
     client.close().await;
 
-    // Who does not know questions gets a message. So do pages with the script of an earlier version.
+    // A client that handles no questions gets a plain message. So do pages with an older `exosphere.js`.
     let mut plain = Client::builder([url]).connect().await.unwrap();
     let session = located(&two, plain.session()).await;
     tokio::select! {

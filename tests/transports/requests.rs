@@ -1,4 +1,4 @@
-//! Requests that are malformed, or that two readers could read differently (request smuggling). Each gets its
+//! Requests that are malformed, or that two parsers could read differently (request smuggling). Each gets its
 //! defined responses, and the node goes on. Nothing is published that was not asked for, and no request can
 //! add a header to a response.
 //!
@@ -24,7 +24,7 @@ use tokio::{
 
 const MIB: usize = 1 << 20;
 
-/// What is special, the bytes, the statuses, and the published messages.
+/// A test case: its description, the bytes to send, the expected statuses, and the published messages.
 type Row = (&'static str, &'static str, &'static [u16], &'static [&'static str]);
 
 const LENGTHS: &[Row] = &[
@@ -486,7 +486,7 @@ fn spelled(bytes: &str, http: SocketAddr) -> Vec<u8> {
     }
 }
 
-/// A response, or a close.
+/// An HTTP response, or a WebSocket close frame.
 #[derive(Debug)]
 struct Answer {
     status: u16,
@@ -529,7 +529,7 @@ fn read_answers(mut rest: &[u8]) -> Vec<Answer> {
     answers
 }
 
-/// Returns the close among the frames of a node, none of which is long.
+/// Finds the close frame among a node's WebSocket frames, all of which must be short.
 fn read_close(mut frames: &[u8]) -> Option<Answer> {
     while let [first, length, rest @ ..] = frames {
         let (payload, rest) = rest.split_at(usize::from(*length));

@@ -138,7 +138,7 @@ async fn proxy(nodes: Vec<SocketAddr>, upgrades: Upgrades, lost_every: usize) ->
             let mut nodes = nodes.clone();
             let next = number % nodes.len();
             nodes.rotate_left(next);
-            // An error is a client or a node that has gone.
+            // An error only means that the client or the node has disconnected.
             spawn(forward(client, nodes, upgrades, number % lost_every == 0));
         }
     });
@@ -181,7 +181,7 @@ async fn forward(
     client.write_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n").await
 }
 
-/// Goal: a session continues from one transport to another, or on the same one, while its node ends.
+/// Goal: a session survives the shutdown of its node, with or without a change of transport.
 #[tokio::test]
 async fn a_client_polls_behind_a_proxy_without_upgrades_and_loses_nothing() {
     for upgrades in [
@@ -219,7 +219,7 @@ async fn a_client_polls_behind_a_proxy_without_upgrades_and_loses_nothing() {
 /// Goal: any request may reach any node, and any answer may be lost. The client still receives each message
 /// once and in order.
 #[tokio::test]
-async fn polls_and_posts_may_reach_any_node_and_lose_their_answers() {
+async fn polls_and_posts_survive_changing_nodes_and_lost_responses() {
     let place = Place::new("rust-client-balanced");
     let start = || place.node().route("/chat/{room}", publish).start();
     let (first, second) = (start().await.unwrap(), start().await.unwrap());
@@ -241,7 +241,7 @@ async fn polls_and_posts_may_reach_any_node_and_lose_their_answers() {
     assert_eq!(text(&mut client).await, "last");
 }
 
-/// Goal: an application learns that its credentials are refused, and the client connects again once they are not.
+/// Goal: the client reports that its credentials are refused, and reconnects once they are accepted.
 #[tokio::test]
 async fn a_client_whose_credentials_are_refused_reports_it() {
     let place = Place::new("rust-client-refused");
@@ -384,7 +384,7 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     assert_eq!(within(PATIENCE, "the end", client.next()).await, None);
 }
 
-/// Goal: a client connects over TLS, and shows a new token each time it connects.
+/// Goal: a client connects over TLS, and sends a new token each time it connects.
 #[tokio::test]
 async fn a_client_connects_over_tls_and_renews_its_token() {
     let place = Place::new("rust-client-tls");

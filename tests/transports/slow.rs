@@ -1,7 +1,7 @@
 //! Clients that are slow on purpose cost a node bounded memory, and delay nobody. Some never finish their
 //! request, and others stop reading.
 //!
-//! `CROWD` sets the number of clients of each kind, and of honest clients. 1,000 shows most, and takes a
+//! `CROWD` sets the number of clients of each kind, and of honest clients. 1,000 is most telling, and takes a
 //! minute. The test prints the delays of the honest clients without and with the crowd. It sets no limit for
 //! them, because times on a busy machine say little.
 
@@ -28,13 +28,13 @@ use tokio::{
 };
 
 /// The memory that a stopped reader may cost the node: the connection itself, and one write that the
-/// system has not taken yet.
+/// kernel has not accepted yet.
 const STOPPED_BYTES: u64 = 160 << 10;
-/// The memory that a stopped reader may cost the system, which also counts its own overhead at both ends.
+/// The kernel memory that a stopped reader may cost, including overhead at both ends of the connection.
 const UNSENT_BYTES: u64 = 512 << 10;
-/// The memory that a client may cost that never finishes its request.
+/// The memory budget for a client that never finishes its request.
 const ASKING_BYTES: u64 = 24 << 10;
-/// Twice what is published to the stopped readers, and what the allocator keeps.
+/// The fixed part of the budget: twice the bytes published to stopped readers, plus allocator overhead.
 const SHARED_BYTES: u64 = 48 << 20;
 
 /// The number of messages to the honest clients in each part, and the interval between them.
@@ -43,7 +43,7 @@ const EVERY: Duration = Duration::from_millis(100);
 /// The length of a message to the stopped readers. They get one for each message to the honest clients.
 const LONG_BYTES: usize = 64 << 10;
 
-/// The environment variable that makes a process of this test the node.
+/// The environment variable that makes a child process of this test act as the node.
 const NODE: &str = "SLOW_TEST_IS_NODE";
 
 /// Goal: honest clients notice nothing of the crowd, and the node needs no more memory for it
@@ -225,7 +225,7 @@ async fn ask(http: SocketAddr, query: &str) -> TcpStream {
     stream
 }
 
-/// Returns the memory that the system uses for the TCP data of all processes.
+/// Returns the kernel memory in use for the TCP buffers of all processes.
 fn system_bytes() -> u64 {
     let stat = std::fs::read_to_string("/proc/net/sockstat").unwrap_or_default();
     let line = stat.lines().find_map(|line| line.strip_prefix("TCP:"));

@@ -50,7 +50,7 @@ async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
 }
 
 #[tokio::test]
-async fn atmosphere_rooms_of_both_dialects_meet_on_two_nodes() {
+async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
     let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
@@ -60,7 +60,7 @@ async fn atmosphere_rooms_of_both_dialects_meet_on_two_nodes() {
 }
 
 #[tokio::test]
-async fn rooms_of_react_vue_and_svelte_meet_in_a_browser() {
+async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
     let _alone = alone().await;
     let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
         return;

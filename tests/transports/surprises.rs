@@ -1,4 +1,4 @@
-//! Requests of browsers, their substitutes and proxies that the protocols alone would not lead one to expect.
+//! Quirks of browsers, polyfills and proxies: requests that the protocol specifications do not suggest.
 
 use std::net::SocketAddr;
 
@@ -32,7 +32,7 @@ async fn start(place: &Place) -> (Node, SocketAddr) {
     (node, http)
 }
 
-/// Connects as `new WebSocket(url, [...])` does. As there, this fails if the node selects no subprotocol.
+/// Connects like `new WebSocket(url, [...])` in a browser: it fails if the node selects no subprotocol.
 async fn offer(
     http: SocketAddr,
     path: &str,

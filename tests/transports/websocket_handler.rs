@@ -321,7 +321,7 @@ async fn a_handler_that_takes_no_pieces_refuses_a_long_message() {
     assert_eq!(client.closed().await, 1009);
 }
 
-/// Goal: a client that does not read delays only its own sender, and its cost is bounded.
+/// Goal: a client that does not read blocks only the task that sends to it, and its cost is bounded.
 #[tokio::test]
 async fn sending_to_a_client_that_does_not_read_waits() {
     let mut world = World::new("slow", MIB).await;
@@ -336,7 +336,7 @@ async fn sending_to_a_client_that_does_not_read_waits() {
         }
         slow.send("more").await
     });
-    // The system takes a few megabytes at most on both sides. After that, sending waits.
+    // The socket buffers at both ends hold a few megabytes at most. After that, sending waits.
     let mut taken = 0;
     loop {
         let before = taken;
@@ -445,7 +445,7 @@ async fn a_bare_socket_counts_as_a_connection() {
     client.close().await;
     assert!(matches!(told.recv().await, Some(Told::Closed(_))));
     let next = async { while get(http, "/bare").await.status == 503 {} };
-    within(PATIENCE, "its place is free", next).await;
+    within(PATIENCE, "a connection slot is free", next).await;
 }
 
 #[tokio::test]
