@@ -10,10 +10,10 @@ use super::{cluster::Cluster, dice::Dice, isolated, net::Weather, simulate};
 /// How long after a partition too many nodes may still run.
 const GIVEN_WAY: Duration = Duration::from_secs(40);
 
-/// How long the places of unreachable nodes stay reserved: a minute, plus the time to notice their loss.
+/// How long unreachable nodes keep their licence places: a minute, plus the time to notice their loss.
 const HELD: Duration = Duration::from_secs(65);
 
-/// Configures a node of a vendor's product, with a licence for `nodes` if there is a number.
+/// Configures a node of a vendor's product, with a licence for `nodes` nodes if that is `Some`.
 fn product(builder: Builder, nodes: Option<u32>) -> Builder {
     let vendor = SigningKey::from_bytes([7; 32]);
     let builder = builder.max_unlicensed_nodes(1, [vendor.public_key()]);
@@ -32,7 +32,7 @@ async fn start(cluster: &Cluster, machine: usize, nodes: Option<u32>) -> Result<
 }
 
 #[test]
-fn a_licence_of_one_node_counts_for_the_whole_cluster() {
+fn a_licence_given_to_one_node_applies_to_the_whole_cluster() {
     isolated(|| {
         let refused = simulate(1, async |dice: Dice| {
             let cluster = Cluster::new(10, Weather::CALM, dice);
@@ -49,7 +49,7 @@ fn a_licence_of_one_node_counts_for_the_whole_cluster() {
 }
 
 #[test]
-fn only_one_of_two_simultaneous_starts_gets_the_last_place() {
+fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
     isolated(|| {
         for seed in 0..8 {
             let started = simulate(seed, async |dice: Dice| {

@@ -12,7 +12,7 @@
 //! | `FIRST=n` | sets the first seed; 0 by default |
 //! | `SHIFT=n` | adds this to every seed, also in the tests that have a fixed one |
 //! | `LARGE=1` | adds the clusters of 20 and 30 machines, which take some minutes |
-//! | `SESSIONS=n` | sets the sessions in the test of state, which then splits once; 2,000 by default |
+//! | `SESSIONS=n` | sets the sessions in the partition test, which then splits once; 2,000 by default |
 //! | `RUST_LOG=..` | prints the log lines of the nodes |
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -191,7 +191,7 @@ fn a_larger_cluster_agrees_after_splits_and_crashes() {
     println!("{}", live(20, &[("MACHINES", machines)]).unwrap());
 }
 
-/// Returns those of the sizes of a cluster that this run includes.
+/// Filters out clusters of more than ten machines, unless `LARGE` is set.
 fn sizes<const N: usize, T>(sizes: [(usize, T); N]) -> impl Iterator<Item = (usize, T)> {
     let is_large = variable("LARGE").is_some();
     sizes.into_iter().filter(move |(machines, _)| *machines <= 10 || is_large)

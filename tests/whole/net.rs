@@ -84,7 +84,7 @@ pub(crate) struct Net {
 struct State {
     dice: Dice,
     weather: Weather,
-    /// Pairs of machines where nothing gets from the first to the second.
+    /// The `(from, to)` pairs of machines whose datagrams are dropped.
     cuts: BTreeSet<(usize, usize)>,
     ports: BTreeMap<SocketAddr, Vec<Weak<Port>>>,
     /// When the last datagram from one machine to another arrives.
@@ -309,5 +309,5 @@ impl fmt::Debug for Port {
     }
 }
 
-/// The first port for sockets that accept any port.
+/// The first ephemeral port, for sockets that bind to port 0.
 const FIRST_FREE_PORT: u16 = 49_152;

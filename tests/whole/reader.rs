@@ -69,7 +69,7 @@ impl Reader {
         self.seen().comebacks
     }
 
-    /// Returns the broken promise that the client has noticed, if any.
+    /// Returns the violated guarantee that the client has noticed, if any.
     pub(crate) fn wrong(&self) -> Option<String> {
         self.seen().wrong.clone()
     }

@@ -26,7 +26,7 @@ use super::{
     spawn,
 };
 
-/// How long faults happen.
+/// How long faults are injected.
 const TROUBLE: Duration = Duration::from_secs(45);
 
 /// Timeout for the recovery after the last fault. Unreachable nodes are dialed every five seconds, and
@@ -75,7 +75,7 @@ impl fmt::Display for Lived {
 ///
 /// # Errors
 ///
-/// A description of the first broken promise.
+/// A description of the first violated guarantee.
 pub(crate) async fn live(machines: usize, mut dice: Dice) -> Result<Lived, String> {
     let weather = match dice.below(3) {
         0 => Weather::CALM,
@@ -118,7 +118,7 @@ pub(crate) async fn live(machines: usize, mut dice: Dice) -> Result<Lived, Strin
 struct Origin {
     machine: usize,
     published: u64,
-    /// On how many other nodes each message is stored at least, according to its receipt.
+    /// For each message, the minimum number of other nodes that store it, according to its receipt.
     stored: Arc<Mutex<BTreeMap<u64, usize>>>,
     runs: bool,
 }
@@ -288,7 +288,7 @@ impl Story {
         (0..*published).filter(is_due).collect()
     }
 
-    /// Returns what is not as it must be after the last fault, if anything.
+    /// Returns a guarantee that is violated after the last fault, if any.
     fn wrong(&self) -> Option<String> {
         if self.cluster.gaps() > 0 {
             return Some(format!("{} gaps", self.cluster.gaps()));

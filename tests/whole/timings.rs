@@ -15,7 +15,7 @@ use super::{
 /// how long a slow change took.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The limits for what is measured.
+/// The upper bounds for the measured times.
 const CRASH: Duration = Duration::from_secs(2);
 const RESTART: Duration = Duration::from_millis(600);
 const LEAVE: Duration = Duration::from_millis(300);
