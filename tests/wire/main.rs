@@ -186,8 +186,8 @@ fn a_frame_kind_of_a_later_version_is_skipped() {
 
 /// Goal: a node of the first release, which speaks the same version, is not disturbed by later kinds of frames.
 ///
-/// Method: it skips every kind that it does not know. So a later kind must not have a number that meant something
-/// then.
+/// Method: that release skips unknown frame kinds. So a new kind must not reuse a number that the first
+/// release assigned.
 #[test]
 fn later_kinds_of_frames_have_numbers_that_the_first_release_skips() {
     let was_known = |bytes: &Bytes| match bytes[5] & OPERATION {
@@ -201,7 +201,7 @@ fn later_kinds_of_frames_have_numbers_that_the_first_release_skips() {
     assert!(was_known(&vectors["goodbye"].bytes) && was_known(&vectors["topic-closure"].bytes));
 }
 
-/// Goal: an operation reaches every node, even past nodes that are too old to know it.
+/// Goal: an operation reaches every node, even through nodes whose version does not know its kind.
 #[test]
 fn an_operation_of_a_later_version_is_counted_and_forwarded_unchanged() {
     let now = start();

@@ -371,8 +371,8 @@ fn open_push() -> OpenPush {
     push
 }
 
-/// What a session remembers of two pushes: the second of a client, whose first has not
-/// arrived, and a named one.
+/// Returns a session's inbox with two pushes: a client's push number 2, whose number 1 has not
+/// arrived, and a push with a named key.
 fn inbox() -> SnapshotPart {
     let mut inbox = Inbox::default();
     let push = |key| OpenPush::new(key, open_push().id, Message::text(""));
