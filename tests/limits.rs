@@ -99,7 +99,7 @@ impl World {
         self.most_at_once = came.max(self.most_at_once);
     }
 
-    /// Carries a batch on each lane of each link. Returns whether there was anything to carry.
+    /// Delivers one batch on each lane of each link. Returns whether any frame was delivered.
     fn carry(&mut self) -> bool {
         let mut is_busy = false;
         for (from, to) in self.links.clone() {

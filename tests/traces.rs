@@ -32,7 +32,7 @@ fn spans(exporter: &InMemorySpanExporter, name: &str) -> Vec<SpanData> {
     spans.into_iter().filter(|span| span.name == name).collect()
 }
 
-/// Goal: the trace is that of the publisher, or the one that the message carries. A message outside of a
+/// Goal: a delivery joins the publisher's trace, or the one that the message carries. A message outside of a
 /// recorded trace gets no span for its delivery.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delivery_on_another_node_is_part_of_the_trace_of_the_publish() {
@@ -52,8 +52,8 @@ async fn a_delivery_on_another_node_is_part_of_the_trace_of_the_publish() {
     let receipt = topic.publish("one").instrument(order.clone()).await.unwrap();
     assert_eq!(client.text().await, "one");
     until("the delivery is recorded", || !spans(&exporter, "deliver /prices").is_empty()).await;
-    let [publish] = &spans(&exporter, "publish /prices")[..] else { panic!("not one publish") };
-    let [deliver] = &spans(&exporter, "deliver /prices")[..] else { panic!("not one delivery") };
+    let [publish] = &spans(&exporter, "publish /prices")[..] else { panic!("expected 1 span") };
+    let [deliver] = &spans(&exporter, "deliver /prices")[..] else { panic!("expected 1 span") };
     let order =
         opentelemetry::trace::TraceContextExt::span(&order.context()).span_context().clone();
     assert_eq!((publish.parent_span_id, order.is_valid()), (order.span_id(), true));
