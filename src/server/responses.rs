@@ -147,7 +147,8 @@ pub(crate) fn events_later<B>(refused: &Response<B>) -> Response<Body> {
 
 /// Returns the error for a connection beyond the limit. It is the last response on that connection.
 pub(crate) fn no_place<B>(request: &Request<B>) -> Response<Body> {
-    let sentence = "this node has its limit of connections; another, or waiting, helps";
+    let sentence =
+        "this node has reached its limit of connections; try another node, or try again later";
     let mut response = unavailable(sentence, RETRY_AFTER_SECONDS);
     if is_event_source(request) {
         response = events_later(&response);

@@ -208,7 +208,7 @@ fn snapshot_values() -> Vec<(&'static str, Frame)> {
     ]
 }
 
-/// The value of a record: node 1 has handled everything before its operation 9, and goes on.
+/// The record of an exclusive subscription that has handled everything before operation 9 of node 1.
 fn handled() -> Bytes {
     rmp_serde::to_vec(&(position(&[(1, 9)]), true)).expect("a value").into()
 }

@@ -63,8 +63,8 @@ pub(super) fn away(why: Detachment) -> String {
     let why = match why {
         Detachment::Left => "it closed its connection",
         Detachment::Lost => "its connection broke or timed out",
-        Detachment::NodeDied => "the node died to which it was connected",
-        Detachment::NodeLeft => "the node left to which it was connected",
+        Detachment::NodeDied => "its node died",
+        Detachment::NodeLeft => "its node left the cluster",
         Detachment::Resumed => "it was asked to connect again",
         Detachment::Slow => "it read too slowly and was disconnected",
         Detachment::Violation => "it broke a rule and was disconnected",

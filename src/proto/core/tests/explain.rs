@@ -232,7 +232,7 @@ fn a_client_whose_node_died_gets_its_messages_on_another() {
     assert!(explanation.sentence.contains("has the message, or was notified"));
     let explanation = nodes.explain(owed);
     assert_eq!(explanation.outcome, Outcome::InFlight);
-    assert!(explanation.sentence.contains("the node died"), "{}", explanation.sentence);
+    assert!(explanation.sentence.contains("its node died"), "{}", explanation.sentence);
     let key = nodes.attach(3);
     nodes.pass(Duration::from_secs(5), Duration::from_millis(100));
     nodes.receive(3, key);
