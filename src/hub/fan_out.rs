@@ -16,11 +16,18 @@ const MIN_CLIENTS: usize = 8;
 /// How many clients one loop serves. It keeps its thread for about a millisecond.
 const CLIENTS_PER_LOOP: usize = 128;
 
+/// For how many clients a loop queues messages before it writes to their sockets. A system call evicts our code
+/// from the processor's caches, so it is cheaper not to alternate between the two steps.
+const CLIENTS_PER_GROUP: usize = 32;
+
 /// A connection that other tasks can write to.
 pub(crate) trait FanOutTarget: Send + Sync {
-    /// Writes what the hub has for the client, without waiting. Returns false if work is left for the
+    /// Queues what the hub has for the client, without waiting. Returns false if work is left for the
     /// client's task.
-    fn try_write(&self) -> bool;
+    fn try_queue(&self) -> bool;
+
+    /// Writes the queue to the socket, without waiting. Returns false if work is left for the client's task.
+    fn try_flush(&self) -> bool;
 
     /// Wakes the client's task.
     fn wake(&self);
@@ -42,7 +49,13 @@ struct Unwritten(Vec<Weak<dyn FanOutTarget>>);
 
 impl Unwritten {
     fn write(mut self) {
-        self.0.retain(|client| client.upgrade().is_some_and(|client| !client.try_write()));
+        while !self.0.is_empty() {
+            let first = self.0.len().saturating_sub(CLIENTS_PER_GROUP);
+            let mut group: Vec<_> = self.0[first..].iter().filter_map(Weak::upgrade).collect();
+            group.extract_if(.., |client| !client.try_queue()).for_each(|client| client.wake());
+            group.iter().filter(|client| !client.try_flush()).for_each(|client| client.wake());
+            self.0.truncate(first);
+        }
     }
 }
 
@@ -60,11 +73,15 @@ mod tests {
 
     use super::*;
 
-    /// A client whose socket is "free", "full" or "broken", and what was done with it.
+    /// A client whose socket is "free", "busy", "full" or "broken", and what was done with it.
     struct Client(&'static str, Mutex<String>);
 
     impl FanOutTarget for Client {
-        fn try_write(&self) -> bool {
+        fn try_queue(&self) -> bool {
+            self.0 != "busy"
+        }
+
+        fn try_flush(&self) -> bool {
             assert_ne!(self.0, "broken");
             self.1.lock().push_str("written");
             self.0 == "free"
@@ -85,10 +102,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_task_of_a_full_socket_is_woken() {
+    async fn only_the_task_of_a_full_or_busy_socket_is_woken() {
         let mut sockets = ["free"; 300];
+        sockets[100] = "busy";
         sockets[200] = "full";
         let mut expected = ["written"; 300];
+        expected[100] = "+woken";
         expected[200] = "written+woken";
         assert_eq!(outcomes(&sockets).await, expected);
     }

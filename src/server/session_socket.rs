@@ -35,7 +35,7 @@ use super::{
     frame,
     marking::Marking,
     negotiation::AskedHeartbeat,
-    signals::{Alarm, Signals},
+    signals::{Alarm, Signals, Wakers},
 };
 use crate::{
     hub::{Call, FanOutTarget, Full, WantedMark, clock},
@@ -96,13 +96,6 @@ enum Blocked {
     Takeover,
 }
 
-/// The wakers for the socket, for the timer and for the hub.
-struct Wakers {
-    reading: Waker,
-    timing: Waker,
-    turn: Waker,
-}
-
 struct Heartbeat {
     every: Duration,
     due: Instant,
@@ -121,18 +114,21 @@ struct SharedSocket<IO> {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> FanOutTarget for SharedSocket<IO> {
-    fn try_write(&self) -> bool {
+    fn try_queue(&self) -> bool {
         let Some(mut it) = self.socket.try_lock() else { return false };
         if it.blocked.is_some() || it.is_held || !it.socket.queue().is_empty() {
             return false;
         }
-        let mut cx = Context::from_waker(&self.wakers.turn);
+        let cx = Context::from_waker(&self.wakers.turn);
         let due = it.alarm.due();
         // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
         matches!(it.write_next(&cx), Ok(false))
-            && matches!(it.socket.poll_flush(&mut cx), Poll::Ready(Ok(())))
             && (it.alarm.due() == due
                 || it.alarm.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
+    }
+
+    fn try_flush(&self) -> bool {
+        self.socket.try_lock().is_some_and(|mut it| it.socket.try_flush(&self.wakers.turn))
     }
 
     fn wake(&self) {
@@ -182,11 +178,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     ///
     /// This is not an `async fn`, because its future would reserve space for a second copy of `self`.
     pub(super) fn run(self) -> impl Future<Output = ()> {
-        let wakers = Wakers {
-            reading: self.signals.reading_waker(),
-            timing: self.signals.timing_waker(),
-            turn: self.signals.turn_waker(),
-        };
+        let wakers = self.signals.wakers();
         let hub = Arc::clone(self.feed.hub());
         let key = self.feed.key();
         let shared = Arc::new(SharedSocket { socket: Mutex::new(self), wakers });

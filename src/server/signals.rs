@@ -29,6 +29,13 @@ pub(super) struct Signals {
     task: Mutex<Waker>,
 }
 
+/// The wakers for the socket, for the timer and for the hub.
+pub(super) struct Wakers {
+    pub(super) reading: Waker,
+    pub(super) timing: Waker,
+    pub(super) turn: Waker,
+}
+
 impl Signals {
     pub(super) fn new() -> Arc<Self> {
         let fired = || AtomicBool::new(true);
@@ -85,19 +92,12 @@ impl Signals {
         take(&self.turn)
     }
 
-    /// Returns the waker for the socket.
-    pub(super) fn reading_waker(self: &Arc<Self>) -> Waker {
-        Waker::from(Arc::clone(self))
-    }
-
-    /// Returns the waker for the timer.
-    pub(super) fn timing_waker(self: &Arc<Self>) -> Waker {
-        Waker::from(Arc::new(Timing(Arc::clone(self))))
-    }
-
-    /// Returns the waker for the hub.
-    pub(super) fn turn_waker(self: &Arc<Self>) -> Waker {
-        Waker::from(Arc::new(Turning(Arc::clone(self))))
+    pub(super) fn wakers(self: &Arc<Self>) -> Wakers {
+        Wakers {
+            reading: Waker::from(Arc::clone(self)),
+            timing: Waker::from(Arc::new(Timing(Arc::clone(self)))),
+            turn: Waker::from(Arc::new(Turning(Arc::clone(self)))),
+        }
     }
 
     fn wake_task(&self) {
@@ -202,13 +202,13 @@ mod tests {
         assert_eq!(take_all(), (true, true, true), "at first, all count as called");
         assert_eq!(take_all(), (false, false, false));
         signals.register(&Waker::from(Arc::clone(&task)));
-        signals.reading_waker().wake_by_ref();
+        signals.wakers().reading.wake_by_ref();
         assert!(take(&task.0));
         assert_eq!(take_all(), (true, false, false));
-        signals.timing_waker().wake();
+        signals.wakers().timing.wake();
         assert!(take(&task.0));
         assert_eq!(take_all(), (false, true, false));
-        signals.turn_waker().wake();
+        signals.wakers().turn.wake();
         assert!(take(&task.0) && signals.is_turn());
         assert_eq!(take_all(), (false, false, true));
     }

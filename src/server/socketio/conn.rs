@@ -17,7 +17,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::{Future, poll_fn},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Waker},
     time::Instant,
 };
@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     connection::ClientRequest,
-    hub::{Acknowledge, Call, Emitted, Full, Payload, clock},
+    hub::{Acknowledge, Call, Emitted, FanOutTarget, Full, Payload, clock},
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Holder, Mark},
 };
@@ -75,6 +75,8 @@ pub(super) struct State {
     pub(super) is_parked: bool,
     /// The task that writes to the client.
     pub(super) writer: Option<Waker>,
+    /// The WebSocket, for the hub's fan-out loop.
+    writable: Option<Weak<dyn FanOutTarget>>,
     /// The events that the client is to acknowledge, by their numbers.
     asked: BTreeMap<i64, oneshot::Sender<Payload>>,
 
@@ -161,6 +163,7 @@ impl Conn {
             is_busy: false,
             is_parked: false,
             writer: None,
+            writable: None,
             asked: BTreeMap::new(),
 
             marks: Vec::new(),
@@ -389,9 +392,20 @@ impl State {
     /// Adds a namespace that the client has connected to.
     pub(super) fn insert(&mut self, channel: Channel) {
         self.connect_by = None;
+        if let Some(writable) = self.writable.clone() {
+            channel.feed.hub().set_writable(channel.feed.key(), writable);
+        }
         self.channels.reserve_exact(1); // Most clients have one, and a vector would take room for four.
         self.channels.push(channel);
         self.wake();
+    }
+
+    /// Lets the hub's fan-out loop write the events of all namespaces, also of later ones, to a WebSocket.
+    pub(super) fn set_writable(&mut self, writable: Weak<dyn FanOutTarget>) {
+        for Channel { feed, .. } in &self.channels {
+            feed.hub().set_writable(feed.key(), Weak::clone(&writable));
+        }
+        self.writable = Some(writable);
     }
 
     pub(super) fn channel_in(&mut self, namespace: &str) -> Option<&mut Channel> {

@@ -7,11 +7,12 @@ use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use socketioxide_core::parser::ParserState;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{Span, debug};
@@ -26,14 +27,14 @@ use super::{
 };
 use crate::{
     connection::ClientRequest,
-    hub::clock,
+    hub::{FanOutTarget, clock},
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
         Incoming, Reader, Slot, Socket, frame,
         marking::Marking,
         session_socket::CLOSE_PATIENCE,
-        signals::{Alarm, Signals},
+        signals::{Alarm, Signals, Wakers},
         upgraded::Upgrade,
     },
 };
@@ -66,12 +67,12 @@ impl Upgrade for Opening {
                 None => Some(endpoint.greet(&mut socket, client)),
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
-            let Some(conn) = conn else { return end(&mut socket, CloseCode::Normal).await };
-            let mut task = SocketTask::new(socket, conn);
+            let Some(conn) = conn else { return close(&mut socket).await };
+            let shared = SharedSocket::new(socket, conn);
             // A new task, so that the memory of the upgrade is freed.
             endpoint.tasks.spawn(Span::current(), async move {
-                task.run().await;
-                drop(task);
+                shared.run().await;
+                drop(shared);
                 drop(slot);
             });
         }
@@ -208,8 +209,8 @@ async fn expect<IO: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-async fn end<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>, code: CloseCode) {
-    socket.start_close(code.get(), "");
+async fn close<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>) {
+    socket.start_close(CloseCode::Normal.get(), "");
     let closed = poll_fn(|cx| socket.poll_shutdown(cx));
     let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
 }
@@ -225,6 +226,62 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
 
     fn has_room(&self) -> bool {
         Self::has_room(self)
+    }
+}
+
+/// A WebSocket that its task shares with the hub's fan-out loop. The loop never waits for the lock.
+struct SharedSocket<IO> {
+    task: Mutex<SocketTask<IO>>,
+    wakers: Wakers,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SharedSocket<IO> {
+    fn new(socket: Socket<IO>, conn: Arc<Conn>) -> Arc<Self> {
+        let task = SocketTask::new(socket, Arc::clone(&conn));
+        let shared = Arc::new(Self { wakers: task.signals.wakers(), task: Mutex::new(task) });
+        conn.state.lock().set_writable(Arc::downgrade(&shared) as _);
+        shared
+    }
+
+    /// Serves the client until it is gone.
+    async fn run(&self) {
+        let tasks = self.task.lock().conn.endpoint.tasks.clone();
+        let mut shutdown = pin!(tasks.cancelled());
+        poll_fn(|cx| {
+            let mut task = self.task.lock();
+            task.poll_serve(cx, &self.wakers, shutdown.as_mut()).map(|why| task.finish(why))
+        })
+        .await;
+        let closed = poll_fn(|cx| self.task.lock().socket.poll_shutdown(cx));
+        let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send> FanOutTarget for SharedSocket<IO> {
+    fn try_queue(&self) -> bool {
+        let task =
+            self.task.try_lock().filter(|it| it.work.is_none() && it.socket.queue().is_empty());
+        // An unread pong must be handled before the heartbeat times out.
+        let Some(mut task) = task.filter(|it| !it.signals.is_reading()) else { return false };
+        match task.write(&Context::from_waker(&self.wakers.turn)) {
+            Ok(false) => {
+                let timing = &mut Context::from_waker(&self.wakers.timing);
+                !task.update_alarm() || task.alarm.poll(timing).is_pending()
+            }
+            Ok(true) => false,
+            Err(why) => {
+                task.conn.end(why, None);
+                false
+            }
+        }
+    }
+
+    fn try_flush(&self) -> bool {
+        self.task.try_lock().is_some_and(|mut it| it.socket.try_flush(&self.wakers.turn))
+    }
+
+    fn wake(&self) {
+        self.wakers.turn.wake_by_ref();
     }
 }
 
@@ -263,13 +320,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
         }
     }
 
-    /// Serves the client until it is gone.
-    async fn run(&mut self) {
-        let tasks = self.conn.endpoint.tasks.clone();
-        let reading = self.signals.reading_waker();
-        let timing = self.signals.timing_waker();
-        let mut shutdown = pin!(tasks.cancelled());
-        let why = poll_fn(|cx| self.poll_serve(cx, &reading, &timing, shutdown.as_mut())).await;
+    /// Ends the connection, and starts to close the WebSocket.
+    fn finish(&mut self, why: End) {
         self.conn.end(why, None);
         self.conn.endpoint.remove(&self.conn);
         let code = match why {
@@ -277,26 +329,33 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
             End::Malformed => CloseCode::Protocol,
             End::Left | End::Silent => CloseCode::Normal,
         };
-        end(&mut self.socket, code).await;
+        self.socket.start_close(code.get(), "");
+    }
+
+    /// Sets the alarm to the next mark or heartbeat. Returns whether it has changed, and so must be polled.
+    fn update_alarm(&mut self) -> bool {
+        let due = self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at));
+        let has_changed = self.alarm.due() != due;
+        if has_changed {
+            self.alarm.set(due);
+        }
+        has_changed
     }
 
     fn poll_serve(
         &mut self,
         cx: &mut Context<'_>,
-        reading: &Waker,
-        timing: &Waker,
+        Wakers { reading, timing, turn }: &Wakers,
         mut shutdown: Pin<&mut impl Future>,
     ) -> Poll<End> {
         self.signals.register(cx.waker());
         loop {
             let read = self.read(cx, &mut Context::from_waker(reading));
-            let has_more = match read.and_then(|()| self.write(cx, clock::now())) {
+            let has_more = match read.and_then(|()| self.write(&Context::from_waker(turn))) {
                 Ok(has_more) => has_more,
                 Err(end) => return Poll::Ready(end),
             };
-            let due = self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at));
-            if self.alarm.due() != due {
-                self.alarm.set(due);
+            if self.update_alarm() {
                 self.signals.set_timing();
             }
             // Not for each delivery: polling `shutdown` takes locks that all clients share.
@@ -363,7 +422,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
     }
 
     /// Queues the heartbeat, events and mark that are due, as far as there is room. Returns whether there may be more.
-    fn write(&mut self, cx: &Context<'_>, now: Instant) -> Result<bool, End> {
+    fn write(&mut self, cx: &Context<'_>) -> Result<bool, End> {
+        let now = clock::now();
         if now >= self.beat_at {
             let mut state = self.conn.state.lock();
             state.is_busy = self.work.is_some();

@@ -27,7 +27,7 @@ use std::{
     cell::Cell,
     io, mem,
     pin::Pin,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use bytes::Bytes;
@@ -129,6 +129,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
                 return Poll::Ready(Ok(()));
             }
         }
+    }
+
+    /// Writes the queue as far as possible without waiting. Returns whether all of it is written.
+    pub(crate) fn try_flush(&mut self, waker: &Waker) -> bool {
+        matches!(self.poll_flush(&mut Context::from_waker(waker)), Poll::Ready(Ok(())))
     }
 
     /// Ends the connection: flushes the queue, shuts down the write half, and waits for the
