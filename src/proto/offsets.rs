@@ -71,9 +71,9 @@ fn take(
 /// The offsets of a client. Old entries expire, because no node keeps those messages any more.
 #[derive(Debug)]
 pub(crate) struct Offsets {
-    /// What the client has received in the current period (`recent`), the one before, or both (`whole`).
+    /// What the client has received in the current period or the one before.
     whole: Position,
-    recent: Position,
+    /// The value of `whole` when the current period began.
     earlier: Position,
     /// What the client has received while other messages, perhaps earlier ones, were still unread.
     ahead: Position,
@@ -92,7 +92,7 @@ impl Offsets {
         let nothing = Position::new();
         let earlier = nothing.clone();
         let ahead = nothing;
-        Self { whole: had.clone(), recent: had, earlier, ahead, faded: None, head_start: None }
+        Self { whole: had, earlier, ahead, faded: None, head_start: None }
     }
 
     /// Creates the offsets of a resuming client, whose position `had` may be ahead of this node's
@@ -108,48 +108,47 @@ impl Offsets {
         &self.whole
     }
 
-    /// Returns messages in the order in which the client gets them, each with the offset after it. `unread` are the
-    /// topics that have more messages for the client.
+    /// Drains `entries` in the order in which the client gets them, and passes each to `write` with the offset after
+    /// it. `unread` are the topics that have more messages for the client.
     pub(crate) fn number(
         &mut self,
-        entries: Vec<Arc<Entry>>,
+        entries: &mut Vec<Arc<Entry>>,
         unread: &[TopicName],
-    ) -> Vec<(Arc<Entry>, Option<String>)> {
-        let mut entries = in_order(entries);
+        mut write: impl FnMut(Arc<Entry>, &Position),
+    ) {
+        *entries = in_order(std::mem::take(entries));
         if let Some((applied, had)) = self.head_start.as_deref() {
             entries.retain(|entry| applied.covers(entry.id()) || !had.covers(entry.id()));
         }
         let count = entries.len();
-        let number = |(at, entry): (usize, Arc<Entry>)| {
+        for (at, entry) in entries.drain(..).enumerate() {
             let is_next = unread.iter().all(|topic| topic == entry.topic());
             let is_last = unread.is_empty() && at + 1 == count;
             let offset = self.after(entry.id(), is_next, is_last);
-            (entry, Some(offset))
-        };
-        entries.into_iter().enumerate().map(number).collect()
+            write(entry, offset);
+        }
     }
 
     /// Returns the offset after a message. `is_next` says that the client has everything that the same node has
     /// published before, and `is_last` that it has everything.
-    fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> String {
+    fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> &Position {
         if is_next || is_last {
-            self.recent.advance(id.origin, id.seq.next());
             self.whole.advance(id.origin, id.seq.next());
         } else {
             self.ahead.advance(id.origin, id.seq.next());
         }
         if is_last {
-            let ahead = std::mem::take(&mut self.ahead);
-            self.recent.merge(&ahead);
-            self.whole.merge(&ahead);
+            self.whole.merge(&std::mem::take(&mut self.ahead));
         }
-        self.whole.token()
+        &self.whole
     }
 
     /// Starts a new period if `KEPT` has passed, and forgets what was received before the last one.
     pub(crate) fn fade(&mut self, now: Instant) {
         if self.faded.is_none_or(|faded| now >= faded + Self::KEPT) {
-            self.earlier = std::mem::take(&mut self.recent);
+            let recent =
+                self.whole.iter().filter(|&(origin, next)| next > self.earlier.get(origin));
+            self.earlier = recent.collect();
             self.whole = self.earlier.clone();
             self.faded = Some(now);
         }
@@ -194,13 +193,12 @@ mod tests {
     #[test]
     fn an_offset_never_covers_messages_that_may_be_unread() {
         let mut offsets = Offsets::new(Position::new());
-        let read = |token: String| Position::parse_token(&token).unwrap();
-        assert_eq!(read(offsets.after(id(1, 7), false, false)), Position::new());
+        assert_eq!(*offsets.after(id(1, 7), false, false), Position::new());
         let next = |seq| (NodeId::from_bits(1), Seq::new(seq));
         let first = offsets.after(id(1, 3), true, false);
-        assert_eq!(read(first), [next(4)].into_iter().collect());
+        assert_eq!(*first, [next(4)].into_iter().collect());
         let last = offsets.after(id(1, 5), true, true);
-        assert_eq!(read(last), [next(8)].into_iter().collect());
+        assert_eq!(*last, [next(8)].into_iter().collect());
     }
 
     #[test]
@@ -208,8 +206,9 @@ mod tests {
         let upto = |seq| [(NodeId::from_bits(1), Seq::new(seq))].into_iter().collect::<Position>();
         let mut offsets = Offsets::resumed(upto(4), &upto(2));
         // The first one is the last value of a topic that the client joins later.
-        let given = offsets.number((1..6).map(|seq| entry("/a", 1, seq)).collect(), &[]);
-        let given: Vec<_> = given.iter().map(|(entry, _)| entry.id().seq.get()).collect();
+        let mut entries = (1..6).map(|seq| entry("/a", 1, seq)).collect();
+        let mut given = Vec::new();
+        offsets.number(&mut entries, &[], |entry, _| given.push(entry.id().seq.get()));
         assert_eq!(given, [1, 4, 5]);
     }
 
@@ -222,7 +221,9 @@ mod tests {
         offsets.fade(now);
         offsets.fade(now + Offsets::KEPT / 2);
         assert!(offsets.whole.covers(id(1, 1)));
+        offsets.after(id(2, 1), true, true);
         offsets.fade(now + Offsets::KEPT);
+        assert!(offsets.whole.covers(id(2, 1)));
         assert!(!offsets.whole.covers(id(1, 1)));
     }
 }

@@ -44,6 +44,9 @@ impl WriteQueue {
     pub(crate) fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.waiting_bytes += piece.len();
+            if self.pieces.is_empty() {
+                self.pieces.reserve_exact(2); // A message and a ping. Allocators serve small sizes faster.
+            }
             self.pieces.push_back(piece);
         }
         self.check();

@@ -5,7 +5,9 @@
 //! one node has published in the order of that node's journal, whatever the topics.
 
 use std::{
+    cell::RefCell,
     collections::VecDeque,
+    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
@@ -30,6 +32,11 @@ use crate::{
 /// How much is taken from the logs at once. If that is not everything, and several topics have more, the offset
 /// stays as it is. So this is more than other transports take.
 const BUDGET: Budget = Budget { messages: 1_024, bytes: 256 << 10 };
+
+thread_local! {
+    /// The offset that this thread wrote last, and its token. Most readers of a room have the same offset.
+    static LAST_OFFSET: RefCell<(Position, String)> = RefCell::new((Position::new(), Position::new().token()));
+}
 
 /// A namespace that a client is connected to. Its session is detached when this is dropped.
 #[derive(Debug)]
@@ -149,32 +156,33 @@ impl Channel {
         }
         for entry in batch.fleeting.drain(..) {
             // Without an offset of ours, the client would take its last text for one.
-            let offset = self.offsets.as_ref().map(|offsets| offsets.whole().token());
-            self.write_entry(&entry, offset.as_deref(), sink);
+            self.write_entry(&entry, self.offset(), sink);
         }
-        let entries = std::mem::take(&mut batch.entries);
-
         let unread = if batch.more || batch.is_partial {
             self.feed.hub().with(|core, _| core.unread(self.feed.key()))
         } else {
             Vec::new()
         };
-        let entries = match &mut self.offsets {
-            Some(offsets) => offsets.number(entries, &unread),
-            None => in_order(entries).into_iter().map(|entry| (entry, None)).collect(),
-        };
-        for (entry, offset) in entries {
+        let mut offsets = self.offsets.take();
+        let mut write = |entry: Arc<Entry>, offset: Option<&Position>| {
             self.write_direct(Some(entry.id()), sink);
             if self.take_answer(&entry) {
                 self.write_answers(sink)
             } else {
-                self.write_entry(&entry, offset.as_deref(), sink)
+                self.write_entry(&entry, offset, sink)
             }
+        };
+        if let Some(offsets) = &mut offsets {
+            offsets.number(&mut batch.entries, &unread, |entry, offset| write(entry, Some(offset)));
+        } else {
+            batch.entries = in_order(std::mem::take(&mut batch.entries));
+            batch.entries.drain(..).for_each(|entry| write(entry, None));
         }
+        self.offsets = offsets;
         Ok(())
     }
 
-    fn write_entry(&self, entry: &Entry, offset: Option<&str>, sink: &mut dyn Sink) {
+    fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
         let encode = |entry: &Entry| {
             packet::encode_shared(&Outline::read(entry.message(), self.knows_events))
         };
@@ -185,7 +193,12 @@ impl Channel {
         } else {
             entry.form(form::SOCKET_IO_MESSAGE, encode)
         };
-        packet::write_shared(&self.namespace, shared, offset, sink);
+        LAST_OFFSET.with_borrow_mut(|(last, token)| {
+            if let Some(offset) = offset.filter(|offset| *offset != last) {
+                (*last, *token) = (offset.clone(), offset.token());
+            }
+            packet::write_shared(&self.namespace, shared, offset.map(|_| token.as_str()), sink);
+        });
     }
 
     /// Writes the queued packets that come before this message, or all of them.

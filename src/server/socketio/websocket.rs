@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// How long after an event a client is asked to confirm it, at the latest.
-const MARK_WITHIN: Duration = Duration::from_millis(500);
+const MARK_WITHIN: Duration = Duration::from_millis(750);
 
 /// How many messages are read before the task lets others run.
 const MAX_READ: usize = 64;
@@ -261,9 +261,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send> FanOutTarget for SharedSocket<IO
     fn try_queue(&self) -> bool {
         let task =
             self.task.try_lock().filter(|it| it.work.is_none() && it.socket.queue().is_empty());
-        // An unread pong must be handled before the heartbeat times out.
-        let Some(mut task) = task.filter(|it| !it.signals.is_reading()) else { return false };
-        match task.write(&Context::from_waker(&self.wakers.turn)) {
+        let now = clock::now();
+        // The heartbeat is left to the task, which reads the client's pong first.
+        let Some(mut task) = task.filter(|it| now < it.beat_at) else { return false };
+        match task.write(&Context::from_waker(&self.wakers.turn), now) {
             Ok(false) => {
                 let timing = &mut Context::from_waker(&self.wakers.timing);
                 !task.update_alarm() || task.alarm.poll(timing).is_pending()
@@ -351,10 +352,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
         self.signals.register(cx.waker());
         loop {
             let read = self.read(cx, &mut Context::from_waker(reading));
-            let has_more = match read.and_then(|()| self.write(&Context::from_waker(turn))) {
-                Ok(has_more) => has_more,
-                Err(end) => return Poll::Ready(end),
-            };
+            let has_more =
+                match read.and_then(|()| self.write(&Context::from_waker(turn), clock::now())) {
+                    Ok(has_more) => has_more,
+                    Err(end) => return Poll::Ready(end),
+                };
             if self.update_alarm() {
                 self.signals.set_timing();
             }
@@ -422,8 +424,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
     }
 
     /// Queues the heartbeat, events and mark that are due, as far as there is room. Returns whether there may be more.
-    fn write(&mut self, cx: &Context<'_>) -> Result<bool, End> {
-        let now = clock::now();
+    fn write(&mut self, cx: &Context<'_>, now: Instant) -> Result<bool, End> {
         if now >= self.beat_at {
             let mut state = self.conn.state.lock();
             state.is_busy = self.work.is_some();

@@ -87,13 +87,16 @@ impl Listener {
     fn read(&mut self) -> bool {
         let budget = Budget { messages: self.dice.pick(&[1, 4, 100]).unwrap(), bytes: usize::MAX };
         let core = self.nodes.cores.get_mut(&NodeId::from_bits(self.at)).unwrap();
-        let batch = core.read(self.key, budget);
+        let mut batch = core.read(self.key, budget);
         if !batch.gaps.is_empty() {
             self.begin(); // The node closes the session.
             return true;
         }
         let unread = if batch.more { core.unread(self.key) } else { Vec::new() };
-        let events = self.offsets.number(batch.entries, &unread);
+        let mut events = Vec::new();
+        self.offsets.number(&mut batch.entries, &unread, |entry, offset| {
+            events.push((entry, offset.clone()))
+        });
         let breaks = self.dice.chance(200);
         let arrive = if breaks { self.dice.below(events.len() + 1) } else { events.len() };
         for (entry, offset) in events.into_iter().take(arrive) {
@@ -101,7 +104,7 @@ impl Listener {
             if unread.iter().any(|topic| topic != entry.topic()) {
                 self.unsaid.insert(entry.id());
             }
-            self.offset = offset.map(|offset| Position::parse_token(&offset).unwrap());
+            self.offset = Some(offset);
         }
         let core = self.nodes.get(self.at);
         if let Some(mark) = core.mark(self.key).filter(|_| !breaks) {
