@@ -328,7 +328,12 @@ pub(super) struct Polls {
 impl Polls {
     /// Adds a session that begins to poll here. It replaces an older one with the same id.
     pub(super) fn insert(&self, session: SessionId, poller: Arc<Poller>) {
-        let replaced = self.by_session.lock().insert(session, poller);
+        let mut by_session = self.by_session.lock();
+        if poller.is_over() {
+            return; // A later poll may have overtaken this one, and must not be replaced.
+        }
+        let replaced = by_session.insert(session, poller);
+        drop(by_session);
         drop(replaced); // Detaches the session after the lock was released.
         self.begun.notify_one();
     }

@@ -409,7 +409,9 @@ impl Endpoint {
                 ConnTransport::Ended { since, .. } if now >= since + ENDED_FOR => {
                     self.remove(&conn)
                 }
-                ConnTransport::Moved { since, .. } if now >= since + MOVED_FOR => {
+                ConnTransport::Moved { since, .. }
+                    if now >= since + MOVED_FOR && !conn.state.lock().awaits_acknowledgement() =>
+                {
                     self.remove(&conn)
                 }
                 ConnTransport::Moved { .. } => {

@@ -34,6 +34,8 @@ mod slow;
 mod socketio;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio_behind_nginx;
+#[cfg(all(feature = "sim", feature = "socketio"))]
+mod socketio_connections;
 mod stock;
 mod surprises;
 mod table;

@@ -13,7 +13,6 @@ use exosphere::{
     HandlerError, Limits, Transport,
     socketio::{Binary, Connected, Event, Namespace, Refusal, Socket, SocketIo, Visitor},
 };
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::{self, Chat, Client, Mark, Place, alone, get, post, sees, serve, until};
@@ -325,7 +324,7 @@ async fn thousands_of_acknowledgements_wait_for_the_next_poll() {
 }
 
 /// Connects to the namespace `/` by a WebSocket.
-async fn connect(http: std::net::SocketAddr) -> Client {
+pub(super) async fn connect(http: std::net::SocketAddr) -> Client {
     let mut client = Client::bare(http, "/socket.io/?EIO=4&transport=websocket").await;
     client.send("40").await;
     while !client.text().await.starts_with("40") {}
@@ -416,57 +415,5 @@ async fn a_pong_confirms_an_event_and_explain_reports_it() {
     () = until("the event is confirmed", is_confirmed) => {}
     text = client.text() => panic!("unexpected {text}"), // Reading answers pings.
     }
-    node.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_full_node_closes_the_websocket_of_a_further_socket_io_client() {
-    let io = SocketIo::new().connect_timeout(Duration::from_secs(3_600)).ns("/", Namespace::new());
-    let node = Place::new("full").node().socket_io(io).max_sessions(1).start().await.unwrap();
-    let http = serve(&node);
-    let _first = connect(http).await;
-    let mut second = Client::bare(http, "/socket.io/?EIO=4&transport=websocket").await;
-    second.text().await;
-    second.send("40").await;
-    assert_eq!(second.closed().await, 1001);
-    node.shutdown().await;
-}
-
-/// Goal: a node learns late that the peer which forwarded a poll is dead. By then the client may have upgraded.
-#[tokio::test]
-async fn an_upgraded_client_outlives_the_node_that_forwarded_its_last_poll() {
-    let _alone = alone().await;
-    let place = Place::new("forwarded");
-    let io = SocketIo::new().ns("/", Namespace::new());
-    let node = place.node().socket_io(io).start().await.unwrap();
-    let mut forwarder = Chat::join(&place).await;
-    forwarder.sees(2, Mark::default()).await;
-    sees(&node, 2).await;
-    let http = serve(&node);
-    let path = "/socket.io/?EIO=4&transport=polling";
-    let greeting: Value = serde_json::from_str(&get(http, path).await.body[1..]).unwrap();
-    let path = format!("{path}&sid={}", greeting["sid"].as_str().unwrap());
-    post(http, &path, b"40").await;
-    let socket = node.namespace("/").unwrap().fetch_sockets().unwrap().remove(0);
-    let id = socket.emit("before", ()).await.unwrap().id();
-    assert!(get(http, &path).await.body.contains("before"));
-
-    let mut poll = std::pin::pin!(get(forwarder.http(), &path));
-    let is_confirmed =
-        || node.explain(id, socket.session().id()).outcome == exosphere::Outcome::Acknowledged;
-    tokio::select! {
-        () = until("the forwarded poll has arrived", is_confirmed) => {}
-        answer = &mut poll => panic!("unexpected {}", answer.body),
-    }
-    forwarder.signal(Signal::STOP);
-    let mut client = Client::bare(http, &path.replace("polling", "websocket")).await;
-    client.send("2probe").await;
-    assert_eq!(client.text().await, "3probe");
-    client.send("5").await;
-    forwarder.kill().await;
-    sees(&node, 1).await;
-
-    socket.emit("after", ()).await.unwrap();
-    assert_eq!(client.text().await, r#"42["after"]"#);
     node.shutdown().await;
 }

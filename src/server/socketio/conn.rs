@@ -187,7 +187,11 @@ impl Conn {
         match incoming {
             EnginePacket::Close => return Err(End::Left),
             EnginePacket::Pong => {
-                self.state.lock().heartbeat.answer(clock::now() + settings.ping_interval)
+                let mut state = self.state.lock();
+                state.heartbeat.answer(clock::now() + settings.ping_interval);
+                if state.is_parked {
+                    state.wake(); // The next ping may be due before the poll's timer.
+                }
             }
             EnginePacket::Message(_) | EnginePacket::Binary(_) if settings.is_echo => {
                 self.send(incoming)
@@ -218,14 +222,19 @@ impl Conn {
                 return Ok(self.emit(namespace, packet::read_event(value)?, id));
             }
             PacketData::EventAck(value, id) | PacketData::BinaryAck(value, id) => {
-                let payload = packet::read_array(value)?;
-                if let Some(asked) = self.state.lock().asked.remove(&id) {
-                    let _ = asked.send(payload); // The caller may have stopped waiting.
-                }
+                let unexpected = self.resolve(id, packet::read_array(value)?);
+                return Ok(unexpected.and_then(|answer| self.forward_acknowledgement(id, answer)));
             }
             PacketData::ConnectError(_) => return Err(End::Malformed),
         }
         Ok(None)
+    }
+
+    /// Passes the client's acknowledgement to the caller of [`ask`](Self::ask). Returns it if the id is unknown.
+    pub(super) fn resolve(&self, id: i64, answer: Payload) -> Option<Payload> {
+        let Some(asked) = self.state.lock().asked.remove(&id) else { return Some(answer) };
+        let _ = asked.send(answer); // The caller may have stopped waiting.
+        None
     }
 
     /// Passes an event to the namespace's handler. An event for a namespace that the client is not
@@ -246,7 +255,7 @@ impl Conn {
             let conn = Arc::clone(self);
             return Some(Box::pin(async move { conn.push_event(session, push, id).await }));
         }
-        event.acknowledge = id.map(|id| self.acknowledge(namespace, id));
+        event.acknowledge = id.map(|id| self.acknowledge(namespace, session, id));
         let mut call = Call::Event(event);
         // During a takeover, what the client sent to its last node may still be on its way.
         if !self.endpoint.hub.look(|core| core.is_taking_over(session)) {
@@ -264,10 +273,18 @@ impl Conn {
     }
 
     /// Returns the function by which a handler acknowledges an event.
-    fn acknowledge(self: &Arc<Self>, namespace: String, id: i64) -> Acknowledge {
+    fn acknowledge(
+        self: &Arc<Self>,
+        namespace: String,
+        session: SessionId,
+        id: i64,
+    ) -> Acknowledge {
         let conn = Arc::downgrade(self);
         Box::new(move |payload| {
-            if let Some(conn) = conn.upgrade() {
+            let Some(conn) = conn.upgrade() else { return };
+            // A client that has connected to the namespace again may use the id for another event.
+            let current = conn.state.lock().channel_in(&namespace).map(|it| it.feed.session());
+            if current.is_none_or(|current| current == session) {
                 conn.push(&namespace, DirectPacket { is_event: false, id, payload });
             }
         })
@@ -303,12 +320,12 @@ impl Conn {
             return None;
         }
         let id = self.endpoint.fresh_ack_id();
-        state.channel_of(session)?.push(DirectPacket { is_event: true, id, payload });
+        let channel = state.channel_of(session).filter(|it| it.feed.ended().is_none())?;
+        let namespace = channel.namespace.clone();
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
-
-        state.wake();
-        Some(answer)
+        drop(state);
+        self.push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
     }
 
     /// Queues a packet of Engine.IO, unless the client fetches none of them.
@@ -406,6 +423,11 @@ impl State {
             feed.hub().set_writable(feed.key(), Weak::clone(&writable));
         }
         self.writable = Some(writable);
+    }
+
+    /// Returns whether a caller still waits for an acknowledgement of the client.
+    pub(super) fn awaits_acknowledgement(&self) -> bool {
+        self.asked.values().any(|asked| !asked.is_closed())
     }
 
     pub(super) fn channel_in(&mut self, namespace: &str) -> Option<&mut Channel> {

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     hub::{Call, Handshake, Rejection},
     id::{InvalidTopicName, SessionId, TopicName},
-    proto::{Attached, Core, Offsets, Position},
+    proto::{Attached, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, Transport, opening},
 };
 
@@ -129,6 +129,9 @@ impl Conn {
         let request = self.request.clone();
         let handshake = Handshake { path: path.clone(), auth: auth.clone(), principal, request };
         endpoint.front.admit(handshake).await?;
+        if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
+            return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
+        }
         let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
             Some(session) => self.resume(session, had.offset(), &path).await,
             None => None,
@@ -141,6 +144,14 @@ impl Conn {
         let session = feed.session();
         let greeted = feed.mailbox().ask(Call::Connected { auth, recovered });
         let greeted = tokio::time::timeout(GREETING_PATIENCE, greeted).await;
+        let is_sent_away =
+            |close: Close| matches!(close.code, CloseCode::GoingAway | CloseCode::Superseded);
+        if feed.ended().is_some_and(is_sent_away) {
+            if !recovered {
+                feed.close(); // The client has not learnt the id of its new session.
+            }
+            return Err(Denied::Elsewhere);
+        }
         let refused = greeted.ok().and_then(Result::err).or_else(|| feed.ended());
         if let Some(close) = refused {
             feed.close();

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{
     Endpoint,
     channel::DirectPacket,
-    conn::{Conn, ConnTransport},
+    conn::{Conn, ConnTransport, Work},
     packet::EnginePacket,
     polling::{PollId, Refused},
 };
@@ -44,6 +44,8 @@ pub(crate) enum PeerQuestion {
     Upgrade { request: ConnRequest, to: NodeId },
     /// Send a packet to a client that has moved.
     Push { sid: String, namespace: String, packet: PeerPacket },
+    /// A client that has moved has acknowledged an event of its first node.
+    Acknowledged { request: ConnRequest, id: i64, answer: PeerPacket },
     /// Let the client of a session acknowledge an event, by [`Answered`](Self::Answered).
     Ask {
         session: SessionId,
@@ -239,7 +241,8 @@ impl Endpoint {
                     let text = conn.poll(request.poll_id(from)).await.ok();
                     let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
                     let answered = PeerQuestion::Answered { ticket, answer };
-                    if endpoint.ask_peer(from, answered).await.is_err() {
+                    let can_repeat = conn.can_repeat_answer();
+                    if endpoint.ask_peer(from, answered).await.is_err() && !can_repeat {
                         conn.handle_lost_poll();
                     }
                 });
@@ -261,6 +264,9 @@ impl Endpoint {
                 } else {
                     PeerAnswer::Busy
                 };
+            }
+            PeerQuestion::Acknowledged { request, id, answer } => {
+                self.find(&request).map(|conn| drop(conn.resolve(id, answer.into())))
             }
             PeerQuestion::Ask { session, payload, from, ticket, patience } => {
                 self.ask_local(session, payload.into()).map(|answer| {
@@ -307,6 +313,16 @@ impl Endpoint {
 }
 
 impl Conn {
+    /// Forwards an acknowledgement to the node that had the connection before the upgrade, if that was another one.
+    pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
+        let principal = self.holder.principal.clone();
+        let request = ConnRequest { sid: self.sid.clone(), principal, turn: None };
+        let first = self.endpoint.remote_owner(&request)?;
+        let question = PeerQuestion::Acknowledged { request, id, answer: answer.into() };
+        let endpoint = Arc::clone(&self.endpoint);
+        Some(Box::pin(async move { drop(endpoint.ask_peer(first, question).await) }))
+    }
+
     /// Returns what another node needs to go on with this connection.
     fn hand_over(&self) -> Handover {
         let mut state = self.state.lock();

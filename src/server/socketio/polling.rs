@@ -3,7 +3,7 @@
 use std::{
     future::poll_fn,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use crate::{
     hub::clock,
     id::NodeId,
     proto::{AttachmentKey, Mark},
+    server::signals::Alarm,
 };
 
 /// How long a poll waits that comes while a WebSocket takes over. Usually the WebSocket is faster.
@@ -98,14 +99,17 @@ impl Conn {
             return Ok(last);
         }
         let mut parked = Parked { conn: self, is_answered: false };
-        let answer = loop {
-            let due = self.state.lock().due();
-            tokio::select! {
-                biased;
-                answer = poll_fn(|cx| self.poll_packets(cx)) => break answer,
-                () = tokio::time::sleep_until(due.into()) => {}
+        let mut alarm = Alarm::new(self.state.lock().due());
+        let answer = poll_fn(|cx| {
+            loop {
+                if let Poll::Ready(answer) = self.poll_packets(cx) {
+                    return Poll::Ready(answer);
+                }
+                alarm.set(self.state.lock().due());
+                ready!(alarm.poll(cx));
             }
-        };
+        })
+        .await;
         parked.is_answered = true;
         if let (Some(poll), Ok(answer)) = (poll, &answer) {
             LastAnswer::set(&mut self.state.lock().answered, poll, answer);
@@ -199,6 +203,11 @@ impl Conn {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the last answer is kept for a proxy that repeats its poll.
+    pub(super) fn can_repeat_answer(&self) -> bool {
+        self.state.lock().answered.as_ref().is_some_and(|last| last.answer.is_some())
     }
 
     /// Ends the connection because a forwarded poll or its answer is lost. That may become known seconds later. A
