@@ -1,13 +1,13 @@
-//! Clients of Socket.IO 3 and 4: Engine.IO 4 over polls and WebSockets, and in it Socket.IO 5.
+//! Serves Socket.IO 3 and 4 clients: Socket.IO protocol 5 on Engine.IO 4, over long polling or WebSocket.
 //!
 //! ```text
-//!   Endpoint     all connections of this node, and the questions of other nodes
+//!   Endpoint     all connections of this node; also serves requests from peers
 //!     Conn       one client: polls and posts, or a WebSocket
 //!       Channel  one namespace: a session, attached as on every other transport
 //! ```
 //!
 //! A namespace is a path, and its handler is that of the path's route. So clients of all transports can
-//! share a topic. A client that comes back names its session and its offset, and goes on with any node.
+//! share a topic. A reconnecting client sends its session id and offset, and can resume on any node.
 
 mod channel;
 mod conn;
@@ -53,10 +53,10 @@ pub(in crate::server) use peers::ConnRequest;
 pub(crate) use peers::{Asking, PeerAnswer, PeerQuestion, Peers};
 pub(in crate::server) use websocket::Opening;
 
-/// How Socket.IO is served.
+/// The configuration of the Socket.IO server.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// The path of the requests, without a slash at its end.
+    /// The URL path that is served, without a trailing slash.
     pub(crate) path: String,
     pub(crate) ping_interval: Duration,
     pub(crate) ping_timeout: Duration,
@@ -64,7 +64,7 @@ pub(crate) struct Settings {
     pub(crate) connect_timeout: Duration,
     /// Whether clients recover what they missed. Each event then has an offset as its last argument.
     pub(crate) recovery: bool,
-    /// Whether messages of Engine.IO are sent back as they are, for the tests of that protocol.
+    /// Whether the server echoes Engine.IO messages, for the Engine.IO test suite.
     pub(crate) is_echo: bool,
     /// The server, once it has started.
     pub(crate) started: Started,
@@ -87,7 +87,7 @@ impl Default for Settings {
     }
 }
 
-/// The place of the Socket.IO server in a node, which may have none.
+/// Holds a node's optional Socket.IO server and its settings.
 #[derive(Debug, Default)]
 pub(crate) struct Mount {
     pub(crate) settings: Option<Settings>,
@@ -126,12 +126,12 @@ impl Mount {
     }
 }
 
-/// The most bytes that a client may post at once. It learns this limit, which is that of other servers.
+/// The largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same limit.
 const MAX_PAYLOAD_BYTES: usize = 1_000_000;
 const _: () = assert!(MAX_PAYLOAD_BYTES <= MAX_MESSAGE_BYTES);
 
 impl Settings {
-    /// Returns the first packet of a connection.
+    /// Returns the Engine.IO `open` packet, the first of a connection.
     fn greeting(&self, sid: &str, is_polled: bool) -> String {
         let upgrades: &[&str] = if is_polled { &["websocket"] } else { &[] };
         let open = json!({
@@ -156,36 +156,36 @@ pub(crate) struct Endpoint {
     front: Arc<dyn Front>,
     tasks: Tasks,
     peers: OnceLock<Arc<dyn Peers>>,
-    /// The connections that other requests may name, by their secrets.
+    /// The connections that later requests can look up, keyed by their secret `sid`.
     conns: Mutex<HashMap<String, Arc<Conn>>>,
-    /// The connections by their sessions, also those of WebSockets.
+    /// The connection of each session, including WebSocket-only connections.
     by_session: Mutex<HashMap<SessionId, Weak<Conn>>>,
     /// Requests that wait for the answer of another node.
     tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
-    /// Notified when a connection begins, which may be the first.
+    /// Wakes the idle sweep task when a connection is added.
     begun: Notify,
     next_ack_id: AtomicU64,
 }
 
-/// The most polled connections of a node. Further clients are sent away.
+/// The maximum number of polling connections on a node. Further clients are refused.
 const MAX_POLLED: usize = 100_000;
 
-/// How often to look for connections whose client is gone. Requests notice it themselves.
+/// How often to sweep for timed-out connections. Each request also checks its own connection.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
-/// How long an ended connection is known, so that one more poll gets its answer.
+/// How long an ended connection is kept, so that one more poll gets its response.
 const ENDED_FOR: Duration = Duration::from_secs(5);
 
-/// How long a connection is known that has moved, so that late acknowledgements follow it.
+/// The minimum time that a moved connection is kept, to forward late acknowledgements to its new node.
 const MOVED_FOR: Duration = Duration::from_secs(60);
 
 /// How often to check a condition for which the hub wakes no task.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// How long a returning client waits for each answer of its last node.
+/// The timeout for each wait on the previous node of a resuming client.
 const WAIT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a new client waits until its session is on other nodes.
+/// How long a new client waits at most for its session to be replicated.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Endpoint {
@@ -220,13 +220,13 @@ impl Endpoint {
         Started::clone(&self.settings.started)
     }
 
-    /// Sets the way to the other nodes. Only the first call counts.
+    /// Sets the handle for sending requests to peers. Only the first call has an effect.
     pub(crate) fn set_peers(&self, peers: Arc<dyn Peers>) {
         let _ = self.peers.set(peers); // It fails only if there is one already.
     }
 
-    /// Begins a connection of a client that polls, and returns the answer to its first poll. `None` if there
-    /// is no room.
+    /// Opens a polling connection and returns the response to its first poll. Returns `None` if the node
+    /// is at its limit of polling connections.
     pub(in crate::server) fn begin(
         self: &Arc<Self>,
         client: (Holder, ClientRequest),
@@ -272,8 +272,8 @@ impl Endpoint {
         handled.await.unwrap_or(Err(Refused))
     }
 
-    /// Returns the opening of a WebSocket, which begins a connection or upgrades one. `None` if this node
-    /// should have that connection, but does not know it.
+    /// Prepares a WebSocket that starts a connection or upgrades one. Returns `None` if the connection
+    /// to upgrade should be on this node, but is unknown.
     pub(in crate::server) fn open(
         self: &Arc<Self>,
         upgraded: Option<ConnRequest>,
@@ -315,12 +315,12 @@ impl Endpoint {
         conn.and_then(|conn| conn.ask(session, payload)).ok_or(Refused)
     }
 
-    /// Returns the node that has a connection, as its secret says, unless that is this node.
+    /// Returns the node whose id is the prefix of the request's `sid`, unless that is this node.
     fn remote_owner(&self, request: &ConnRequest) -> Option<NodeId> {
         request.sid.get(..16)?.parse().ok().filter(|owner| *owner != self.hub.id())
     }
 
-    /// Returns the connection that a request names, if it belongs to the client.
+    /// Looks up a request's connection. Fails if it is unknown or belongs to another principal.
     fn find(&self, request: &ConnRequest) -> Result<Arc<Conn>, Refused> {
         let conn = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
         (conn.holder.principal == request.principal).then_some(conn).ok_or(Refused)
@@ -344,19 +344,19 @@ impl Endpoint {
         by_session.insert(session, Arc::downgrade(conn));
     }
 
-    /// Returns a secret for a new connection, which names this node.
+    /// Returns a new secret `sid`, prefixed with this node's id.
     fn fresh_sid(&self) -> String {
         format!("{}{}", self.hub.id(), Uuid::new_v4().simple())
     }
 
-    /// Returns the id for an event that a client must acknowledge. A client may answer on a later connection, even to
-    /// another node. So connections share the counter, and each node starts it at another number.
+    /// Returns the id for an event that a client must acknowledge. The client may answer on a later
+    /// connection or another node. So connections share the counter, and each node has its own start value.
     fn fresh_ack_id(&self) -> i64 {
         // Some clients keep the id in a signed integer of 32 bits.
         (self.next_ack_id.fetch_add(1, Ordering::Relaxed) % (1 << 31)) as i64
     }
 
-    /// Returns the next operation of this node.
+    /// Returns the sequence number that this node's next operation will get.
     fn next_operation(&self) -> Seq {
         self.hub.with(|core, _| core.replica().applied().get(core.id()))
     }
@@ -378,7 +378,7 @@ impl Endpoint {
         }
     }
 
-    /// Ends the connections of clients that are gone, until the node ends.
+    /// Periodically ends timed-out connections, until the node shuts down.
     async fn sweep(&self) {
         while !self.tasks.is_cancelled() {
             let is_idle = self.conns.lock().is_empty();

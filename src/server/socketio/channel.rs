@@ -29,8 +29,8 @@ use crate::{
     server::{Feed, dialect::form, opening::expire},
 };
 
-/// How much is taken from the logs at once. If that is not everything, and several topics have more, the offset
-/// stays as it is. So this is more than other transports take.
+/// The limit for one read from the topic logs. It is higher than for other transports, because the offset
+/// cannot advance if a read leaves messages unread in several topics.
 const BUDGET: Budget = Budget { messages: 1_024, bytes: 256 << 10 };
 
 thread_local! {
@@ -43,14 +43,14 @@ thread_local! {
 pub(super) struct Channel {
     pub(super) namespace: String,
     pub(super) feed: Feed,
-    /// Whether the handler knows events. Otherwise a text is always a message, even if it looks like an
-    /// event.
+    /// Whether the handler understands Socket.IO events. If not, any text is sent as a `message` event,
+    /// even if it looks like an encoded event.
     pub(super) knows_events: bool,
     offsets: Option<Offsets>,
-    /// The answer to the client's request to connect, until it is written.
+    /// The payload of the CONNECT response, until it is written.
     pub(super) greeting: Option<String>,
-    /// The packets that no topic carries, each with this node's next operation when it was queued. So they
-    /// stay in order with what a handler publishes before and after them.
+    /// The queued direct packets, each with this node's next sequence number at the time it was queued.
+    /// That keeps them in order with the messages that a handler publishes before and after them.
     direct: VecDeque<(Seq, DirectPacket)>,
     /// The memory that these packets take, in bytes.
     direct_bytes: usize,
@@ -58,7 +58,7 @@ pub(super) struct Channel {
     pub(super) retried: Retried,
 }
 
-/// A packet that no topic carries: an acknowledgement, or an event that asks for one.
+/// A packet that bypasses the topic logs: an acknowledgement, or an event that requests one.
 #[derive(Clone, Debug)]
 pub(super) struct DirectPacket {
     pub(super) is_event: bool,
@@ -75,8 +75,8 @@ impl DirectPacket {
 }
 
 impl Channel {
-    /// The most bytes of packets that may wait next to the events of topics: enough to acknowledge all events of
-    /// the longest post. Beyond that the connection ends, so that the client does not wait for them in vain.
+    /// The limit for queued direct packets: enough to acknowledge all events of the largest POST.
+    /// Beyond it the connection ends, so that the client does not wait for dropped packets.
     const MAX_DIRECT_BYTES: usize = 8 << 20;
 
     pub(super) fn new(
@@ -113,20 +113,20 @@ impl Channel {
         }
     }
 
-    /// Removes and returns the packets that wait next to the events of topics.
+    /// Removes and returns the queued direct packets.
     pub(super) fn take_direct(&mut self) -> Vec<DirectPacket> {
         self.direct_bytes = 0;
         self.direct.drain(..).map(|(_, direct)| direct).collect()
     }
 
-    /// Writes what there is, once at most as much as the budget allows. Returns whether there may be more.
+    /// Writes pending packets and at most one batch of messages. Returns whether there may be more.
     ///
     /// # Errors
     ///
     /// The session is over, or another connection has taken it over.
     pub(super) fn write(&mut self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, Close> {
         if self.direct_bytes > Self::MAX_DIRECT_BYTES {
-            return Err(Close::new(CloseCode::SlowConsumer, "too many acknowledgements wait"));
+            return Err(Close::new(CloseCode::SlowConsumer, "too many queued acknowledgements"));
         }
         if let Some(greeting) = self.greeting.take() {
             sink.packet(packet::connect(&self.namespace, greeting));
@@ -155,7 +155,7 @@ impl Channel {
             return Err(Close::new(CloseCode::SlowConsumer, "messages were lost"));
         }
         for entry in batch.fleeting.drain(..) {
-            // Without an offset of ours, the client would take its last text for one.
+            // Always append an offset, or the client would mistake a final string argument for one.
             self.write_entry(&entry, self.offset(), sink);
         }
         let unread = if batch.more || batch.is_partial {
@@ -187,7 +187,7 @@ impl Channel {
             packet::encode_shared(&Outline::read(entry.message(), self.knows_events))
         };
         let shared = if entry.topic().private_session().is_some() {
-            &encode(entry) // There is no other reader to keep it for.
+            &encode(entry) // A private topic has one reader, so caching would not help.
         } else if self.knows_events {
             entry.form(form::SOCKET_IO_EVENT, encode)
         } else {
@@ -215,7 +215,7 @@ impl Channel {
         }
     }
 
-    /// Returns a mark after everything that was written, unless one is under way or nothing is new.
+    /// Returns a mark that covers everything written, unless a mark is unconfirmed or nothing is new.
     pub(super) fn mark(&mut self, now: Instant) -> Option<(AttachmentKey, Mark)> {
         let (mark, _) = self.feed.mark(None)?;
         if let Some(offsets) = &mut self.offsets {
@@ -224,8 +224,8 @@ impl Channel {
         Some((self.feed.key(), mark))
     }
 
-    /// Records whether a polling client has an answer and no poll now. If it connects again, it may have lost that
-    /// answer. Its offset says so.
+    /// Records whether a polling client is between a response and its next poll. If it reconnects then,
+    /// its offset shows whether it received that response.
     pub(super) fn set_away(&self, is_away: bool) {
         self.feed.hub().with(|core, _| core.set_away(self.feed.key(), is_away));
     }
@@ -238,7 +238,7 @@ impl Channel {
         expire(self.feed.hub(), self.feed.key(), holder);
     }
 
-    /// Detaches the session, which its client may resume. Closes it if the client cannot.
+    /// Detaches the session so that the client can resume it. Without recovery, closes the session.
     pub(super) fn detach(self, why: Detachment) {
         if self.offsets.is_none() {
             self.feed.close();

@@ -52,19 +52,19 @@ pub(super) struct Conn {
     pub(super) holder: Holder,
     pub(super) request: ClientRequest,
     pub(super) endpoint: Arc<Endpoint>,
-    /// The parser of posts. Posts that come at the same time wait here for each other.
+    /// The parser state for POST bodies. Its lock serializes concurrent POSTs.
     pub(super) parser: tokio::sync::Mutex<ParserState>,
     pub(super) state: Mutex<State>,
 }
 
-/// What must be done before the client's next packet is handled.
+/// Pending work that must finish before the client's next packet is handled.
 pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The changing part of a connection.
+/// The mutable state of a connection.
 pub(super) struct State {
     pub(super) carrier: ConnTransport,
     pub(super) channels: Vec<Channel>,
-    /// Packets of Engine.IO that are to be written.
+    /// The queue of outgoing Engine.IO packets.
     pub(super) out: VecDeque<EnginePacket>,
     pub(super) heartbeat: Heartbeat,
     /// When the connection ends unless the client has connected to a namespace.
@@ -77,12 +77,12 @@ pub(super) struct State {
     pub(super) writer: Option<Waker>,
     /// The WebSocket, for the hub's fan-out loop.
     writable: Option<Weak<dyn FanOutTarget>>,
-    /// The events that the client is to acknowledge, by their numbers.
+    /// The callers that wait for an acknowledgement from the client, by acknowledgement id.
     asked: BTreeMap<i64, oneshot::Sender<Payload>>,
 
-    /// What the last poll's answer contained.
+    /// The marks for the last poll response. The client's next poll confirms them.
     pub(super) marks: Vec<(AttachmentKey, Mark)>,
-    /// That answer, until there is another poll.
+    /// The last poll response, kept until the next poll in case a proxy retries.
     pub(super) answered: Option<LastAnswer>,
 }
 
@@ -95,9 +95,9 @@ pub(super) enum ConnTransport {
     Probed { noop_at: Instant, until: Instant },
     /// By a WebSocket.
     Socket,
-    /// Not at all: another node has taken the connection over.
+    /// Another node has taken the connection over.
     Moved { to: NodeId, since: Instant },
-    /// Not at all. `last` still answers one poll.
+    /// The connection has ended. `last` is the response for one final poll.
     Ended { why: End, last: Option<&'static str>, since: Instant },
 }
 
@@ -116,7 +116,7 @@ pub(super) enum End {
     Left,
     /// The client does not answer, or has dropped a poll.
     Silent,
-    /// The client broke a rule.
+    /// The client violated the protocol.
     Malformed,
     /// The node sends the client away, or another connection has taken a session over.
     SentAway,
@@ -173,7 +173,7 @@ impl Conn {
         Arc::new(Self { sid, holder, request, endpoint, parser, state: Mutex::new(state) })
     }
 
-    /// Handles a packet of the client. What this returns must be awaited before the next packet.
+    /// Handles a packet from the client. The caller must await the returned work before the next packet.
     ///
     /// # Errors
     ///
@@ -230,7 +230,7 @@ impl Conn {
         Ok(None)
     }
 
-    /// Passes the client's acknowledgement to the caller of [`ask`](Self::ask). Returns it if the id is unknown.
+    /// Passes an acknowledgement to the caller of [`ask`](Self::ask). Returns `answer` if `id` is unknown.
     pub(super) fn resolve(&self, id: i64, answer: Payload) -> Option<Payload> {
         let Some(asked) = self.state.lock().asked.remove(&id) else { return Some(answer) };
         let _ = asked.send(answer); // The caller may have stopped waiting.
@@ -238,7 +238,7 @@ impl Conn {
     }
 
     /// Passes an event to the namespace's handler. An event for a namespace that the client is not
-    /// connected to has no effect, as it may have crossed a disconnect.
+    /// connected to is ignored, because it may have raced with a disconnect.
     fn emit(
         self: &Arc<Self>,
         namespace: String,
@@ -257,7 +257,7 @@ impl Conn {
         }
         event.acknowledge = id.map(|id| self.acknowledge(namespace, session, id));
         let mut call = Call::Event(event);
-        // During a takeover, what the client sent to its last node may still be on its way.
+        // During a takeover, events that the client sent to its previous node may still be in flight.
         if !self.endpoint.hub.look(|core| core.is_taking_over(session)) {
             match mailbox.try_post(call) {
                 Ok(()) => return None,
@@ -328,7 +328,7 @@ impl Conn {
         self.push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
     }
 
-    /// Queues a packet of Engine.IO, unless the client fetches none of them.
+    /// Queues an Engine.IO packet. Drops it if the queue is full because the client does not read.
     pub(super) fn send(&self, out: EnginePacket) {
         let mut state = self.state.lock();
         if state.out.len() < Self::MAX_OUT {
@@ -337,8 +337,8 @@ impl Conn {
         state.wake();
     }
 
-    /// Writes what there is to write, as far as there is room. Returns whether there may be more. If there
-    /// is not, the task of `cx` is woken once there is.
+    /// Writes pending packets while `sink` has room. Returns whether there may be more. If not, the task
+    /// of `cx` is woken when new packets arrive.
     ///
     /// # Errors
     ///
@@ -382,13 +382,13 @@ impl Conn {
         Ok(has_more)
     }
 
-    /// Ends the connection. `last` answers the poll that waits, or the next one.
+    /// Ends the connection. `last` is the response to the parked poll, or else to the next poll.
     pub(super) fn end(&self, why: End, last: Option<&'static str>) {
         let mut state = self.state.lock();
         if matches!(state.carrier, ConnTransport::Ended { .. } | ConnTransport::Moved { .. }) {
             return;
         }
-        debug!(?why, "connection of Socket.IO ended");
+        debug!(?why, "Socket.IO connection ended");
         state.carrier = ConnTransport::Ended { why, last, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
         state.is_parked = false;
@@ -399,7 +399,7 @@ impl Conn {
     }
 }
 
-/// Returns whether a close of one session ends the client's connection, so that the client connects again.
+/// Returns whether this close of a session must end the whole connection, so that the client reconnects.
 fn ends_connection(close: &Close) -> bool {
     use CloseCode::{GoingAway, Internal, SlowConsumer, Superseded};
     matches!(close.code, GoingAway | Internal | SlowConsumer | Superseded)
@@ -417,7 +417,7 @@ impl State {
         self.wake();
     }
 
-    /// Lets the hub's fan-out loop write the events of all namespaces, also of later ones, to a WebSocket.
+    /// Lets the hub's fan-out loop write the events of all current and future namespaces to a WebSocket.
     pub(super) fn set_writable(&mut self, writable: Weak<dyn FanOutTarget>) {
         for Channel { feed, .. } in &self.channels {
             feed.hub().set_writable(feed.key(), Weak::clone(&writable));
@@ -482,7 +482,7 @@ impl State {
         }
     }
 
-    /// Returns marks after everything that was written to the client.
+    /// Returns a mark for each namespace that needs one, covering everything written to the client so far.
     pub(super) fn mark(&mut self, now: Instant) -> Vec<(AttachmentKey, Mark)> {
         self.channels.iter_mut().filter_map(|channel| channel.mark(now)).collect()
     }

@@ -22,19 +22,19 @@ use crate::{
     server::{Feed, Negotiation, Transport, opening},
 };
 
-/// The path of the namespace `/`, since no topic has this name.
+/// The path that stands for the namespace `/`, because `/` is not a valid topic name.
 pub(crate) const ROOT: &str = "/socket.io";
 
 /// The most namespaces of one connection.
 const MAX_NAMESPACES: usize = 64;
 
-/// How long a client waits for the handler that greets it.
+/// How long the CONNECT response waits at most for the namespace's connect handler.
 const GREETING_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How many bytes of a session's id are in its `sid`. By them, a node finds the session among a million.
+/// How many leading bytes of a session id its `sid` reveals: enough to find the session among a million.
 const SID_OPEN_BYTES: usize = 3;
 
-/// How many bytes of a digest are behind them. Two sessions never have the same.
+/// How many digest bytes follow that prefix in the `sid`: enough to rule out collisions.
 const SID_DIGEST_BYTES: usize = 12;
 
 /// The part of the client's `auth` by which it resumes a session.
@@ -54,11 +54,11 @@ impl RecoveryRequest {
     }
 }
 
-/// Why a client is not connected to a namespace.
+/// Why a client's request to connect to a namespace failed.
 enum Denied {
     /// The client learns the reason, and does not try again by itself.
     Rejected(Rejection),
-    /// The client connects again, and then perhaps to another node.
+    /// The node closes the connection, so the client reconnects, possibly to another node.
     Elsewhere,
 }
 
@@ -68,14 +68,14 @@ impl From<Rejection> for Denied {
     }
 }
 
-/// Returns the id of a session that other clients may know.
+/// Returns a session's public id (its `sid`), which is safe to show to other clients.
 pub(crate) fn public_id(session: SessionId) -> String {
     let digest = digest::digest(&digest::SHA256, format!("socket.io {session}").as_bytes());
     let open = &session.to_bits().to_be_bytes()[..SID_OPEN_BYTES];
     URL_SAFE_NO_PAD.encode([open, &digest.as_ref()[..SID_DIGEST_BYTES]].concat())
 }
 
-/// Returns the few sessions that may have this public id, from the first to the last. `None` if it is no such id.
+/// Returns the narrow range of session ids that may have this public id, or `None` if `id` is malformed.
 pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
     const ID_CHARS: usize = (SID_OPEN_BYTES + SID_DIGEST_BYTES) * 4 / 3;
     let bytes = Some(id).filter(|id| id.len() == ID_CHARS)?;
@@ -93,7 +93,7 @@ pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
 ///
 /// # Errors
 ///
-/// [`InvalidTopicName`] if there is no such path.
+/// [`InvalidTopicName`] if the path is not a valid topic name.
 pub(crate) fn path_of(namespace: &str) -> Result<TopicName, InvalidTopicName> {
     match namespace {
         "/" => TopicName::parse(ROOT),
@@ -195,8 +195,8 @@ impl Conn {
         Ok(self.open(None, None, path).await)
     }
 
-    /// Attaches the session that the client had, unless it is over or has lost messages that the client was
-    /// to get.
+    /// Resumes the client's previous session. Returns `None` if the session has ended, or if messages for
+    /// the client were lost.
     pub(super) async fn resume(
         &self,
         session: SessionId,
@@ -213,7 +213,7 @@ impl Conn {
         let feed = self.open(Some(session), offset.clone(), path).await;
         let Attached { resumed, ready_due, .. } = *feed.attached();
         if !resumed || ready_due {
-            // The last node died before others knew in which rooms the client was.
+            // The previous node died before it had replicated the client's rooms.
             feed.close();
             return None;
         }
@@ -223,7 +223,7 @@ impl Conn {
                 Offsets::resumed(offset.clone().unwrap_or_default(), core.replica().applied());
             core.recover(feed.key(), offset.as_ref()).then_some(offsets)
         };
-        // Without an offset, and in some cases with one, only the last node knows what the client has.
+        // Without an offset, and sometimes with one, only the previous node knows what the client received.
         let mut offsets = offset.as_ref().and_then(|_| endpoint.hub.with(recover));
         if offsets.is_none() {
             endpoint.wait_until(|core| !core.is_asking(session)).await;
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_public_id_leads_to_its_session() {
+    fn a_public_id_maps_to_a_range_that_contains_its_session() {
         let session = SessionId::from_bits(0xabcd_ef01 << 96 | 7);
         let like = sessions_like(&public_id(session)).unwrap();
         assert!(like.contains(&session));
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_makes_up_a_session_or_an_offset_begins_anew() {
+    fn a_malformed_pid_or_offset_is_ignored() {
         let had = |json: &str| serde_json::from_str::<RecoveryRequest>(json).unwrap();
         assert!(had("{}").session().is_none());
         assert!(had(r#"{"pid":7,"offset":{}}"#).session().is_none());

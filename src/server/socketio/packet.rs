@@ -2,7 +2,7 @@
 //!
 //! A packet of Socket.IO is the text of an Engine.IO message. Its attachments follow as binary packets.
 //!
-//! The codecs do not look at a packet's JSON, so this module checks it. They cannot write three kinds of packets:
+//! This module validates a packet's JSON, as the codecs do not. They also cannot write these three packets:
 //!
 //! - The event of a topic is encoded once for all readers, and each reader adds its own namespace and offset.
 //! - A refusal may have `data` next to its message.
@@ -27,10 +27,10 @@ use crate::{
 
 pub(crate) use engineioxide_core::Packet as EnginePacket;
 
-/// The answer to a poll that closes the connection.
+/// The Engine.IO `close` packet, as a poll response. It closes the connection.
 pub(super) const CLOSE: &str = "1";
 
-/// The answer to a poll that only ends the poll.
+/// The Engine.IO `noop` packet, as a poll response. It ends only the poll.
 pub(super) const NOOP: &str = "6";
 
 /// The character between two packets of a poll or a post.
@@ -96,12 +96,12 @@ pub(crate) fn read_event(value: Value) -> Result<Emitted, Malformed> {
     Ok(Emitted { name, payload: Payload { json, attachments }, acknowledge: None })
 }
 
-/// Returns the request to connect to a namespace, or its answer.
+/// Builds a CONNECT packet for a namespace: the client's request or the server's response.
 pub(crate) fn connect(namespace: &str, json: String) -> Packet {
     Packet::connect(namespace.to_owned(), Some(Value::Str(json.into(), None)))
 }
 
-/// Returns an event, whose name is the first element of `payload`. With an `id`, it asks for an acknowledgement.
+/// Returns an event, whose name is the first element of `payload`. An `id` requests an acknowledgement.
 pub(crate) fn event(namespace: &str, payload: Payload, id: Option<i64>) -> Packet {
     let mut packet = Packet::event(namespace.to_owned(), to_value(payload));
     if let Some(id) = id {
@@ -129,12 +129,12 @@ pub(super) fn refusal(namespace: &str, Rejection { message, data }: Rejection) -
     EnginePacket::Message(format!("4{namespace}{comma}{error}").into())
 }
 
-/// Returns the texts by which a packet names its namespace.
+/// Returns a packet's namespace prefix in two parts, the name and a comma. Both are empty for `/`.
 fn prefix(namespace: &str) -> [&str; 2] {
     if namespace == "/" { ["", ""] } else { [namespace, ","] }
 }
 
-/// Encodes the part of an event that all readers share: its JSON and then its attachments, each behind its length.
+/// Encodes the part of an event that all readers share: its JSON, then its attachments, each length-prefixed.
 pub(super) fn encode_shared(Outline { json, attachments }: &Outline<'_>) -> Bytes {
     let parts = [json.as_bytes()].into_iter().chain(attachments.iter().map(|it| &it[..]));
     let mut shared = Vec::with_capacity(parts.clone().map(|it| size_of::<u64>() + it.len()).sum());
@@ -170,7 +170,7 @@ pub(super) fn write_shared(
     parts.for_each(|attachment| sink.bytes(attachment));
 }
 
-/// A WebSocket or the answer to a poll, to which packets are written.
+/// A destination for packets: a WebSocket or the body of a poll response.
 pub(crate) trait Sink {
     /// Writes a text packet that consists of these parts.
     fn text(&mut self, parts: &[&str]);
@@ -202,7 +202,7 @@ pub(crate) trait Sink {
 /// No further packet is written once the answer to a poll has this many bytes.
 const POLL_BYTES: usize = 256 << 10;
 
-/// The answer to a poll.
+/// Collects packets into the body of a poll response.
 impl Sink for String {
     fn text(&mut self, parts: &[&str]) {
         if !self.is_empty() {
@@ -235,12 +235,12 @@ fn events_in(post: &str) -> Result<Vec<Emitted>, Malformed> {
     Ok(events)
 }
 
-/// Reads any text as a post. The arguments of each event that is accepted must be a list in JSON.
+/// Parses arbitrary text as a POST body. The arguments of each accepted event must be a JSON array.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(post: &str) {
     for event in events_in(post).unwrap_or_default() {
         serde_json::from_str::<Vec<serde::de::IgnoredAny>>(&event.payload.json)
-            .expect("it is a list");
+            .expect("the arguments are a JSON array");
         drop((event.to_push(), event.into_message()));
     }
 }

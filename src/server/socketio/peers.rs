@@ -1,8 +1,8 @@
-//! What nodes ask each other for clients of Socket.IO whose requests reach another node than the one that
-//! has their connection.
+//! Requests between nodes ("questions"), for Socket.IO clients whose HTTP requests arrive at a node that
+//! does not own their connection.
 //!
-//! A question is answered at once. What takes longer, as a poll does, gets a ticket, and the answer comes as
-//! a question in the other direction.
+//! A peer replies to each question at once. A slow operation, such as a poll, carries a ticket (a correlation
+//! id), and the peer later sends the result as a question in the other direction.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -26,27 +26,27 @@ use crate::{
     proto::Position,
 };
 
-/// A question to the node that has a connection, or to the one that waits for an answer.
+/// A request to the node that owns a connection, or a deferred result for the node that waits for it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PeerQuestion {
-    /// Answer a poll, by [`Answered`](Self::Answered).
+    /// Handle a poll, and send the response in [`Answered`](Self::Answered).
     Poll { request: ConnRequest, from: NodeId, ticket: u64 },
     /// The client has dropped its poll.
     Dropped { request: ConnRequest },
     /// Handle a post.
     Post { request: ConnRequest, body: String },
-    /// A WebSocket wants to take over.
+    /// The client has sent a WebSocket probe to start an upgrade.
     Probe { request: ConnRequest },
-    /// The WebSocket is gone.
+    /// Cancel the upgrade, because the WebSocket is gone.
     ForgetProbe { request: ConnRequest },
-    /// The client has upgraded, and is connected to this node from now on.
+    /// The client has upgraded on the node `to`, which takes the connection over.
     Upgrade { request: ConnRequest, to: NodeId },
     /// Send a packet to a client that has moved.
     Push { sid: String, namespace: String, packet: PeerPacket },
-    /// A client that has moved has acknowledged an event of its first node.
+    /// A client that has moved has acknowledged an event that its original node emitted.
     Acknowledged { request: ConnRequest, id: i64, answer: PeerPacket },
-    /// Let the client of a session acknowledge an event, by [`Answered`](Self::Answered).
+    /// Emit an event to a session's client, and send its acknowledgement in [`Answered`](Self::Answered).
     Ask {
         session: SessionId,
         payload: PeerPacket,
@@ -54,16 +54,16 @@ pub(crate) enum PeerQuestion {
         ticket: u64,
         patience: Option<Duration>,
     },
-    /// The answer to an earlier question, if there is one.
+    /// The deferred result of the question with this ticket. `answer` is `None` if that failed.
     Answered { ticket: u64, answer: Option<PeerPacket> },
 }
 
-/// A request for an existing connection, and who makes it.
+/// Identifies the connection that a request is for, and the principal that sent it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct ConnRequest {
     pub(in crate::server) sid: String,
     pub(in crate::server) principal: Option<Principal>,
-    /// The client's name for this request, if it has one. A proxy that sends the request again does not change it.
+    /// The client's id for this request (the `t` parameter), if any. A proxy's retry has the same id.
     #[serde(default)]
     pub(in crate::server) turn: Option<String>,
 }
@@ -80,17 +80,17 @@ impl ConnRequest {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PeerAnswer {
     Done,
-    /// The connection is still busy with an earlier request. Asking again helps.
+    /// The connection is still busy with an earlier request. The caller should retry.
     Busy,
     /// There is no such connection, or it does not take the request.
     Refused,
     Moved(Handover),
 }
 
-/// A connection that moves to another node.
+/// The state of a connection that moves to another node.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Handover {
-    /// The next operation of the node that had the connection. The new node waits for all earlier ones.
+    /// The previous node's next sequence number. The new node waits for all earlier operations.
     pub(super) next: Seq,
     pub(super) out: Vec<String>,
     pub(super) channels: Vec<MovedChannel>,
@@ -103,11 +103,11 @@ pub(crate) struct MovedChannel {
     pub(super) session: SessionId,
     /// The client's offset, if it can recover.
     pub(super) offset: Option<String>,
-    /// The answer to the client's request to connect, if it does not have it yet.
+    /// The payload of the CONNECT response, if it was not written yet.
     pub(super) greeting: Option<String>,
     /// The [`DirectPacket`]s that were not written yet.
     pub(super) asides: Vec<PeerPacket>,
-    /// The events that the client may send again, with the numbers of their acknowledgements.
+    /// The keyed events that the client may retry, with their acknowledgement ids.
     #[serde(default)]
     pub(super) retried: Vec<(PushKey, i64)>,
 }
@@ -151,12 +151,12 @@ impl From<PeerPacket> for DirectPacket {
     }
 }
 
-/// The way to the other nodes.
+/// Sends requests to the other nodes.
 pub(crate) trait Peers: Send + Sync {
     /// Asks a node. Returns `None` if it does not answer.
     fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_>;
 
-    /// Returns the id for a new session, if the cluster is simulated and takes it from its seed.
+    /// In a simulated cluster, returns a new session id that is derived from the seed.
     fn seeded_session(&self) -> Option<SessionId> {
         None
     }
@@ -165,13 +165,13 @@ pub(crate) trait Peers: Send + Sync {
 /// The future of an answer.
 pub(crate) type Asking<'a> = Pin<Box<dyn Future<Output = Option<PeerAnswer>> + Send + 'a>>;
 
-/// How long a node tries to hand something on to a connection that is busy.
+/// How long a node retries a forwarded request while the connection is busy.
 const BUSY_PATIENCE: Duration = Duration::from_secs(15);
 
-/// How soon it tries again.
+/// The delay between those retries.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long another node waits until a post is handled. After that, the post is handled all the same.
+/// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
 const POST_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Endpoint {
@@ -207,7 +207,7 @@ impl Endpoint {
         answer.map(|answer| answer.json)
     }
 
-    /// Asks a node for something that takes long, and waits for the answer. Gives up if the node is gone.
+    /// Sends a question with a ticket, and waits for the deferred result. Fails if the link is lost.
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
@@ -274,7 +274,7 @@ impl Endpoint {
                     self.tasks.spawn(Span::current(), async move {
                         let answer =
                             tokio::time::timeout(patience.unwrap_or(Duration::MAX), answer);
-                        let Ok(answer) = answer.await else { return }; // Nobody waits any more.
+                        let Ok(answer) = answer.await else { return }; // The caller has timed out.
                         let answer = answer.ok().map(PeerPacket::from);
                         endpoint.tell_peer(from, PeerQuestion::Answered { ticket, answer });
                     });
@@ -313,7 +313,7 @@ impl Endpoint {
 }
 
 impl Conn {
-    /// Forwards an acknowledgement to the node that had the connection before the upgrade, if that was another one.
+    /// Forwards an acknowledgement to the connection's original node, unless that is this node.
     pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
         let principal = self.holder.principal.clone();
         let request = ConnRequest { sid: self.sid.clone(), principal, turn: None };
@@ -323,7 +323,7 @@ impl Conn {
         Some(Box::pin(async move { drop(endpoint.ask_peer(first, question).await) }))
     }
 
-    /// Returns what another node needs to go on with this connection.
+    /// Takes the state that another node needs to continue this connection.
     fn hand_over(&self) -> Handover {
         let mut state = self.state.lock();
         let out = state.out.drain(..).filter(|packet| matches!(packet, EnginePacket::Message(_)));
@@ -341,7 +341,7 @@ impl Conn {
     }
 }
 
-/// A wait for an answer with a ticket.
+/// A guard that unregisters a pending ticket on drop.
 struct Ticket<'a> {
     endpoint: &'a Endpoint,
     ticket: u64,
@@ -353,7 +353,7 @@ impl Drop for Ticket<'_> {
     }
 }
 
-/// A poll that waits for another node. If it is dropped before its end, that node learns of it.
+/// Guards a forwarded poll. If dropped before the response, it notifies the node that owns the connection.
 struct DroppedPoll<'a> {
     endpoint: &'a Arc<Endpoint>,
     node: NodeId,

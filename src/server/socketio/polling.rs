@@ -1,4 +1,4 @@
-//! Polls and posts of a client, whichever node they reach.
+//! HTTP long polling: handles a client's polls (GET) and posts (POST), whichever node receives them.
 
 use std::{
     future::poll_fn,
@@ -20,30 +20,30 @@ use crate::{
     server::signals::Alarm,
 };
 
-/// How long a poll waits that comes while a WebSocket takes over. Usually the WebSocket is faster.
+/// How long a poll that arrives during an upgrade is parked. The upgrade usually finishes first.
 const PROBED_PATIENCE: Duration = Duration::from_millis(100);
 
-/// How long a WebSocket may take until it has taken over.
+/// The timeout for an upgrade from polling to WebSocket.
 pub(super) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The connection does not take this request. The client must begin a new one.
+/// The connection refuses this request. The client must open a new connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::server) struct Refused;
 
 /// Identifies a poll, to detect that a proxy has sent it again.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct PollId {
-    /// The client's name for it.
+    /// The client's id for the poll, from the `t` query parameter.
     pub(super) name: String,
-    /// The node that it reached.
+    /// The node that received the HTTP request.
     pub(super) via: NodeId,
 }
 
-/// The last answer to a client that polls.
+/// The last poll response, kept in case a proxy retries the poll.
 ///
-/// If the node dies that passes an answer on, a proxy sends the poll again, to another node. The client does not have
-/// the answer then, and gets it once more. But some clients give all their polls the same name, and must get the next
-/// answer. So the polls of one name get one answer again, once, and only by another way.
+/// If the node that forwards a response dies, a proxy retries the poll on another node, and the client needs
+/// the same response again. But some clients give all their polls the same name, and need the next response.
+/// So a response is replayed at most once for each name, and only if the poll arrives through another node.
 #[derive(Debug)]
 pub(super) struct LastAnswer {
     poll: PollId,
@@ -52,7 +52,7 @@ pub(super) struct LastAnswer {
 }
 
 impl LastAnswer {
-    /// Returns the answer if `poll` is the last one again.
+    /// Returns the stored response if `poll` is a retry of the last poll.
     fn repeat(last: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
         let Some(same) =
             last.as_mut().filter(|it| poll.is_some_and(|poll| poll.name == it.poll.name))
@@ -69,7 +69,7 @@ impl LastAnswer {
     }
 }
 
-/// A poll that waits. If it is dropped before its end, the client has dropped it.
+/// Guards a parked poll. A drop before the response means that the client aborted, and ends the connection.
 struct Parked<'a> {
     conn: &'a Conn,
     is_answered: bool,
@@ -84,12 +84,12 @@ impl Drop for Parked<'_> {
 }
 
 impl Conn {
-    /// Waits for something to write, and returns the answer to a poll. `poll` is `None` if the client gives its polls no
-    /// names.
+    /// Waits for outgoing packets and returns the poll's response. `poll` is `None` if the client's
+    /// polls have no ids.
     ///
     /// # Errors
     ///
-    /// [`Refused`]: the connection is over, does not poll, or has another poll already, which ends it.
+    /// [`Refused`]: the connection has ended or is not polling. A second concurrent poll also ends it.
     ///
     /// # Cancel safety
     ///
@@ -117,7 +117,7 @@ impl Conn {
         answer
     }
 
-    /// Begins a poll, which proves that the client has the last answer. Returns the answer if there is one already.
+    /// Starts a poll, which confirms the previous response. Returns a response if one is ready at once.
     fn begin_poll(&self, poll: Option<&PollId>) -> Result<Option<String>, Refused> {
         if let Some(answer) = LastAnswer::repeat(&mut self.state.lock().answered, poll) {
             return Ok(Some(answer));
@@ -210,8 +210,8 @@ impl Conn {
         self.state.lock().answered.as_ref().is_some_and(|last| last.answer.is_some())
     }
 
-    /// Ends the connection because a forwarded poll or its answer is lost. That may become known seconds later. A
-    /// client that has upgraded meanwhile has all answers, and keeps its connection.
+    /// Ends the connection because a forwarded poll or its response was lost, possibly seconds ago.
+    /// A client that has upgraded since then has received all responses, and keeps its connection.
     pub(super) fn handle_lost_poll(&self) {
         if self.is_polling() {
             self.end(End::Silent, None);
@@ -222,7 +222,7 @@ impl Conn {
         matches!(self.state.lock().carrier, ConnTransport::Polled | ConnTransport::Probed { .. })
     }
 
-    /// Begins to upgrade: a WebSocket of the client has reached a node. Polls are answered soon from now on.
+    /// Starts an upgrade: a node has received the client's WebSocket probe. Polls now return quickly.
     ///
     /// # Errors
     ///
@@ -236,7 +236,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Goes on with polls, because the WebSocket is gone.
+    /// Cancels the upgrade and returns to polling, because the WebSocket is gone.
     pub(super) fn forget_probe(&self) {
         let mut state = self.state.lock();
         if let ConnTransport::Probed { .. } = state.carrier {
@@ -244,13 +244,13 @@ impl Conn {
         }
     }
 
-    /// Ends the polls, because the client has upgraded. It does so only once it has all answers.
+    /// Completes the upgrade and stops polling. A client upgrades only after it has all poll responses.
     ///
     /// # Errors
     ///
     /// [`Refused`]: the connection is not being upgraded.
     pub(super) async fn upgrade(&self, carrier: ConnTransport) -> Result<(), Refused> {
-        let _posted = self.parser.lock().await; // What was posted comes before what the WebSocket carries.
+        let _posted = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
         let mut state = self.state.lock();
         if !matches!(state.carrier, ConnTransport::Probed { .. }) {
             return Err(Refused);
@@ -271,7 +271,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Records that the client has what these marks confirm.
+    /// Records that the client has received everything up to these marks.
     pub(super) fn acknowledge_all(&self, marks: Vec<(AttachmentKey, Mark)>) {
         if !marks.is_empty() {
             self.endpoint.hub.with(|core, _| {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_whose_polls_have_one_name_gets_new_answers() {
+    fn a_client_that_reuses_one_poll_id_gets_new_responses() {
         let mut last = None;
         for via in [1, 1, 2, 1, 2] {
             assert_eq!(LastAnswer::repeat(&mut last, Some(&poll("token", via))), None);

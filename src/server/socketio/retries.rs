@@ -1,8 +1,8 @@
 //! Events that a client may send again, as `socket.io-client` does with its option `retries`.
 //!
-//! The client has given such an event a key. The event becomes a push with a key of its own, as the messages of
-//! exosphere's clients are. So it is stored before its handler gets it, and it is handled once, on whichever node.
-//! The acknowledgement is a message to the session, so a client gets it even if it asks another node for it.
+//! Such an event has an idempotency key from the client. It becomes a keyed push, like a message from
+//! exosphere's own clients: it is stored before its handler runs, and handled once across the cluster.
+//! The acknowledgement is a message to the session, so the client gets it even if it retries on another node.
 //!
 //! If a handler fails, nothing is acknowledged. The client sends the event again, and that is a new push.
 
@@ -24,21 +24,21 @@ use crate::{
     proto::{Acknowledgement, Core, Entry, Push},
 };
 
-/// The events with keys that a client waits for, and what their handlers have acknowledged.
+/// The keyed events whose acknowledgement a client awaits, and their handlers' answers.
 #[derive(Debug, Default)]
 pub(super) struct Retried(VecDeque<KeyedEvent>);
 
 #[derive(Debug)]
 struct KeyedEvent {
     key: PushKey,
-    /// The number of the acknowledgement, until it is written.
+    /// The acknowledgement id. `None` once the acknowledgement is written.
     id: Option<i64>,
     is_stored: bool,
     answer: Option<Payload>,
 }
 
 impl Retried {
-    /// The most events that are known at a time. At the limit, the first one is forgotten.
+    /// The maximum number of tracked events. At the limit, the oldest one is evicted.
     const MAX: usize = 1_024;
 
     /// Records that the client waits for the acknowledgement of an event.
@@ -47,14 +47,14 @@ impl Retried {
         (sent.id, sent.is_stored) = (Some(id), is_stored);
     }
 
-    /// Returns the events that the client waits for, with the numbers of their acknowledgements.
+    /// Returns the key and acknowledgement id of each event whose acknowledgement the client awaits.
     pub(super) fn expected(&self) -> Vec<(PushKey, i64)> {
         self.0.iter().filter_map(|sent| Some((sent.key.clone(), sent.id?))).collect()
     }
 
     fn entry(&mut self, key: &PushKey) -> &mut KeyedEvent {
         let at = self.0.iter().position(|sent| sent.key == *key).unwrap_or_else(|| {
-            // A client that sends events again has the acknowledgement of one before it sends the next.
+            // A client with `retries` sends its next event only after the previous one is acknowledged.
             self.0.retain(|sent| sent.id.is_some());
             if self.0.len() == Self::MAX {
                 self.0.pop_front();
@@ -66,8 +66,8 @@ impl Retried {
         &mut self.0[at]
     }
 
-    /// Records the answer of an event's handler, or `None` if the handler has failed. The client then sends the event
-    /// again, and that has another key here.
+    /// Records the answer of an event's handler, or `None` if the handler failed. After a failure the
+    /// client retries, and the retry gets a new push key.
     fn set_answer(&mut self, key: &PushKey, answer: Option<Payload>) {
         let sent = self.entry(key);
         if answer.is_none() {
@@ -80,12 +80,12 @@ impl Retried {
     fn take_due(&mut self) -> Option<(i64, Payload)> {
         let is_due = |it: &&mut KeyedEvent| it.id.is_some() && it.is_stored && it.answer.is_some();
         let sent = self.0.iter_mut().find(is_due)?;
-        // The client may ask for it again.
+        // Keep the answer, because the client may retry the event.
         Some((sent.id.take()?, sent.answer.clone()?))
     }
 }
 
-/// Returns the key of the push for an event to which the client has given a key.
+/// Derives the push key from the client's idempotency key and the first attempt that has not failed.
 fn push_key(core: &Core, session: SessionId, key: &str, now: Instant) -> PushKey {
     let digest = digest::digest(&digest::SHA256, key.as_bytes());
     let (id, _) = digest.as_ref().split_first_chunk().expect("a digest has 32 bytes");
@@ -109,7 +109,7 @@ fn is_open(core: &Core, session: SessionId, key: &PushKey) -> bool {
 }
 
 impl Conn {
-    /// Passes an event with a key to the core, once that accepts it. `id` is the number of the acknowledgement.
+    /// Pushes a keyed event to the core, retrying while the core defers it. `id` is the acknowledgement id.
     pub(super) async fn push_event(
         &self,
         session: SessionId,
@@ -121,7 +121,7 @@ impl Conn {
             let pushed = self.state.lock().channel_of(session).map(push);
             match pushed {
                 Some(Push::Later) => {}
-                Some(Push::Refused(why)) => return debug!(%why, "event of Socket.IO refused"),
+                Some(Push::Refused(why)) => return debug!(%why, "keyed Socket.IO event refused"),
                 _ => return,
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -140,9 +140,9 @@ impl Channel {
         self.feed.hub().with(|core, now| core.push(attachment, &key, event, now))
     }
 
-    /// Returns the events that the client waits for and whose handlers have returned. Their answers are among the
-    /// messages that this node has by now, unless the client has read them before. There are none while the last node
-    /// is asked what the client has read, because those answers cannot be read yet.
+    /// Returns the unacknowledged events whose handlers have returned. Their answers are among this node's
+    /// messages by now, unless the client has already read them. Returns nothing while this node asks the
+    /// previous node for the client's position, because the answers cannot be read until then.
     pub(super) fn handled(&self) -> Vec<PushKey> {
         let expected = self.retried.expected();
         if expected.is_empty() {
@@ -170,14 +170,14 @@ impl Channel {
         self.retried.entry(&stored.key).is_stored = true;
     }
 
-    /// Acknowledges these events without arguments, unless there is an answer.
+    /// Gives each of these events an empty acknowledgement, unless its handler's answer is recorded.
     pub(super) fn conclude(&mut self, handled: Vec<PushKey>) {
         for key in handled {
             self.retried.entry(&key).answer.get_or_insert_default();
         }
     }
 
-    /// Takes a message if it is an answer of a handler. Returns whether it is.
+    /// Records `entry` if it is a handler's answer to a keyed event. Returns whether it is.
     pub(super) fn take_answer(&mut self, entry: &Entry) -> bool {
         let Some((cause, answer)) = entry.cause().and_then(|it| Some((it, it.as_answer()?))) else {
             return false;
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_an_event_whose_handler_has_failed() {
+    fn no_acknowledgement_is_pending_after_the_handler_fails() {
         let mut retried = Retried::default();
         let key = PushKey::event(7, 1);
         retried.expect(&key, 3, true);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn few_events_are_remembered() {
+    fn the_number_of_tracked_events_is_bounded() {
         let mut retried = Retried::default();
         for id in 0..2_000 {
             retried.expect(&PushKey::event(id, 1), id as i64, false);

@@ -1,6 +1,6 @@
 //! The WebSocket of a client of Socket.IO: the upgrade from polls, and the task that owns it.
 //!
-//! The client confirms what it has by answering pings of WebSocket, which its program never sees. Engine.IO
+//! The client confirms delivery by answering WebSocket pings, which its application never sees. Engine.IO
 //! has pings of its own, by which the client notices that the node is gone.
 
 use std::{
@@ -42,13 +42,13 @@ use crate::{
 /// How long after an event a client is asked to confirm it, at the latest.
 const MARK_WITHIN: Duration = Duration::from_millis(750);
 
-/// How many messages are read before the task lets others run.
+/// How many messages the task reads before it yields.
 const MAX_READ: usize = 64;
 
 /// A WebSocket that a client has opened.
 pub(in crate::server) struct Opening {
     pub(super) endpoint: Arc<Endpoint>,
-    /// The connection that the client upgrades. Otherwise the WebSocket begins one.
+    /// The connection that the client upgrades. `None` if the WebSocket starts a new connection.
     pub(super) upgraded: Option<ConnRequest>,
     pub(super) client: (Holder, ClientRequest),
     pub(super) slot: Option<Slot>,
@@ -92,7 +92,7 @@ impl Endpoint {
             .await;
     }
 
-    /// Begins a connection.
+    /// Starts a new connection on a WebSocket, and queues the Engine.IO `open` packet.
     fn greet<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
@@ -185,7 +185,7 @@ impl Endpoint {
             conn.add(channel);
         }
         self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.
-        debug!(%owner, "connection of Socket.IO taken over");
+        debug!(%owner, "Socket.IO connection taken over");
         Ok(conn)
     }
 }
@@ -291,13 +291,13 @@ struct SocketTask<IO> {
     socket: Socket<IO>,
     conn: Arc<Conn>,
     parser: ParserState,
-    /// What must be done before the client is read from again.
+    /// Pending work that must finish before the task reads the next packet.
     work: Option<Work>,
     signals: Arc<Signals>,
     alarm: Alarm,
-    /// How many pings of WebSocket there were.
+    /// The number of WebSocket pings sent.
     pings: u64,
-    /// What the client confirms by the pong to the last ping.
+    /// The marks that the client confirms with its pong to the last ping.
     marks: Vec<(AttachmentKey, Mark)>,
     marking: Marking,
     /// When the heartbeat is due. A copy, so that a delivery needs no lock to look at it.
@@ -423,7 +423,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
         Ok(())
     }
 
-    /// Queues the heartbeat, events and mark that are due, as far as there is room. Returns whether there may be more.
+    /// Queues the due heartbeat, events and mark while there is room. Returns whether there may be more.
     fn write(&mut self, cx: &Context<'_>, now: Instant) -> Result<bool, End> {
         if now >= self.beat_at {
             let mut state = self.conn.state.lock();
@@ -454,7 +454,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
         Ok(has_more)
     }
 
-    /// Returns when a mark must be written without events. Only one may be unconfirmed at a time.
+    /// Returns when a mark is due even if no further event is written. Only one may be unconfirmed at a time.
     fn mark_due(&self) -> Option<Instant> {
         self.marking.due().filter(|_| self.marks.is_empty())
     }
