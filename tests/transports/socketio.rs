@@ -72,8 +72,8 @@ async fn acknowledge(_: Socket, event: Event) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Runs an official test suite against a node that is set up as the protocol's text demands. `suite` is its file in
-/// the sources of Socket.IO.
+/// Runs an official test suite against a node that is configured as the specification requires. `suite` is
+/// the suite's path in the Socket.IO repository.
 async fn official(suite: &str, io: SocketIo) {
     let _alone = alone().await;
     let Some(source) = support::socket_io_source().filter(|_| support::has_stock_clients()) else {
@@ -88,7 +88,7 @@ async fn official(suite: &str, io: SocketIo) {
     let server = format!("http://{}", serve(&node));
     let text = std::fs::read_to_string(source.join(suite)).unwrap();
     let text = text.replace("http://localhost:3000", &server);
-    assert!(text.contains(&server), "the suite names its server in another way");
+    assert!(text.contains(&server), "the suite has no server URL to replace");
     let globals =
         concat!("file://", env!("CARGO_MANIFEST_DIR"), "/tests/clients/suite-globals.mjs");
     let adapted = place.dir().join("suite.mjs");
@@ -129,7 +129,7 @@ async fn join(socket: Socket, event: Event) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Sends a file to some rooms, except to those in another one.
+/// Sends a file to the given rooms, except to the clients in the room `except`.
 async fn share(socket: Socket, event: Event) -> Result<(), HandlerError> {
     let (rooms, except, file): (Vec<String>, String, Binary) = event.parse()?;
     let chosen = rooms.iter().fold(socket.broadcast(), |chosen, room| chosen.to(room));
@@ -152,7 +152,7 @@ async fn kick(socket: Socket, event: Event) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Goal: rooms, exceptions, bytes, acknowledgements in both directions and refusals work between clients on
+/// Goal: rooms, `except`, binary data, acknowledgements in both directions and refusals work for clients on
 /// different nodes.
 #[tokio::test]
 async fn socket_io_clients_of_different_nodes_share_rooms_and_ask_each_other() {
@@ -198,8 +198,8 @@ async fn order(calls: Calls, socket: Socket, event: Event) -> Result<(), Handler
     Ok(())
 }
 
-/// Goal: what a client sends again is handled once, and acknowledged with the answer of the first call, also by another
-/// node. Only if the handler has failed is it called again, with the same id for the event.
+/// Goal: a retried event is handled once, and any node acknowledges it with the first call's answer.
+/// The handler is called again only if it failed, and then with the same event id.
 #[tokio::test]
 async fn an_event_with_a_key_is_handled_once_however_often_it_is_sent() {
     if !support::has_stock_clients() {
@@ -228,9 +228,9 @@ async fn an_event_with_a_key_is_handled_once_however_often_it_is_sent() {
     }
 }
 
-/// Goal: operators see clients of Socket.IO by transports of their own, also after an upgrade.
+/// Goal: statistics count Socket.IO clients under separate transport labels, also after an upgrade.
 #[tokio::test]
-async fn the_transports_of_socket_io_have_labels_of_their_own() {
+async fn statistics_label_socket_io_transports_separately() {
     let io = SocketIo::new().ns("/chat", Namespace::new());
     let node = Place::new("labels").node().socket_io(io).start().await.unwrap();
     let http = serve(&node);
@@ -268,7 +268,7 @@ async fn type_on(socket: Socket, event: Event) -> Result<(), HandlerError> {
 }
 
 #[tokio::test]
-async fn a_volatile_event_of_socket_io_is_not_recovered_and_spoils_no_recovery() {
+async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery() {
     if !support::has_stock_clients() {
         return;
     }
@@ -353,7 +353,7 @@ async fn quiz(socket: Socket, _: Event) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Goal: the stock client sends a late acknowledgement on its next connection. It must answer no other event there.
+/// Goal: a late acknowledgement, which the stock client sends on its next connection, matches no event there.
 #[tokio::test]
 async fn an_acknowledgement_for_an_earlier_connection_is_ignored() {
     let io = SocketIo::new().ns("/", Namespace::new().on("quiz", quiz));

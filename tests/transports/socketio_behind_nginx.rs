@@ -1,6 +1,6 @@
-//! The stock client of Socket.IO behind nginx, which gives each request to another of three nodes.
+//! The stock Socket.IO client behind nginx, which distributes requests round-robin over three nodes.
 //!
-//! `ROUNDS` sets how many nodes are killed, 50 for example, and 200 times as many events go in each direction.
+//! `ROUNDS` sets how many nodes are killed (50, for example). 200 times as many events go in each direction.
 
 use std::process::Stdio;
 
@@ -23,7 +23,7 @@ const NODES: usize = 3;
 /// Three nodes behind nginx. When one is killed, another takes its address.
 struct Site {
     chats: Vec<Chat>,
-    /// Keeps the addresses of the nodes while none of them listens.
+    /// Bound sockets that reserve the nodes' addresses while no node listens on them.
     held: [TcpSocket; NODES],
     port: String,
     _nginx: Child,
@@ -94,7 +94,7 @@ impl Site {
     }
 }
 
-/// Goal: clients need no sticky sessions, whatever their transport. Each event arrives once and in order, however
+/// Goal: clients need no sticky sessions on any transport. Each event arrives once and in order, however
 /// many nodes are killed, and also if the upgrade to a WebSocket is interrupted again and again.
 #[tokio::test]
 async fn socket_io_clients_behind_nginx_lose_nothing() {
@@ -112,7 +112,7 @@ async fn socket_io_clients_behind_nginx_lose_nothing() {
     site.kill("socketio-kills.mjs", rounds, &["--break", "1"]).await;
 }
 
-/// Goal: the same holds for a page in Chromium.
+/// Goal: a page in Chromium also gets each event once and in order, without sticky sessions.
 #[tokio::test]
 async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
     let _alone = alone().await;

@@ -1,4 +1,4 @@
-//! Connections of Socket.IO that move or end at an awkward moment. The tests send the packets themselves.
+//! Races while a Socket.IO connection moves between nodes or ends. The tests send raw packets.
 
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ async fn a_full_node_closes_the_websocket_of_a_further_socket_io_client() {
     node.shutdown().await;
 }
 
-/// Goal: a node learns late that the peer which forwarded a poll is dead. By then the client may have upgraded.
+/// Goal: a client that has upgraded stays connected when its node learns that a poll's forwarder has died.
 #[tokio::test]
 async fn an_upgraded_client_outlives_the_node_that_forwarded_its_last_poll() {
     let _alone = alone().await;
@@ -107,7 +107,7 @@ async fn emit_with_ack_is_answered_across_an_upgrade_to_another_node() {
     assert_eq!([before, after], [7, 7]);
 }
 
-/// Goal: the stock client connects again after a close, but not after a refusal.
+/// Goal: a drain closes a connecting client. The stock client reconnects after a close, not after a refusal.
 #[tokio::test]
 async fn a_client_that_is_sent_away_while_it_connects_is_not_refused() {
     let barrier = Arc::new(Barrier::new(2));
