@@ -53,7 +53,7 @@ fn numbers(client: &SocketIoClient) -> Vec<u32> {
 }
 
 #[test]
-fn a_namespace_decides_by_auth_and_principal() {
+fn a_namespace_authorizes_clients_by_auth_and_principal() {
     let (cluster, [ana, _]) = start(1, false);
     let stranger = cluster.socket_io_client(0, "/", json!({}));
     let known = cluster.socket_io_client_as(Principal::new("cy").unwrap(), 0, "/", json!({}));
@@ -80,7 +80,7 @@ fn events_and_acknowledgements_carry_bytes() {
 }
 
 #[test]
-fn a_node_asks_the_client_of_another_node_unless_they_are_partitioned() {
+fn emit_with_ack_reaches_a_remote_client_unless_the_nodes_are_partitioned() {
     let (cluster, [ana, _]) = start(3, true);
     ana.on_question(|_, arguments| 2 * arguments.parse::<u32>().unwrap());
     let chosen = cluster.namespace(2, "/").unwrap().to(&ana.id().unwrap());
@@ -139,7 +139,7 @@ fn a_keyed_event_takes_effect_once_though_its_node_crashes() {
 }
 
 #[test]
-fn a_client_that_leaves_or_is_disconnected_stays_away() {
+fn a_client_that_leaves_or_is_disconnected_does_not_reconnect() {
     let (cluster, [ana, bob]) = start(5, true);
     let all = cluster.namespace(2, "/").unwrap();
     ana.close();
@@ -163,7 +163,7 @@ fn a_socket_io_client_shares_a_route_with_other_clients() {
 }
 
 #[test]
-fn a_run_with_socket_io_repeats_with_its_seed() {
+fn a_run_with_socket_io_is_deterministic_for_a_seed() {
     let run = |seed| {
         let (cluster, [ana, bob]) = start(seed, true);
         cluster.crash(0);
