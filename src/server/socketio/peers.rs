@@ -21,6 +21,7 @@ use super::{
     polling::{PollId, Refused},
 };
 use crate::{
+    connection::Transport,
     hub::{Payload, clock},
     id::{NodeId, Principal, PushKey, Seq, SessionId},
     proto::Position,
@@ -236,16 +237,8 @@ impl Endpoint {
     pub(crate) async fn answer_peer(self: &Arc<Self>, question: PeerQuestion) -> PeerAnswer {
         let answered = match question {
             PeerQuestion::Poll { request, from, ticket } => self.find(&request).map(|conn| {
-                let endpoint = Arc::clone(self);
-                self.tasks.spawn(Span::current(), async move {
-                    let text = conn.poll(request.poll_id(from)).await.ok();
-                    let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
-                    let answered = PeerQuestion::Answered { ticket, answer };
-                    let can_repeat = conn.can_repeat_answer();
-                    if endpoint.ask_peer(from, answered).await.is_err() && !can_repeat {
-                        conn.handle_lost_poll();
-                    }
-                });
+                self.tasks
+                    .spawn(Span::current(), conn.answer_forwarded_poll(request, from, ticket));
             }),
             PeerQuestion::Dropped { request } => {
                 self.find(&request).map(|conn| conn.handle_lost_poll())
@@ -269,7 +262,11 @@ impl Endpoint {
                 self.find(&request).map(|conn| drop(conn.resolve(id, answer.into())))
             }
             PeerQuestion::Ask { session, payload, from, ticket, patience } => {
-                self.ask_local(session, payload.into()).map(|answer| {
+                let asked = self.ask_local(session, payload.into());
+                if asked.is_err() && self.is_upgrading(session) {
+                    return PeerAnswer::Busy;
+                }
+                asked.map(|answer| {
                     let endpoint = Arc::clone(self);
                     self.tasks.spawn(Span::current(), async move {
                         let answer =
@@ -286,6 +283,13 @@ impl Endpoint {
             }
         };
         if answered.is_ok() { PeerAnswer::Done } else { PeerAnswer::Refused }
+    }
+
+    /// Returns whether a WebSocket has attached this session, but does not serve it yet.
+    fn is_upgrading(&self, session: SessionId) -> bool {
+        let connection = self.hub.connection_of(session);
+        connection.is_some_and(|it| it.transport == Transport::SocketIoWebSocket)
+            && self.by_session.lock().get(&session).is_none_or(|conn| conn.strong_count() == 0)
     }
 
     /// Handles a post that another node has received.
@@ -313,6 +317,21 @@ impl Endpoint {
 }
 
 impl Conn {
+    /// Answers a poll that the node `from` has forwarded.
+    async fn answer_forwarded_poll(
+        self: Arc<Self>,
+        request: ConnRequest,
+        from: NodeId,
+        ticket: u64,
+    ) {
+        let text = self.poll(request.poll_id(from)).await.ok();
+        let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
+        let can_repeat = self.can_repeat_answer();
+        if self.endpoint.ask_peer(from, PeerQuestion::Answered { ticket, answer }).await.is_err() {
+            if can_repeat { self.handle_lost_answer() } else { self.handle_lost_poll() }
+        }
+    }
+
     /// Forwards an acknowledgement to the connection's original node, unless that is this node.
     pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
         let principal = self.holder.principal.clone();

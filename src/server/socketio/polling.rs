@@ -49,6 +49,8 @@ pub(super) struct LastAnswer {
     poll: PollId,
     /// `None` if another poll had the same name.
     answer: Option<String>,
+    /// True if the answer did not reach the forwarding node. Then any node may ask for it again.
+    is_lost: bool,
 }
 
 impl LastAnswer {
@@ -60,12 +62,14 @@ impl LastAnswer {
             *last = None;
             return None;
         };
-        same.answer.take().filter(|_| poll.is_some_and(|poll| poll.via != same.poll.via))
+        same.answer
+            .take()
+            .filter(|_| same.is_lost || poll.is_some_and(|poll| poll.via != same.poll.via))
     }
 
     /// Records the answer to a poll.
     fn set(last: &mut Option<Self>, poll: PollId, answer: &str) {
-        last.get_or_insert_with(|| Self { poll, answer: Some(answer.to_owned()) });
+        last.get_or_insert_with(|| Self { poll, answer: Some(answer.to_owned()), is_lost: false });
     }
 }
 
@@ -208,6 +212,11 @@ impl Conn {
     /// Returns whether the last answer is kept for a proxy that repeats its poll.
     pub(super) fn can_repeat_answer(&self) -> bool {
         self.state.lock().answered.as_ref().is_some_and(|last| last.answer.is_some())
+    }
+
+    /// Records that the last answer did not reach the node that forwarded its poll.
+    pub(super) fn handle_lost_answer(&self) {
+        self.state.lock().answered.iter_mut().for_each(|last| last.is_lost = true);
     }
 
     /// Ends the connection because a forwarded poll or its response was lost, possibly seconds ago.
