@@ -3,6 +3,10 @@
 //! A subscriber of `tracing` is application code, and may panic: that of `tracing-subscriber` does
 //! once standard error is closed. So a node logs through a [`Guard`], which catches the panic. The
 //! log line is lost, and the task continues.
+//!
+//! The tasks of clients have no guard. It would cost memory for each client and time for each poll, and it
+//! would hide the subscriber's layers, such as that of OpenTelemetry, from handlers. Code that runs in these
+//! tasks, or in the application's, logs with the macros of this module instead.
 
 use std::{
     future::Future,
@@ -11,7 +15,7 @@ use std::{
 
 use tracing::{
     Dispatch, Event, Id, Metadata, Subscriber,
-    dispatcher::get_default,
+    dispatcher::{get_default, set_default},
     instrument::WithSubscriber,
     level_filters::LevelFilter,
     span::{Attributes, Record},
@@ -40,10 +44,49 @@ pub(crate) async fn guard<F: Future>(task: F) -> F::Output {
     }
 }
 
+/// Wraps `work` for another thread, where it logs to the caller's subscriber behind a guard.
+pub(crate) fn guard_thread<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let log = guarded();
+    move || {
+        let _log = log.as_ref().map(set_default);
+        work()
+    }
+}
+
 /// Logs something from a task whose subscriber is not guarded, and catches panics.
 pub(crate) fn quietly(log: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(log)); // The line is lost.
 }
+
+/// Does the same as `tracing::error!`, and catches a panic of the subscriber.
+macro_rules! quiet_error {
+    ($($line:tt)+) => { $crate::hub::logging::quietly(|| tracing::error!($($line)+)) };
+}
+pub(crate) use quiet_error as error;
+
+/// Does the same as `tracing::warn!`, and catches a panic of the subscriber.
+macro_rules! quiet_warn {
+    ($($line:tt)+) => { $crate::hub::logging::quietly(|| tracing::warn!($($line)+)) };
+}
+pub(crate) use quiet_warn as warn;
+
+/// Does the same as `tracing::info!`, and catches a panic of the subscriber.
+macro_rules! quiet_info {
+    ($($line:tt)+) => { $crate::hub::logging::quietly(|| tracing::info!($($line)+)) };
+}
+pub(crate) use quiet_info as info;
+
+/// Does the same as `tracing::debug!`, and catches a panic of the subscriber.
+macro_rules! quiet_debug {
+    ($($line:tt)+) => { $crate::hub::logging::quietly(|| tracing::debug!($($line)+)) };
+}
+pub(crate) use quiet_debug as debug;
+
+/// Does the same as `tracing::trace!`, and catches a panic of the subscriber.
+macro_rules! quiet_trace {
+    ($($line:tt)+) => { $crate::hub::logging::quietly(|| tracing::trace!($($line)+)) };
+}
+pub(crate) use quiet_trace as trace;
 
 impl Guard {
     fn ask<T>(&self, otherwise: T, ask: impl FnOnce(&Dispatch) -> T) -> T {
@@ -98,6 +141,42 @@ impl Subscriber for Guard {
 
     fn current_span(&self) -> Current {
         self.ask(Current::none(), Dispatch::current_span)
+    }
+}
+
+/// A log for tests that keeps each line, and then panics.
+#[cfg(test)]
+#[derive(Clone, Default)]
+pub(crate) struct BrokenLog(tokio::sync::watch::Sender<String>);
+
+#[cfg(test)]
+impl BrokenLog {
+    /// Makes this the log of the current thread.
+    pub(crate) fn install(&self) -> tracing::dispatcher::DefaultGuard {
+        let log = self.clone();
+        set_default(
+            &tracing_subscriber::fmt().with_ansi(false).with_writer(move || log.clone()).into(),
+        )
+    }
+
+    /// Waits for a line that contains `text`, and returns it.
+    pub(crate) async fn line_with(&self, text: &str) -> String {
+        let mut log = self.0.subscribe();
+        let found = log.wait_for(|log| log.contains(text));
+        let found = tokio::time::timeout(std::time::Duration::from_secs(60), found).await;
+        found.expect(text).unwrap().lines().find(|line| line.contains(text)).unwrap().to_owned()
+    }
+}
+
+#[cfg(test)]
+impl std::io::Write for BrokenLog {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        self.0.send_modify(|log| log.push_str(&String::from_utf8_lossy(line)));
+        panic!("standard error is closed")
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
     }
 }
 
@@ -156,7 +235,7 @@ mod tests {
                 info_span!("a span").in_scope(|| info!("in a span"));
                 assert!(guarded().is_some_and(|again| again.is::<Guard>()));
             });
-            quietly(|| info!("without a guard"));
+            super::info!("without a guard");
         });
         assert_eq!(lines.load(Ordering::Relaxed), 2);
         assert!(guarded().is_none());

@@ -20,11 +20,14 @@ use std::{
 use tokio::sync::watch;
 use tracing::{Span, debug, info, warn};
 
-use super::{Hub, clock, message_of};
+use super::{Hub, clock, logging, message_of};
 use crate::{
     proto::Work,
     store::{DiskStore, Files, Recovered, StoreState},
 };
+
+/// The name of the thread among the essential tasks.
+const TASK: &str = "store";
 
 /// The pause before the disk is tried again after a failure, and the longest pause after further failures.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -68,9 +71,12 @@ impl Scribe {
         });
         let weak = Arc::downgrade(hub);
         let own_status = Arc::clone(&status);
+        #[cfg(feature = "sim")]
+        hub.tasks().expose_thread(TASK);
+        let run = move || span.in_scope(|| write(&weak, &own_status, store));
         let thread = thread::Builder::new()
             .name("exosphere-store".into())
-            .spawn(move || span.in_scope(|| write(&weak, &own_status, store)))?;
+            .spawn(logging::guard_thread(run))?;
         Ok(Self { thread: thread.thread().clone(), status, recovered })
     }
 
@@ -121,7 +127,7 @@ fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>
     if let Err(panic) = ended {
         let reason = message_of(&*panic);
         if let Some(hub) = hub.upgrade() {
-            hub.tasks().fail("store", reason.clone());
+            hub.tasks().fail(TASK, reason.clone());
         }
         status.fail(hub, reason);
     } else if status.state() == StoreState::Working {
@@ -177,6 +183,8 @@ fn write_all(
     let mut is_checkpointing = false;
     loop {
         let Some(hub) = hub.upgrade() else { return Ok(()) };
+        #[cfg(feature = "sim")]
+        hub.tasks().expose_thread(TASK);
         let is_busy = write_batch(&hub, status, store, &mut is_checkpointing)?;
         if !is_busy && status.is_closing.load(Ordering::Acquire) {
             return Ok(());
@@ -331,5 +339,21 @@ mod tests {
         let mut state = hub.scribe().unwrap().status.state.subscribe();
         drop(hub);
         state.wait_for(|state| *state == StoreState::Closed).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_store_survives_a_log_subscriber_that_panics() {
+        let log = logging::BrokenLog::default();
+        let _log = log.install();
+        let files = FaultyFiles::default();
+        let hub = hub(&files);
+        assert!(is_durable(&hub, publish(&hub)).await);
+        files.fail_after(0, DiskFault::Full);
+        assert!(!is_durable(&hub, publish(&hub)).await);
+        log.line_with("the store has failed").await;
+        files.mend();
+        log.line_with("the store works again").await;
+        assert!(is_durable(&hub, publish(&hub)).await);
+        assert_eq!(hub.tasks().failure(), None);
     }
 }

@@ -246,6 +246,12 @@ mod sabotage {
     }
 
     impl Tasks {
+        /// Lists a thread among the essential tasks, and panics if a test has asked for that.
+        pub(crate) fn expose_thread(&self, name: &'static str) {
+            self.sabotage.names.lock().insert(name);
+            assert!(*self.sabotage.victim.borrow() != name, "a test asked for this panic");
+        }
+
         /// Returns the names of the essential tasks that were started.
         pub(crate) fn essential_names(&self) -> Vec<&'static str> {
             self.sabotage.names.lock().iter().copied().collect()

@@ -442,7 +442,7 @@ impl Builder {
         let id = key.id();
         let span = info_span!("node", id = %id.short());
         let tasks = Tasks::guarded();
-        let clients = Tasks::default();
+        let clients = Tasks::default(); // `logging` says why these have no guard.
         let stop = StopOnDrop::new(tasks.clone());
         let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
         hub.filters().set(self.filters);

@@ -8,7 +8,7 @@ use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
-    hub::{Failure, Tasks, clock},
+    hub::{Failure, Tasks, clock, logging},
     proto::{Close, CloseCode, MemberState, Pace, Roster},
 };
 
@@ -49,6 +49,10 @@ impl Node {
     /// Dropping the future leaves the node draining, with some of its clients. To go on, call this again,
     /// or call [`shutdown`](Self::shutdown).
     pub async fn drain(&self, pace: Pace) {
+        logging::guard(self.run_drain(pace)).await;
+    }
+
+    async fn run_drain(&self, pace: Pace) {
         let Inner { hub, mesh, slots, ended, .. } = &*self.inner;
         if ended.is_cancelled() {
             return;
@@ -77,7 +81,10 @@ impl Node {
         }
         // A polling client learns of the drain from the answer to its next poll.
         if timeout(SHUTDOWN_STEP, hub.until_empty()).await.is_err() {
-            warn!("drain timed out: some clients are still connected");
+            warn!(
+                clients = hub.attachment_count(),
+                "drain timed out: some clients are still connected; shutting down anyway"
+            );
         }
         while slots.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(LOOK_EVERY).await;
@@ -91,7 +98,7 @@ impl Node {
         let pace = per_second.map(Pace::PerSecond).unwrap_or_default();
         let node = self.clone();
         // Not a task of the node: a shutdown waits for those to end, and this task runs the shutdown.
-        Tasks::default().spawn(Span::current(), async move { node.drain(pace).await });
+        Tasks::guarded().spawn(Span::current(), async move { node.drain(pace).await });
     }
 }
 
@@ -153,9 +160,38 @@ impl Node {
         self.inner.hub.tasks().essential_names()
     }
 
-    /// Makes one of these tasks panic.
+    /// Makes one of these tasks panic. The store does so when it next has something to write.
     #[doc(hidden)]
     pub fn break_task(&self, name: &str) {
         self.inner.hub.tasks().sabotage(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cluster::Security,
+        connection::{Connection, Evidence, Transport},
+        id::SessionId,
+        proto::Holder,
+    };
+
+    #[tokio::test]
+    async fn a_drain_that_times_out_logs_the_client_count_and_ends_despite_a_broken_log() {
+        let log = logging::BrokenLog::default();
+        let _log = log.install();
+        let security = Security::secret((0..32).collect::<Vec<u8>>());
+        let builder = Node::builder(format!("drain-{}", std::process::id())).security(security);
+        let node = builder.bind("127.0.0.1:0").start().await.unwrap();
+        // No task serves these clients, so they never leave.
+        for id in [1, 2].map(SessionId::from_bits) {
+            let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
+            let _ = node.inner.hub.attach(None, id, "/a", &Holder::default(), connection, None);
+        }
+        node.drain_later(None);
+        let line = log.line_with("drain timed out").await;
+        assert!(line.contains("clients=2"), "{line}");
+        timeout(Duration::from_secs(60), node.ended()).await.unwrap().unwrap();
     }
 }

@@ -13,7 +13,7 @@ use tracing::{Span, debug, info, warn};
 use super::{Node, StartError};
 use crate::{
     cluster::{Denied, Permit},
-    hub::{Hub, Scribe, Tasks, clock},
+    hub::{Hub, Scribe, Tasks, clock, logging},
     proto::{Core, MemberState, Pace, licensing::MARGIN},
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, recover},
 };
@@ -40,14 +40,14 @@ impl LoadedStore {
         let cluster = cluster.to_owned();
         let span = span.clone();
         let dir = path.clone();
-        let opening = tokio::task::spawn_blocking(move || {
+        let opening = tokio::task::spawn_blocking(logging::guard_thread(move || {
             let _span = span.enter();
             let directory = Directory::open(&dir, &cluster)?;
             let recovered = hub.with(|core, now| load(&directory, core, now))?;
             let store = DiskStore::new(directory, hub.id())?;
             log_recovery(&recovered);
             Ok(Self { store, recovered, path: dir })
-        });
+        }));
         let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
         let opened: Result<Self, OpenError> = opened.and_then(|opened| opened);
         opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
@@ -109,7 +109,7 @@ async fn admit(node: &Node) -> Result<(), StartError> {
         _ => {
             node.inner.mesh.announce(MemberState::Active).await;
             // Not a task of the node: a shutdown waits for those to end, and this task runs the shutdown.
-            Tasks::default().spawn(Span::current(), drain_when_denied(node.clone(), permits));
+            Tasks::guarded().spawn(Span::current(), drain_when_denied(node.clone(), permits));
             Ok(())
         }
     }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    fmt::Debug,
     net::{SocketAddr, TcpListener, UdpSocket},
     panic::{AssertUnwindSafe, catch_unwind},
     process::{Command, Stdio},
@@ -14,12 +15,15 @@ use std::{
 };
 
 use crate::support::{
-    Chat, Mark, PATIENCE, Place, alone, example, get, limit, now, publish, sees, spawn, until,
-    within,
+    self, Chat, Mark, PATIENCE, Place, alone, example, get, limit, now, publish, sees, spawn,
+    until, within,
 };
 use exosphere::{
-    Node, Pace, PublishError, ServeError,
+    Builder, Node, Pace, PublishError, Security, ServeError,
     client::{Client, Event},
+};
+use rcgen::{
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
 use tokio::{
     io::{AsyncBufReadExt, BufReader, Lines},
@@ -28,6 +32,7 @@ use tokio::{
 };
 use tracing::{
     Event as LogEvent, Id, Metadata, Subscriber,
+    field::Field,
     span::{Attributes, Record},
     subscriber::set_default,
 };
@@ -45,9 +50,32 @@ struct Cluster {
     urls: Vec<String>,
 }
 
+/// Writes an authority, and a certificate and a key that all nodes can use.
+fn certificates(place: &Place) -> Security {
+    let write = |name: &str, pem: String| {
+        let path = place.dir().join(name);
+        std::fs::write(&path, pem).unwrap();
+        path
+    };
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority = write("ca.pem", params.self_signed(&key).unwrap().pem());
+    let issuer = Issuer::new(params, key);
+
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(["exosphere".to_owned()]).unwrap();
+    let role = format!("exo://{}/node", place.cluster());
+    params.subject_alt_names.push(SanType::URI(role.try_into().unwrap()));
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let certificate = write("node.pem", params.signed_by(&key, &issuer).unwrap().pem());
+    Security::pki(authority, certificate, write("node.key", key.serialize_pem()))
+}
+
 /// Starts a node that also looks for others at `seed`.
-async fn start(place: &Place, seed: &UdpSocket) -> Node {
-    let builder = place.node().seed(seed.local_addr().unwrap().to_string());
+async fn start(builder: Builder, seed: &UdpSocket) -> Node {
+    let builder = builder.seed(seed.local_addr().unwrap().to_string());
     #[cfg(all(feature = "redis", feature = "socketio"))]
     let builder = {
         // No broker can listen on port 0, so the bridge keeps trying.
@@ -57,11 +85,21 @@ async fn start(place: &Place, seed: &UdpSocket) -> Node {
     builder.route("/chat/{room}", publish).start().await.unwrap()
 }
 
-async fn cluster(place: &Place) -> Cluster {
+/// Starts three nodes, of which at least the first has the task `part`.
+async fn cluster(place: &Place, part: &str) -> Cluster {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (mut nodes, mut served, mut urls) = (Vec::new(), Vec::new(), Vec::new());
+    let security = certificates(place);
     for _ in 0..3 {
-        let node = start(place, &silent).await;
+        let builder = match (part, nodes.first().map(Node::addr)) {
+            ("store", None) => place.node().store(place.dir().join("store")),
+            ("certificate", None) => place.node().security(security.clone()),
+            ("certificate", Some(first)) => {
+                place.node().security(security.clone()).seed(first.to_string())
+            }
+            _ => place.node(),
+        };
+        let node = start(builder, &silent).await;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         urls.push(format!("ws://{}{PATH}", listener.local_addr().unwrap()));
         let serving = node.clone();
@@ -140,7 +178,7 @@ impl Got {
 /// Breaks a part of the first of three nodes under load, and checks what the other nodes and the clients see.
 async fn breaks(part: &str) {
     let place = Place::new("fail-stop");
-    let mut cluster = cluster(&place).await;
+    let mut cluster = cluster(&place, part).await;
     let stop = Arc::<AtomicBool>::default();
     let (mut pushing, mut listening) = (Vec::new(), Vec::new());
     for first in 0..3 {
@@ -214,24 +252,36 @@ async fn answers(failed: &Node) {
 async fn a_panic_in_any_part_stops_the_whole_node() {
     let _alone = alone().await;
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let node = start(&Place::new("tasks"), &silent).await;
+    let place = Place::new("tasks");
+    let builder = place.node().security(certificates(&place)).store(place.dir().join("store"));
+    let node = start(builder, &silent).await;
     let tasks = node.essential_tasks();
     node.shutdown().await;
     #[cfg(all(feature = "redis", feature = "socketio"))]
-    assert_eq!(tasks, ["bridges", "discovery", "gossip", "mesh", "polls", "socket.io", "sweeper"]);
+    assert_eq!(
+        tasks.join(" "),
+        "bridges certificate discovery gossip mesh polls socket.io store sweeper"
+    );
     for part in tasks.into_iter().chain(["core"]) {
         breaks(part).await;
     }
 }
 
-/// A log subscriber that panics at each line of `exosphere::cluster`, `exosphere::node`
-/// and the gossip below them.
-struct Broken;
+/// A log subscriber that keeps each line of exosphere and of its gossip, and then panics.
+#[derive(Clone, Default)]
+struct Broken(Arc<std::sync::Mutex<Vec<String>>>);
+
+impl Broken {
+    fn line_with(&self, text: &str) -> String {
+        let line = self.0.lock().unwrap().iter().find(|line| line.contains(text)).cloned();
+        line.expect(text)
+    }
+}
 
 impl Subscriber for Broken {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let is_of = |part: &str| metadata.target().starts_with(part);
-        is_of("exosphere::cluster") || is_of("exosphere::node") || is_of("chitchat")
+        is_of("exosphere") || is_of("chitchat")
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -242,7 +292,11 @@ impl Subscriber for Broken {
 
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
-    fn event(&self, _: &LogEvent<'_>) {
+    fn event(&self, event: &LogEvent<'_>) {
+        let mut line = String::new();
+        event
+            .record(&mut |field: &Field, value: &dyn Debug| line += &format!("{field}={value:?} "));
+        self.0.lock().unwrap().push(line);
         panic!("standard error is closed");
     }
 
@@ -255,7 +309,7 @@ impl Subscriber for Broken {
 #[tokio::test]
 async fn a_node_survives_a_log_subscriber_that_panics() {
     let _alone = alone().await;
-    let _log = set_default(Broken);
+    let _log = set_default(Broken::default());
     let place = Place::new("broken-log");
     let start = async || place.node().route("/chat/{room}", publish).start().await.unwrap();
     let (node, other) = (start().await, start().await);
@@ -268,6 +322,28 @@ async fn a_node_survives_a_log_subscriber_that_panics() {
         node.shutdown().await;
         assert!(node.ended().await.is_ok());
     }
+}
+
+/// Goal: a node loads its store, serves clients and drains, although each of its log lines panics.
+#[tokio::test]
+async fn a_node_stores_serves_and_drains_with_a_log_subscriber_that_panics() {
+    let _alone = alone().await;
+    let log = Broken::default();
+    let _log = set_default(log.clone());
+    let place = Place::new("broken-drain");
+    let builder = place.node().store(place.dir().join("store"));
+    let node = builder.route("/chat/{room}", publish).start().await.unwrap();
+    log.line_with("loaded the store");
+    let http = support::serve(&node);
+    let mut client = support::Client::new(http, PATH).await;
+    client.send("hello").await;
+    assert_eq!(client.text().await, "hello");
+    client.close().await;
+    assert_eq!(get(http, "/nowhere").await.status, 404);
+
+    within(PATIENCE, "the node drains", node.drain(Pace::default())).await;
+    log.line_with("draining");
+    assert!(node.ended().await.is_ok());
 }
 
 /// A chat that writes its log to a named pipe.

@@ -28,6 +28,11 @@ impl Hub {
         })
     }
 
+    /// Returns how many clients are attached, including those that were sent away and have not left yet.
+    pub(crate) fn attachment_count(&self) -> usize {
+        self.locked(|state| state.slots.len())
+    }
+
     /// Sends `close` to one client, if it is still attached, so that it goes to another node.
     pub(crate) fn send_away(&self, key: AttachmentKey, close: Close) {
         self.change_slot(key, |slot| _ = slot.ended.get_or_insert(close));
