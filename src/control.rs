@@ -34,7 +34,7 @@ pub use service::ControlService;
 
 use self::{guard::Token, service::Base};
 use crate::{
-    node::{Node, ServeError},
+    node::{IntoListener, Node, ServeError, address_in},
     server::{Hosts, HttpLimits, Slots, Tls, TlsError, TlsFiles, service::AppService},
 };
 
@@ -143,7 +143,8 @@ impl Node {
         addr: impl ToSocketAddrs,
         control: Control,
     ) -> Result<(), ControlError> {
-        let listener = std::net::TcpListener::bind(addr).map_err(ControlError::Bind)?;
+        let addrs: Vec<_> = addr.to_socket_addrs().map_err(ControlError::Bind)?.collect();
+        let listener = addrs.as_slice().into_listener().map_err(ControlError::Bind)?;
         self.serve_control_listener(listener, control).await
     }
 
@@ -226,7 +227,7 @@ impl Node {
 #[non_exhaustive]
 pub enum ControlError {
     /// The node cannot listen on the address. Use another address, or wait until this one is free.
-    #[error("cannot listen on the address of Tower Control")]
+    #[error("Tower Control cannot listen{}", address_in(.0))]
     Bind(#[source] io::Error),
     /// Other machines can reach the address, so they could read tokens in transit.
     #[error(

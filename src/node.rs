@@ -55,6 +55,8 @@ pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;
 pub use limits::{InvalidLimit, Limits};
+#[cfg(feature = "control")]
+pub(crate) use listen::address_in;
 pub use listen::{IntoListener, NodeServer, ServeError};
 pub use start_error::StartError;
 

@@ -114,15 +114,8 @@ impl Binder {
         ip: IpAddr,
         first: u16,
         ports: u16,
-    ) -> io::Result<Endpoint> {
-        for port in first..=first.saturating_add(ports.saturating_sub(1)) {
-            match self.bind(SocketAddr::new(ip, port)) {
-                Err(error) if error.kind() == AddrInUse => {}
-                other => return other,
-            }
-        }
-        let taken = format!("all {ports} UDP ports of {ip} from {first} on are taken");
-        Err(io::Error::new(AddrInUse, taken))
+    ) -> Result<Endpoint, (SocketAddr, io::Error)> {
+        first_free(ip, first, ports, |addr| self.bind(addr))
     }
 
     fn socket(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -259,6 +252,28 @@ fn transport_config(longest: Option<u16>) -> TransportConfig {
             .congestion_controller_factory(Arc::new(congestion));
     }
     config
+}
+
+/// Calls `bind` for each port until one is not taken. An error comes with the address that caused it, or with the
+/// first address if all are taken.
+fn first_free<T>(
+    ip: IpAddr,
+    first: u16,
+    ports: u16,
+    bind: impl Fn(SocketAddr) -> io::Result<T>,
+) -> Result<T, (SocketAddr, io::Error)> {
+    let last = first.saturating_add(ports.saturating_sub(1));
+    for port in first..=last {
+        let addr = SocketAddr::new(ip, port);
+        match bind(addr) {
+            Err(error) if error.kind() == AddrInUse => {}
+            other => return other.map_err(|error| (addr, error)),
+        }
+    }
+    let taken = format!(
+        "all {ports} UDP ports of {ip} from {first} to {last} are taken: name a free one with `Builder::bind`"
+    );
+    Err((SocketAddr::new(ip, first), io::Error::new(AddrInUse, taken)))
 }
 
 /// The port that a node tries first, and the first one of a seed without a port.
@@ -470,7 +485,17 @@ mod tests {
         let found = binder.bind_first_free(taken.ip(), taken.port(), 50).unwrap();
         assert!(found.local_addr().unwrap().port() > taken.port());
         let none = binder.bind_first_free(taken.ip(), taken.port(), 1);
-        assert!(none.unwrap_err().to_string().starts_with("all 1 UDP ports"));
+        assert!(none.unwrap_err().1.to_string().starts_with("all 1 UDP ports"));
+    }
+
+    #[test]
+    fn the_port_search_names_the_port_that_failed() {
+        let bind = |addr: SocketAddr| -> io::Result<()> {
+            Err(if addr.port() < 5703 { AddrInUse } else { io::ErrorKind::PermissionDenied }.into())
+        };
+        let search = |ports| first_free([127, 0, 0, 1].into(), 5701, ports, bind).unwrap_err();
+        assert_eq!(search(100).0.port(), 5703);
+        assert!(search(2).1.to_string().contains("from 5701 to 5702 are taken"));
     }
 
     /// Goal: if a node is killed and comes back at its address, its peers know at once that it was gone.

@@ -166,11 +166,10 @@ impl MeshConfig {
         binder.address = address;
         binder.socket = self.socket.clone();
         let bound = match self.bind {
-            Some(addr) => binder.bind(addr),
+            Some(addr) => binder.bind(addr).map_err(|source| (addr, source)),
             None => binder.bind_first_free(LOCAL.ip(), LOCAL.port(), PORTS),
         };
-        let addr = self.bind.unwrap_or(LOCAL);
-        let endpoint = bound.map_err(|source| MeshError::Bind { addr, source })?;
+        let endpoint = bound.map_err(|(addr, source)| MeshError::Bind { addr, source })?;
         let advertised = address.of(endpoint.local_addr().map_err(transport)?);
         Ok((binder, endpoint, advertised))
     }
@@ -205,7 +204,8 @@ impl MeshConfig {
         let security = self.security.clone();
         let cluster = self.cluster.clone();
         // Reading files takes time, and so does a passphrase.
-        let loading = tokio::task::spawn_blocking(move || security.load(&cluster));
+        let loading =
+            tokio::task::spawn_blocking(logging::guard_thread(move || security.load(&cluster)));
         Ok(loading.await.map_err(transport)??)
     }
 }

@@ -17,11 +17,10 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use thiserror::Error;
 use tower_service::Service;
-use tracing::info;
 
 use super::{Node, opening::too_many};
 use crate::{
-    hub::logging,
+    hub::logging::{self, info},
     proto::Pace,
     server::{
         HttpLimits, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
@@ -373,7 +372,7 @@ impl IntoFuture for NodeServer {
             if let Some(signal) = signal {
                 let leaving = async {
                     signal.await;
-                    logging::guard(node.drain(pace)).await;
+                    node.drain(pace).await;
                 };
                 tokio::select! {
                     served = &mut serving => return served,
@@ -515,7 +514,7 @@ impl From<NotBound> for io::Error {
 }
 
 /// Returns " on" and the address that an error is about, or nothing if the address is not known.
-fn address_in(error: &io::Error) -> String {
+pub(crate) fn address_in(error: &io::Error) -> String {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref::<NotBound>());
     error.map(|error| format!(" on {}", error.addr)).unwrap_or_default()
 }

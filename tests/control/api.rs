@@ -468,3 +468,14 @@ async fn tower_control_speaks_http_1_only() {
     let is_refused = answer.is_empty() || answer.starts_with(b"HTTP/1.1 ");
     assert!(is_refused, "{read:?}: {answer:?}");
 }
+
+#[tokio::test]
+async fn the_error_for_a_taken_address_names_it() {
+    let place = Place::new("taken");
+    let tower = Tower::start(place.node()).await;
+    let control = exosphere::Control::new().token("ops", Role::Read, "the token of readers");
+    let error = tower.node.serve_control(tower.control, control).await.unwrap_err();
+    assert_eq!(error.to_string(), format!("Tower Control cannot listen on {}", tower.control));
+    let exosphere::ControlError::Bind(cause) = error else { panic!("{error}") };
+    assert_eq!(cause.kind(), std::io::ErrorKind::AddrInUse);
+}
