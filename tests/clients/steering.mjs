@@ -51,6 +51,16 @@ async function drive(browser) {
     check(got === expected, `the client got ${got} instead of ${expected}`);
   };
 
+  await step("the overview shows a warning for as long as it is reported", async () => {
+    const warnings = [{ kind: "topics", node: nodeC, message: "raise <b>the limit</b>" }];
+    const cluster = await askUntil(control, "cluster", () => true);
+    await page.route("**/api/v1/cluster", (route) => route.fulfill({ json: { ...cluster, warnings } }));
+    await page.waitForSelector('.warnings .notice:has-text("raise <b>the limit</b>")');
+    warnings.length = 0;
+    await page.waitForSelector(".warnings .notice", { state: "detached" });
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   await step("filters are ordered and removed", async () => {
     await comes("hello?!");
     await visit(page, "#/configuration", 'button[aria-label="Move exclaim up"]');

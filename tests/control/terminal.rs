@@ -315,3 +315,29 @@ async fn every_error_says_what_is_wrong_and_what_helps() {
     let unknown = exosphere(tower.control, admin, &["dance"]).output().await.unwrap();
     assert_eq!(unknown.status.code(), Some(2), "there is no such command");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_sees_the_warnings_of_another_node() {
+    let place = Place::new("warnings");
+    let tower = Tower::start(chat(place.node())).await;
+    let full = Tower::start(chat(place.node()).max_sessions(1)).await;
+    sees(&tower.node, 2).await;
+    let _client = Client::new(full.http, ROOM).await;
+    let id = full.node.id().to_string();
+    // A busy node may miss the deadline of one report.
+    let shown = async |args: &[&str]| loop {
+        let output = asked(&tower, args).await;
+        if output.contains("raise `Limits::sessions`") {
+            return output;
+        }
+    };
+    for args in [&["members"][..], &["top", "--once"]] {
+        let output = within(PATIENCE, "a warning is shown", shown(args)).await;
+        let line = format!("warning from node {id}: the cluster has 1 of at most 1 sessions");
+        assert!(output.contains(&line), "{output}");
+    }
+    let report = within(PATIENCE, "a warning is reported", shown(&["--json", "members"])).await;
+    let report: Value = serde_json::from_str(&report).unwrap();
+    assert_eq!(report["warnings"][0]["kind"], "sessions");
+    assert_eq!(report["warnings"][0]["node"], id);
+}

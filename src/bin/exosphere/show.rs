@@ -19,7 +19,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Formats the nodes of a cluster.
+/// Formats the nodes of a cluster, and their warnings.
 pub(crate) fn members(cluster: &Value) -> String {
     let mut table = Table::new(&["node", "address", "state", "sessions", "up", "version", "url"]);
     for node in items(&cluster["nodes"]) {
@@ -38,7 +38,15 @@ pub(crate) fn members(cluster: &Value) -> String {
             text(&node["url"]),
         ]);
     }
-    table.to_string()
+    let mut output = table.to_string();
+    for warning in items(&cluster["warnings"]) {
+        output += &format!(
+            "warning from node {}: {}\n",
+            text(&warning["node"]),
+            text(&warning["message"])
+        );
+    }
+    output
 }
 
 /// Formats a list of topics.

@@ -6,7 +6,7 @@ import { feed, kindOf } from "./events.js";
 import { brief, bytes, number, plural, rate, roundTrip, short, transport, transports } from "./format.js";
 import { ledger } from "./ledger.js";
 import { connections, linkKey, live, sum, watch } from "./live.js";
-import { figure, head, nodeLink, panel, table } from "./parts.js";
+import { figure, head, nodeLink, panel, showOnce, table } from "./parts.js";
 import { picture } from "./picture.js";
 
 /** How many of the latest samples a small line shows. */
@@ -29,9 +29,11 @@ export function overview({ signal }) {
   const books = ledger("What became of messages");
   const by = shares("Connections by transport");
   const links = linkTable();
+  const warnings = h("div", { class: "warnings", role: "status" });
 
   const update = () => {
     if (live.cluster === null) return;
+    showOnce(warnings, live.cluster.warnings ?? [], (all) => all.map(warning));
     showFigures(figures);
     for (const [name, line] of Object.entries(lines)) line.update(live.samples.slice(-SPARK).map((sample) => sample[name] ?? 0));
     sky.update();
@@ -57,6 +59,7 @@ export function overview({ signal }) {
   });
   const element = h("div", {},
     head("Overview"),
+    warnings,
     h("div", { class: "figures" }, Object.values(figures).map((it) => it.element)),
     h("div", { class: "overview" }, cluster.element, news.element),
     h("div", { class: "two" }, books.element, panel("Connections by transport", {}, by.element).element),
@@ -64,6 +67,10 @@ export function overview({ signal }) {
   update();
   happened.update();
   return { title: "Overview", element };
+}
+
+function warning({ node, message }) {
+  return h("p", { class: "notice warn" }, `Node ${short(node)}: ${message}`);
 }
 
 function showFigures(figures) {

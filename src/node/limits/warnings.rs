@@ -122,6 +122,11 @@ impl Logged {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        hub::{Tasks, logging::BrokenLog},
+        id::{NodeId, TopicName},
+        proto::{Limits, Recipients},
+    };
 
     #[test]
     fn each_limit_is_logged_once_a_minute_at_most() {
@@ -130,5 +135,43 @@ mod tests {
         assert!(logged.is_due(LimitKind::Sessions, start));
         assert!(!logged.is_due(LimitKind::Topics, start + WARN_EVERY - LOOK_EVERY));
         assert!(logged.is_due(LimitKind::Topics, start + WARN_EVERY));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_limit_that_is_near_is_logged_as_it_is_reported() {
+        let log = BrokenLog::default();
+        let _log = log.install();
+        let limits = Limits { topics: 5, ..Limits::default() };
+        let hub = Arc::new(Hub::new(NodeId::from_bits(1), limits, Tasks::guarded()));
+        hub.tasks().spawn(tracing::Span::none(), watch(Arc::clone(&hub)));
+        for name in ["/a", "/b", "/c", "/d"] {
+            assert!(current(&hub).is_empty());
+            let topic = TopicName::parse(name).unwrap();
+            hub.with(|core, now| core.publish(&topic, Recipients::Everyone, "m".into(), now))
+                .unwrap();
+        }
+        let line = log.line_with("4 of at most 5 topics").await;
+        assert!(line.contains("WARN") && line.contains(r#"kind="topics""#), "{line}");
+        assert!(line.contains(&current(&hub)[0].message), "{line}");
+    }
+
+    #[test]
+    fn each_warning_names_the_problem_and_gives_advice() {
+        let peer = NodeId::from_bits(7);
+        for (kind, used, limit, problem, advice) in [
+            (LimitKind::Origins, 255, 255, "255 of at most 255", "restart nodes less often"),
+            (LimitKind::Sessions, 8, 10, "8 of at most 10", "raise `Limits::sessions`"),
+            (LimitKind::Topics, 8, 10, "8 of at most 10", "raise `Limits::topics`"),
+            (LimitKind::SnapshotIn, 8 << 20, 9 << 20, "8 of at most 9 MiB", "memory_bytes"),
+            (LimitKind::SnapshotIn, 9 << 20, 9 << 20, "refused a snapshot", "memory_bytes"),
+            (LimitKind::SnapshotOut, 9 << 20, 9 << 20, "snapshots of 9 MiB", "see its log"),
+            (LimitKind::Unconfirmed, 8, 10, "confirm 8 operations", "look at its load"),
+        ] {
+            let text = sentence(&NearLimit { kind, used, limit, peer: Some(peer) });
+            assert!(text.contains(problem) && text.contains(advice), "{text}");
+            let is_own =
+                matches!(kind, LimitKind::Origins | LimitKind::Sessions | LimitKind::Topics);
+            assert_eq!(text.contains(&peer.short()), !is_own, "{text}");
+        }
     }
 }
