@@ -33,6 +33,20 @@ class RecordingWebSocket extends ws.WebSocket {
       const handshake = /^\d+\|([A-Za-z0-9_-]{1,128})\|\d+\|X\|$/.exec(data.toString());
       if (handshake) record?.named.push(handshake[1]);
     });
+    if (record) record.socket = this;
+    this.on("message", () => (this.#isPinged = false));
+    this.on("ping", () => (this.#isPinged = true));
+  }
+
+  /** Whether a ping came after the last message. */
+  #isPinged = false;
+
+  /** Waits until the node has read the pong that acknowledges all messages so far. */
+  async acknowledged() {
+    await until(() => this.#isPinged, PATIENCE, "the node pings after the last message");
+    // The node reads in order, so it answers this ping only after it has read our pong.
+    this.ping();
+    await within(PATIENCE, "the node answers a ping", once(this, "pong"));
   }
 
   static records = new Map();
@@ -86,7 +100,7 @@ let subscriptions = 0;
  */
 export async function subscribe(generation, url, on = {}, more = {}, page = legacy[generation]) {
   const driver = String(++subscriptions);
-  const record = { asked: [], named: [] };
+  const record = { asked: [], named: [], socket: null };
   RecordingWebSocket.records.set(driver, record);
   const target = new URL(url);
   target.searchParams.set("driver", driver);

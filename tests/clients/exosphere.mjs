@@ -116,7 +116,7 @@ async function ends() {
   const lost = [];
   const nobody = exosphere.connect("http://127.0.0.1:1/chat/x", { ackInterval: 50, onAckFailed: ({ attempts, error }) => lost.push([attempts, error?.message]) });
   nobody.push("x");
-  await until(() => lost.length === 2, 5000, "a push that nobody acknowledges is told of again and again");
+  await until(() => lost.length === 2, PATIENCE, "a push that nobody acknowledges is told of again and again");
   nobody.close();
   check(JSON.stringify(lost) === '[[1,null],[2,null],[2,"the client was closed"]]', JSON.stringify(lost));
 }

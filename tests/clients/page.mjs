@@ -255,20 +255,20 @@ async function drive(browser) {
     await ada.emulateMedia({ colorScheme: "dark" });
     await shot(ada, "dark");
     await grace.setViewportSize({ width: 390, height: 780 });
-    await sleep(300);
+    await settled(grace);
     await fits(grace);
     await shot(grace, "narrow");
     await grace.click("#who-button");
     await grace.waitForSelector("#who-button[aria-expanded=true]");
-    await sleep(300);
+    await settled(grace);
     await shot(grace, "narrow-who");
     await grace.keyboard.press("Escape");
     await grace.waitForSelector("#who-button[aria-expanded=false]");
     await grace.emulateMedia({ colorScheme: "dark" });
-    await sleep(300);
+    await settled(grace);
     await shot(grace, "narrow-dark");
     await grace.setViewportSize({ width: 820, height: 700 });
-    await sleep(300);
+    await settled(grace);
     await fits(grace);
     await shot(grace, "medium-dark");
   });
@@ -315,6 +315,13 @@ async function notices(page, text) {
     (text) => [...document.querySelectorAll(".notice")].some((line) => line.textContent.includes(text)),
     text,
   );
+}
+
+/** Waits until the page is drawn in its current size and theme, and its transitions have ended. */
+async function settled(page) {
+  await page.waitForFunction((width) => innerWidth === width, page.viewportSize().width);
+  await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(resolve)));
+  await page.waitForFunction(() => !document.getAnimations().some((it) => it instanceof CSSTransition));
 }
 
 async function fits(page) {

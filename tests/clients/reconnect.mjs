@@ -39,19 +39,19 @@ async function reconnect(generation) {
   await arrived(client, received, published);
 
   // A clean cut: everything so far has arrived and been acknowledged; then nobody is let in for a while.
-  await sleep(1000);
+  await client.record.socket.acknowledged();
   const before = received.length;
   const reopened = count(events, "reopen");
   door.refuse();
   door.cut();
-  await until(() => events.some((event) => event.startsWith("close")), 5000, `${client.name} notices the cut; events ${events}`);
+  await until(() => events.some((event) => event.startsWith("close")), PATIENCE, `${client.name} notices the cut; events ${events}`);
   for (let n = 0; n < AWAY; n++) await publisher.next(["|", "a|b", "3|x", "  spaces ", "\u{1F600}\u00e9", "l\nf"][n % 6]);
   check(received.length === before, `${client.name} received ${brief(received.at(-1))} over a connection that was cut`);
   door.admit();
   const admitted = performance.now();
   await arrived(client, received, published);
   const returned = Math.round(performance.now() - admitted);
-  await until(() => count(events, "reopen") > reopened, 5000, () => `${client.name} says that it reopened; events ${events}`);
+  await until(() => count(events, "reopen") > reopened, PATIENCE, () => `${client.name} says that it reopened; events ${events}`);
   const clean = compare(client, received, published);
   check(clean.duplicated === 0, `${clean.duplicated} messages came twice to ${client.name} although they had been acknowledged`);
 

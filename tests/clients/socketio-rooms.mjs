@@ -13,13 +13,16 @@ await run(300_000, async () => {
 
   const [a, b, c] = [urls[0], urls[1], urls[1]].map(open);
   await until(() => [a, b, c].every(({ socket }) => socket.connected), PATIENCE, "all connect");
-  for (const [{ socket }, rooms] of /** @type {const} */ ([[a, ["one"]], [b, ["one", "two"]], [c, ["one", "muted"]]])) {
+  for (const [{ socket }, rooms] of /** @type {const} */ ([[a, ["one", "probe"]], [b, ["one", "two"]], [c, ["one", "muted"]]])) {
     const joined = await socket.timeout(10_000).emitWithAck("join", rooms);
     check(joined.join() === [...rooms].sort().join(), `joined ${joined}`);
   }
 
-  // The other node may learn a moment later who is in a room.
-  await sleep(500);
+  // Operations of a node arrive in order. So once a has a probe from the other node, its node knows the joins there.
+  await until(() => {
+    c.socket.emit("share", ["probe"], "muted", Buffer.from([0]), () => {});
+    return a.probes.length > 0;
+  }, PATIENCE, "the first node knows who is in the rooms");
   const file = Buffer.from([0, 10, 255]);
   await a.socket.timeout(10_000).emitWithAck("share", ["one", "two"], "muted", file);
   await until(() => b.files.length > 0, PATIENCE, "the file arrives");
@@ -39,8 +42,8 @@ await run(300_000, async () => {
 
 function open(url) {
   const socket = io(url, { auth: { token: "open" }, forceNew: true });
-  const client = { socket, files: [], ends: [] };
-  socket.on("file", (_rooms, file) => client.files.push(file));
+  const client = { socket, files: [], probes: [], ends: [] };
+  socket.on("file", (rooms, file) => (rooms.includes("probe") ? client.probes : client.files).push(file));
   socket.on("question", ({ n }, answer) => answer(n * 7));
   socket.on("disconnect", (reason) => client.ends.push(reason));
   return client;

@@ -130,7 +130,7 @@ async function still(subject, returns) {
   check(door.asked.slice(1).every((id) => id === door.named[0]), `the client was named ${door.named[0]} and asked with ${door.asked}`);
   check(subject.room.heard("ready") === 1 && subject.room.heard("disconnect") === 0, `told: ${subject.room.told.received}`);
   check(subject.count("open") === 1, `the events are ${subject.events}`);
-  await until(() => subject.count("reopen") === returns, 5000, () => `the client says ${returns} times that it is open again; events ${subject.events}`);
+  await until(() => subject.count("reopen") === returns, 15_000, () => `the client says ${returns} times that it is open again; events ${subject.events}`);
   const rest = subject.events.filter((name) => !/^(open|reopen|reconnect|close|error)\b/.test(name));
   check(rest.length === 0, `the events are ${subject.events}`);
   check(cell.isLegacy === false || door.named.length === 1, `a second handshake: ${door.named}`);
