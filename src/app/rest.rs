@@ -7,12 +7,11 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use tower_service::Service;
-use tracing::debug;
 
 use super::{json::Reply, route::internal_error};
 use crate::{
     app::{handler::Handler, session::Session},
-    hub::{Refusal, current_question},
+    hub::{Refusal, current_question, logging::debug},
     message::Message,
     path,
     proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},

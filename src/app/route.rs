@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
-use tracing::{Span, debug, error, warn};
+use tracing::Span;
 
 use crate::{
     app::{
@@ -26,7 +26,9 @@ use crate::{
     },
     hub::{
         Bare, Call, Callee, CountedSocket, Fault, Front, Happening, Hub, Line, Mailbox, Tasks,
-        because, clock, logging::quietly, message_of,
+        because, clock,
+        logging::{debug, error, warn},
+        message_of,
     },
     id::{Principal, SessionId, TopicName},
     proto::Close,
@@ -168,7 +170,7 @@ impl Front for Routes {
             let admitted = AssertUnwindSafe(async { handler.admit(handshake).await });
             admitted.catch_unwind().await.unwrap_or_else(|panic| {
                 let panic = message_of(&*panic);
-                quietly(|| error!(panic, "handler panicked, client of Socket.IO refused"));
+                error!(panic, "handler panicked, client of Socket.IO refused");
                 Err(Rejection::new("the handler failed"))
             })
         })
@@ -189,7 +191,7 @@ impl Front for Routes {
             AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
                 let route = &*route.template;
                 let panic = message_of(&*panic);
-                quietly(|| error!(route, panic, "handler panicked, request answered with 500"));
+                error!(route, panic, "handler panicked, request answered with 500");
                 Some(internal_error("the handler failed"))
             })
         })

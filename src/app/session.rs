@@ -12,7 +12,6 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
-use tracing::warn;
 
 use crate::{
     app::{
@@ -21,7 +20,7 @@ use crate::{
         topic::{JoinError, PublishError, Receipt, ResumeError, Topic, Topics},
     },
     connection::{ClientRequest, Connection},
-    hub::{Hub, InvalidPattern, Pattern, current_push, next_cause, traces::traced},
+    hub::{Hub, InvalidPattern, Pattern, current_push, logging::warn, next_cause, traces::traced},
     id::{Cause, InvalidTopicName, NodeId, Principal, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{Attributes, Close, Core, Person, Recipients, Refused},

@@ -7,7 +7,7 @@ use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
-use tracing::{Span, warn};
+use tracing::Span;
 
 use super::{admin::Feed, service::SharedState};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         session::Session,
         topic::Topic,
     },
-    hub::Hub,
+    hub::{Hub, logging::warn},
     id::{NodeId, TopicName},
     license::License,
     message::Message,

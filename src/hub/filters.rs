@@ -12,9 +12,8 @@ use std::{
 
 use parking_lot::RwLock;
 use thiserror::Error;
-use tracing::error;
 
-use super::{Pattern, logging::quietly};
+use super::{Pattern, logging::error};
 use crate::{
     id::{SessionId, TopicName},
     message::Message,
@@ -84,7 +83,7 @@ impl Filters {
         asked.all(|it| {
             let deliver = || it.filter.deliver(topic, session, entry.message());
             catch_unwind(AssertUnwindSafe(deliver)).unwrap_or_else(|_| {
-                quietly(|| error!(filter = it.info.name, "filter panicked, message delivered"));
+                error!(filter = it.info.name, "filter panicked, message delivered");
                 true
             })
         })

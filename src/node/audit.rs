@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
-use tracing::info;
 
-use crate::report::AuditEntry;
+use crate::{hub::logging::info, report::AuditEntry};
 
 /// How many entries are kept of actions that were done. At the limit the oldest is removed.
 const MAX_DONE: usize = 1_000;

@@ -6,10 +6,12 @@ use std::{num::NonZeroUsize, ops::RangeInclusive, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
-use tracing::{debug, info};
 
 use crate::{
-    hub::HEARTBEAT,
+    hub::{
+        HEARTBEAT,
+        logging::{debug, info},
+    },
     proto::{self, LogLimits},
     server::IDLE_CONNECTION,
 };

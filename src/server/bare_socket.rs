@@ -26,7 +26,6 @@ use std::{
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tracing::debug;
 
 use super::{
     Framing, Incoming, Socket, SocketError, frame,
@@ -34,7 +33,7 @@ use super::{
     signals::Alarm,
 };
 use crate::{
-    hub::{EXPIRED, Happening, Line, Mailbox, Saying, Tasks, WebSocketEnd, clock},
+    hub::{EXPIRED, Happening, Line, Mailbox, Saying, Tasks, WebSocketEnd, clock, logging::debug},
     proto::CloseCode,
 };
 

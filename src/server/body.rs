@@ -11,11 +11,11 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
 #[cfg(feature = "control")]
-use tracing::debug;
-
 #[cfg(feature = "grpc")]
 use super::grpc::Answer;
 use super::{long_poll::LongPoll, stream::Stream};
+#[cfg(feature = "control")]
+use crate::hub::logging::debug;
 
 /// The body of a node's response: empty, one piece, or messages as they come.
 ///

@@ -36,13 +36,16 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tracing::{Span, debug, debug_span, warn};
+use tracing::{Span, debug_span};
 
 pub(super) use loan::{GoesOn, is_kept};
 pub(super) use watched::Watched;
 
 use super::{Slots, Tls, responses, tls};
-use crate::hub::Tasks;
+use crate::hub::{
+    Tasks,
+    logging::{debug, warn},
+};
 
 /// Limits on what any client may ask of the server, before the node knows who it is.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,6 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::{JoinHandle, yield_now};
-use tracing::debug;
 
 use super::{
     Framing, Greeting, Negotiation, Transport,
@@ -24,7 +23,7 @@ use super::{
     signals::Alarm,
 };
 use crate::{
-    hub::clock,
+    hub::{clock, logging::debug},
     proto::{Budget, Close, Mark, Position},
 };
 

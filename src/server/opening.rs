@@ -6,13 +6,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tracing::debug;
 use uuid::Uuid;
 
 use super::{Feed, Negotiation, presence};
 use crate::{
     connection::ClientRequest,
-    hub::{Call, Front, Hub, Tasks, clock},
+    hub::{Call, Front, Hub, Tasks, clock, logging::debug},
     id::{SessionId, TopicName},
     proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
 };

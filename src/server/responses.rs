@@ -15,7 +15,6 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
 };
 use http_body::Body as _;
-use tracing::debug;
 
 use super::{
     Body, Negotiation, NegotiationError, Origin, ReceiveError, Transport,
@@ -24,6 +23,7 @@ use super::{
     websocket::UpgradeError,
 };
 use crate::{
+    hub::logging::debug,
     id::SessionId,
     proto::{Close, CloseCode},
 };

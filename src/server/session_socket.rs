@@ -26,7 +26,6 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tracing::{debug, trace};
 
 use super::{
     Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
@@ -38,7 +37,10 @@ use super::{
     signals::{Alarm, Signals, Wakers},
 };
 use crate::{
-    hub::{Call, FanOutTarget, Full, WantedMark, clock},
+    hub::{
+        Call, FanOutTarget, Full, WantedMark, clock,
+        logging::{debug, trace},
+    },
     id::{PushKey, TopicName},
     message::Message,
     proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},

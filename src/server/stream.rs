@@ -16,7 +16,6 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use tracing::debug;
 
 use super::{
     ClientVersion, Feed, Greeting, Negotiation, Transport,
@@ -25,7 +24,11 @@ use super::{
     negotiation::AskedHeartbeat,
     signals::Alarm,
 };
-use crate::{hub::clock, id::TopicName, proto::Batch};
+use crate::{
+    hub::{clock, logging::debug},
+    id::TopicName,
+    proto::Batch,
+};
 
 /// The idle timeout of a stream without heartbeats, on which the node cannot detect a dead client.
 /// The stream then ends, and a live client reconnects.

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use rustls::{ServerConfig, crypto::ring::default_provider, pki_types::pem};
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
-use tracing::{info, warn};
 
 use crate::hub::{
     Stamps, Tasks,
+    logging::{info, warn},
     pem::{PemError, certificates, private_key},
 };
 

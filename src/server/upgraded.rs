@@ -10,14 +10,14 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
-use tracing::{Span, debug};
+use tracing::Span;
 
 use super::{
     Feed, Negotiation, Reader, Slot, Socket, bare_socket::BareSocket, http::Watched,
     session_socket::SessionSocket,
 };
 use crate::{
-    hub::{Bare, Happening, Tasks},
+    hub::{Bare, Happening, Tasks, logging::debug},
     id::TopicName,
     proto::wire::MAX_MESSAGE_BYTES,
 };

@@ -8,9 +8,11 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
-use tracing::info;
 
-use crate::app::{handler::AnyHandler, websocket::AnyWebSocketHandler};
+use crate::{
+    app::{handler::AnyHandler, websocket::AnyWebSocketHandler},
+    hub::logging::info,
+};
 
 /// The handlers of a node, by path template and by name.
 #[derive(Default)]

@@ -7,10 +7,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, request::Parts}
 use http_body::Body as HttpBody;
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
-use tracing::{debug, debug_span};
+use tracing::debug_span;
 
 use super::{BODY_PATIENCE, Server, request_of};
 use crate::{
+    hub::logging::debug,
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
         Body, Origin, Parameters, Posted,

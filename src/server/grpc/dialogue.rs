@@ -19,14 +19,13 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message as _;
 use tonic::{Status, Streaming};
-use tracing::debug;
 
 use super::{
     dispatcher::{self, Caller, Dispatcher},
     message::{AtmosphereMessage, MessageType},
     subscription::{AskedHistory, GrpcSubscription},
 };
-use crate::hub::{Call, Full};
+use crate::hub::{Call, Full, logging::debug};
 
 /// How many topics one stream may subscribe to. One more is refused; the client can open another
 /// stream.

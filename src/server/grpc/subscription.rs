@@ -14,11 +14,10 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message as _;
 use tonic::Status;
-use tracing::debug;
 
 use super::{dispatcher, message::AtmosphereMessage};
 use crate::{
-    hub::clock,
+    hub::{clock, logging::debug},
     id::TopicName,
     proto::{Batch, Close, Core, Entry, Position},
     server::{
