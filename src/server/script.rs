@@ -1,5 +1,8 @@
 //! Serves the files of the client script for browsers, unless the application has a route at their
 //! path.
+//!
+//! The source is the modules in `script/parts`, which a node joins into one classic script. So each `import` must
+//! be one line and rename nothing, `export` must stand before a declaration, and top-level names must be unique.
 
 use std::sync::LazyLock;
 
@@ -12,23 +15,24 @@ use super::{Body, responses};
 struct File {
     path: &'static str,
     kind: HeaderValue,
-    text: &'static str,
+    text: Bytes,
     /// The entity tag, which differs for each version of the file.
     tag: HeaderValue,
 }
 
 impl File {
-    fn new(path: &'static str, kind: &'static str, text: &'static str) -> Self {
-        let tag = responses::entity_tag(text);
-        Self { path, kind: HeaderValue::from_static(kind), text, tag }
+    fn new(path: &'static str, kind: &'static str, text: String) -> Self {
+        let tag = responses::entity_tag(&text);
+        Self { path, kind: HeaderValue::from_static(kind), text: text.into(), tag }
     }
 }
 
 static FILES: LazyLock<[File; 3]> = LazyLock::new(|| {
+    let module = include_str!("script/exosphere.mjs").replace("./parts/api.js", "./exosphere.js");
     [
-        File::new("/exosphere.js", JAVASCRIPT, include_str!("script/exosphere.js")),
-        File::new("/exosphere.mjs", JAVASCRIPT, include_str!("script/exosphere.mjs")),
-        File::new("/exosphere.d.ts", TEXT, include_str!("script/exosphere.d.ts")),
+        File::new("/exosphere.js", JAVASCRIPT, join_parts()),
+        File::new("/exosphere.mjs", JAVASCRIPT, module),
+        File::new("/exosphere.d.ts", TEXT, include_str!("script/exosphere.d.ts").to_owned()),
     ]
 });
 
@@ -41,7 +45,7 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     if !matches!(*method, Method::GET | Method::HEAD) {
         return None;
     }
-    let mut response = Response::new(Body::from(Bytes::from_static(file.text.as_bytes())));
+    let mut response = Response::new(Body::from(file.text.clone()));
     if responses::is_known(headers, &file.tag) {
         (*response.status_mut(), *response.body_mut()) =
             (StatusCode::NOT_MODIFIED, Body::default());
@@ -56,6 +60,32 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     answer.insert(header::ETAG, file.tag.clone());
     Some(response)
 }
+
+/// Joins the modules into one classic script. `script/join.mjs` makes the same text for the npm package.
+fn join_parts() -> String {
+    let mut body = String::new();
+    for line in PARTS.join("\n").lines().filter(|line| !line.starts_with("import ")) {
+        if !line.is_empty() {
+            body.extend(["  ", line.strip_prefix("export ").unwrap_or(line), "\n"]);
+        } else if !body.ends_with("\n\n") {
+            body.push('\n');
+        }
+    }
+    include_str!("script/wrapper.js").replace("// The parts go here.", body.trim())
+}
+
+/// The modules of the script. `api.js` is last, because it reads a constant of another part while it loads.
+const PARTS: &[&str] = &[
+    include_str!("script/parts/client.js"),
+    include_str!("script/parts/transports.js"),
+    include_str!("script/parts/turns.js"),
+    include_str!("script/parts/postman.js"),
+    include_str!("script/parts/outbox.js"),
+    include_str!("script/parts/inbox.js"),
+    include_str!("script/parts/storage.js"),
+    include_str!("script/parts/common.js"),
+    include_str!("script/parts/api.js"),
+];
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";

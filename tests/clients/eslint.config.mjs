@@ -6,6 +6,8 @@ import globals from "globals";
 import baseline, { OLDEST } from "./baseline.mjs";
 
 export default [
+  // npm generates this file.
+  { ignores: ["src/server/script/exosphere.js"] },
   js.configs.recommended,
   stylistic.configs.customize({ quotes: "double", semi: true, arrowParens: true, braceStyle: "1tbs", quoteProps: "as-needed" }),
   {
@@ -36,7 +38,13 @@ export default [
     },
   },
   {
-    files: ["src/server/script/exosphere.js"],
+    // The rule takes methods of other parts for those of the browser, so it checks only the joined script.
+    files: ["src/server/script/parts/*"],
+    rules: { "baseline/functions": "off" },
+  },
+  {
+    // `npm run lint:joined` checks the joined parts under this name.
+    files: ["src/server/script/wrapper.js"],
     languageOptions: { sourceType: "script" },
   },
   {
@@ -45,7 +53,7 @@ export default [
     rules: { "baseline/functions": ["error", { oldest: { ...OLDEST, firefox: 98 }, optional: ["draw"] }] },
   },
   {
-    files: ["benches/**", "tests/**"],
+    files: ["benches/**", "src/server/script/join.mjs", "tests/**"],
     // What is evaluated in a page stands among what is not.
     languageOptions: { globals: { ...globals.browser, ...globals.node, client: "readonly" } },
   },

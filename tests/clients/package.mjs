@@ -1,7 +1,7 @@
 // Packs the npm package of `exosphere.js` and installs it into an empty folder. Then JavaScript imports it there,
 // and TypeScript checks programs that use it as a module and as a global.
 //
-//   node package.mjs VERSION
+//   node package.mjs VERSION URL_OF_A_NODE
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -32,7 +32,7 @@ exosphere.connect("/chat").close();
 exosphere.disconnect();
 `;
 
-const [version] = process.argv.slice(2);
+const [version, node] = process.argv.slice(2);
 const home = await mkdtemp(join(tmpdir(), "exosphere-package-"));
 try {
   const npm = (...args) => execFileSync("npm", [...args, "--offline", "--loglevel=error"], { cwd: home, encoding: "utf8" });
@@ -43,7 +43,7 @@ try {
 
   const installed = join(home, "node_modules/exosphere");
   assert.deepEqual((await readdir(installed)).sort(), [
-    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "package.json",
+    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "package.json", "parts",
   ]);
 
   const program = join(home, "program.mjs");
@@ -55,7 +55,8 @@ try {
   const { default: exosphere, connect, plug, script } = await import(pathToFileURL(program).href);
   assert.deepEqual([exosphere.connect, exosphere.plug], [connect, plug]);
   assert.throws(() => connect([]), /no URL to connect to/);
-  assert.equal(await readFile(new URL(script), "utf8"), await readFile(join(SOURCE, "exosphere.js"), "utf8"));
+  const served = await fetch(new URL("/exosphere.js", node));
+  assert.equal(await readFile(new URL(script), "utf8"), await served.text(), "the package has the script that nodes serve");
 
   await writeFile(join(home, "module.mts"), AS_MODULE);
   await writeFile(join(home, "global.ts"), AS_GLOBAL);

@@ -65,7 +65,7 @@ const WRITTEN: &[&str] =
     &["css", "html", "js", "json", "md", "mjs", "npmrc", "proto", "rs", "sh", "toml", "yml", "run"];
 
 /// Generated files with one of these extensions.
-const GENERATED: &[&str] = &["Cargo.lock", "package-lock.json"];
+const GENERATED: &[&str] = &["Cargo.lock", "exosphere.js", "package-lock.json"];
 
 /// A file of the repository.
 struct File {
@@ -81,6 +81,10 @@ impl File {
 
     fn is_in(&self, folder: &str) -> bool {
         self.path.starts_with(folder)
+    }
+
+    fn is_javascript(&self) -> bool {
+        self.path.extension().is_some_and(|extension| extension == "js" || extension == "mjs")
     }
 
     fn is_rust(&self) -> bool {
@@ -132,6 +136,8 @@ fn every_source_file_begins_with_a_module_comment() {
 fn no_file_is_too_long() {
     hold(long_files);
     assert_broken(long_files, "src/x.rs", &"//!\n".repeat(601));
+    assert_broken(long_files, "src/x.js", &"//\n".repeat(601));
+    assert_broken(long_files, "src/x.mjs", &"//\n".repeat(601));
 }
 
 #[test]

@@ -70,7 +70,8 @@ pub(crate) fn no_head(file: &File) -> Option<String> {
 /// Finds source files that should be split.
 pub(crate) fn long_files(file: &File) -> Option<String> {
     let lines = file.text.lines().count();
-    (file.is_rust() && lines > MAX_LINES).then(|| format!("has {lines} lines"))
+    let is_limited = file.is_rust() || (file.is_javascript() && file.is_in("src"));
+    (is_limited && lines > MAX_LINES).then(|| format!("has {lines} lines"))
 }
 
 /// Finds functions that are too long. A function ends at the first brace with the same indentation as its

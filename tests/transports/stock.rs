@@ -130,7 +130,9 @@ async fn exosphere_js_installs_as_an_npm_package_with_types() {
     if !support::has_stock_clients() {
         return;
     }
-    run("package.mjs", &[env!("CARGO_PKG_VERSION")]).await;
+    let place = Place::new("package");
+    let chat = Chat::join(&place).await;
+    run("package.mjs", &[env!("CARGO_PKG_VERSION"), &chat.url("/")]).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 // exosphere.js as a module.
 
-import "./exosphere.js";
+import "./parts/api.js";
 
 export const { connect, plug, version } = globalThis.exosphere;
 export default globalThis.exosphere;

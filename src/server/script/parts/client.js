@@ -1,0 +1,427 @@
+// A client with its own connections: it chooses a node and a transport, and reconnects.
+
+import { listen, now, sleep } from "./common.js";
+import { Postman, VERSION, viewed } from "./postman.js";
+import { Slot } from "./storage.js";
+import { TRANSPORTS } from "./transports.js";
+
+const FIRST_DELAY_MS = 100;
+const LONGEST_DELAY_MS = 5000;
+const CONNECT_LIMIT_MS = 5000;
+// How often the client must fail to reach all nodes before it leaves a transport that has worked.
+const ROUNDS_UNTIL_BLOCKED = 4;
+// How often a node is asked to send something, and how long it may be silent.
+const HEARTBEAT_S = 25;
+const SILENCE_LIMIT_MS = 65_000;
+const LOOK_EVERY_MS = 5000;
+// How much later a credential must expire than the one that it replaces, and the longest time that a
+// browser's timer can wait.
+const LATER_MS = 1000;
+const LONGEST_TIMER_MS = 2 ** 31 - 1;
+
+// Close codes after which the client does not reconnect, and the one that means that another connection
+// has taken the session over.
+const FINAL = [1000, 1002, 1003, 1007, 1008, 1009, 4403];
+const SUPERSEDED = 4409;
+
+export class Client {
+  #options;
+  #urls;
+  #transports;
+  #postman;
+  #wire = null;
+  /** @type {import("../exosphere.js").State} */
+  #state = "connecting";
+  #at = 0;
+  /** The URL that a node has sent this client to last. It need not be among `#urls`. */
+  #elsewhere = null;
+  #by = 0;
+  // The best transport that has worked.
+  #best = null;
+  #failures = 0;
+  #retry = null;
+  #limit = null;
+  #look = null;
+  /** When the node was last heard, by the steady clock, and by the one that goes on during a sleep. */
+  #heard = 0;
+  #heardAt = 0;
+  /** The last error that was reported since the last connection. */
+  #complaint = null;
+  #slot = null;
+  #unlisten = () => {};
+  /** What the application adds to the URL's query, for the current connection. */
+  #parameters = {};
+  /** The timer that renews the client's credential, and when the one expires that it has renewed last. */
+  #renewal = null;
+  #renewed = -Infinity;
+  /** Whom the last connection has asked to see. */
+  #viewed = null;
+
+  constructor(urls, options) {
+    this.#options = options;
+    this.#urls = [urls].flat().map(toHttpUrl);
+    if (this.#urls.length === 0) throw new TypeError("there is no URL to connect to");
+    const all = Object.keys(TRANSPORTS);
+    const asked = options.transports ?? all;
+    const unknown = asked.find((name) => !all.includes(name));
+    if (unknown !== undefined) throw new TypeError(`there is no transport "${unknown}", only ${all.join(", ")}`);
+    this.#transports = asked.filter((name) => TRANSPORTS[name].isThere());
+    if (this.#transports.length === 0) throw new TypeError("there is no transport to connect by");
+    this.#postman = new Postman(options, {
+      send: (text, key) => this.#wire?.send(text, key) ?? false,
+      onHello: (expired, series, expires) => this.#open(expired, series, expires),
+      onClose: (code, reason) => this.#lost(code, reason),
+      onDoubt: (since) => this.#heard < since && this.#abandon(),
+    });
+    if (options.persist === undefined) this.#begin();
+    else this.#restore(options.persist);
+  }
+
+  /** Sends a message to the handler. Resolves when it is stored: `{ key, level, nodes }`. */
+  push(message) {
+    return this.#postman.push(message);
+  }
+
+  /** Sends a message to the handler. Resolves with its answer. */
+  ask(message, options) {
+    return this.#postman.ask(message, options);
+  }
+
+  /** Sends a message that is neither stored nor sent again. Returns whether there is a connection. */
+  pushFleeting(message) {
+    return this.#postman.pushFleeting(message);
+  }
+
+  /** Reads older messages of the topic: those that do not come by `onMessage`. */
+  async history({ limit = 50, before = this.#postman.liveSince } = {}) {
+    if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
+    for (;;) {
+      const { messages, start, older } = await this.#readPage(limit, before);
+      const joined = this.#postman.joinHistory(messages);
+      if (joined.length > 0 || older !== "kept") return { messages: joined, start, older };
+      // The application has all of this page already.
+      before = start;
+    }
+  }
+
+  async #readPage(limit, before) {
+    let why = "the client is not connected";
+    for (let wait = FIRST_DELAY_MS; wait < LONGEST_DELAY_MS && this.#state !== "closed"; wait *= 2) {
+      if (this.session !== null && this.#state === "connected") {
+        const url = this.#address(this.#candidates[this.#at], { "X-Exosphere-History": limit });
+        if (before === null) url.searchParams.delete("X-Exosphere-Position");
+        else url.searchParams.set("X-Exosphere-Position", before);
+        try {
+          const answer = await fetch(url, { cache: "no-store", credentials: this.#options.credentials ?? "same-origin" });
+          if (answer.ok) return await answer.json();
+          why = await answer.text();
+        } catch (error) {
+          why = error.message;
+        }
+      }
+      // A node may have yet to hear of the session, or of messages that the client has.
+      await sleep(wait);
+    }
+    throw new Error(`no older messages can be read: ${why}`);
+  }
+
+  /** Connects again at once, with a new credential. The session continues. */
+  async renew() {
+    // The old connection goes on until the application has the new credential.
+    if (!(await this.#ask()) || this.#state !== "connected") return;
+    this.#wire.close();
+    this.#postman.lost();
+    clearTimeout(this.#limit);
+    this.#dial();
+  }
+
+  /** Shows these people to `onPresence` from now on, and nobody else. */
+  watch(people) {
+    this.#postman.watched = people;
+    return this.renew();
+  }
+
+  /** Ends the session. Rejects the pushes that are not acknowledged. */
+  close() {
+    this.#end(new Error("the client was closed"));
+  }
+
+  get state() {
+    return this.#state;
+  }
+
+  /** The transport of the current connection, or of the current attempt. */
+  get transport() {
+    return this.#transports[this.#by];
+  }
+
+  get session() {
+    return this.#postman.session;
+  }
+
+  get node() {
+    return this.#postman.node;
+  }
+
+  /** How many pushes are not acknowledged. */
+  get pending() {
+    return this.#postman.outbox.pushes.length;
+  }
+
+  /** Who is in the topic, as `onPresence` was told last, or null. */
+  get presence() {
+    return this.#postman.presence;
+  }
+
+  async #restore(name) {
+    try {
+      this.#slot = await Slot.take(name);
+      if (this.#slot !== null) await this.#postman.restore(this.#slot.store);
+    } catch (error) {
+      this.#postman.fail(error);
+    }
+    if (this.#state === "closed") this.#slot?.leave();
+    else this.#begin();
+  }
+
+  #begin() {
+    this.#look = setInterval(() => this.#checkSilence(), LOOK_EVERY_MS);
+    this.#look.unref?.();
+    this.#unlisten = listen(globalThis, {
+      online: () => this.#online(),
+      offline: () => this.#state === "reconnecting" && this.#tell("offline"),
+      pageshow: () => this.#hurry(),
+      pagehide: (event) => this.#hide(event),
+      visibilitychange: () => this.#hurry(),
+    });
+    this.#connect();
+  }
+
+  async #connect() {
+    this.#retry = null;
+    const isReady = this.#options.parameters === undefined || (await this.#ask());
+    if (this.#state === "closed") return;
+    if (isReady) return this.#dial();
+    this.#failures += 1;
+    this.#schedule();
+  }
+
+  /** Asks the application for the parameters of the next connection. Returns whether it has them. */
+  async #ask() {
+    try {
+      this.#parameters = (await this.#options.parameters?.()) ?? {};
+      return true;
+    } catch (error) {
+      this.#postman.fail(error);
+      return false;
+    }
+  }
+
+  #dial() {
+    const url = this.#candidates[this.#at];
+    this.#viewed = viewed(this.#postman.watched);
+    this.#hear();
+    this.#limit = setTimeout(() => this.#abandon(), CONNECT_LIMIT_MS);
+    this.#wire = TRANSPORTS[this.transport].open((more) => this.#address(url, more), {
+      heard: () => this.#hear(),
+      receive: (text) => this.#receive(text),
+      lost: (code, reason) => this.#lost(code, reason),
+      refused: (status) => this.#complain(`${new URL(url).pathname} is answered with ${status}`),
+      credentials: this.#options.credentials,
+    });
+  }
+
+  #address(base, more) {
+    const { session, position } = this.#postman;
+    const url = new URL(base);
+    const query = {
+      ...this.#parameters,
+      "X-Exosphere-Postman": VERSION,
+      "X-Atmosphere-tracking-id": session ?? "0",
+      "X-Heartbeat-Server": HEARTBEAT_S,
+      ...(position !== null && { "X-Exosphere-Position": position }),
+      ...(this.#options.onPresence !== undefined && { "X-Exosphere-Presence": viewed(this.#postman.watched) }),
+      ...more,
+    };
+    for (const name in query) url.searchParams.set(name, query[name]);
+    return url;
+  }
+
+  #receive(text) {
+    try {
+      this.#postman.receive(text);
+    } catch (error) {
+      this.#postman.fail(error);
+      this.#abandon();
+      return;
+    }
+    if (this.#postman.inbox.isFull) this.#abandon(true);
+  }
+
+  #open(expired, series, expires) {
+    this.#wire.join(series);
+    this.#planRenewal(expires);
+    clearTimeout(this.#limit);
+    this.#failures = 0;
+    this.#complaint = null;
+    this.#best = Math.min(this.#best ?? this.#by, this.#by);
+    if (expired) this.#options.onState?.("expired");
+    this.#tell("connected");
+    // The application has called `watch` since this connection began.
+    if (this.#viewed !== viewed(this.#postman.watched)) this.renew();
+  }
+
+  /** Renews the credential some time before it expires in `left` ms. */
+  #planRenewal(left) {
+    clearTimeout(this.#renewal);
+    const expires = now() + left;
+    // Without a later credential, the client would only connect again and again.
+    if (left === undefined || expires < this.#renewed + LATER_MS) return;
+    const wait = Math.min(LONGEST_TIMER_MS, left * (0.8 + Math.random() / 10));
+    this.#renewal = setTimeout(() => {
+      this.#renewed = expires;
+      this.renew();
+    }, wait);
+  }
+
+  #lost(code, reason) {
+    this.#wire?.close();
+    if (FINAL.includes(code)) {
+      const why = Object.assign(new Error(reason || `closed with ${code}`), { code });
+      if (this.#options.onState === undefined) this.#postman.fail(why);
+      this.#end(why);
+      return;
+    }
+    // The other connection keeps the session. Otherwise both would take it from each other for ever.
+    if (code === SUPERSEDED) {
+      this.#postman.forgetSession();
+      this.#options.onState?.("superseded");
+    }
+    this.#comeBack(code !== 1001, code === 1001 ? this.#destination(reason) : null);
+  }
+
+  /** The URL of the same path on the node that the reason of a close names, or null. */
+  #destination(reason) {
+    const origin = /^go to (https?:\/\/\S+)$/.exec(reason ?? "")?.[1];
+    if (origin === undefined) return null;
+    const url = new URL(this.#candidates[this.#at]);
+    try {
+      const { protocol, host } = new URL(origin);
+      return Object.assign(url, { protocol, host }).href;
+    } catch {
+      return null;
+    }
+  }
+
+  /** The URLs to try. */
+  get #candidates() {
+    return this.#elsewhere === null ? this.#urls : [...this.#urls, this.#elsewhere];
+  }
+
+  /** Gives up a connection without waiting for its close, which may never come. */
+  #abandon(sameFirst = false) {
+    if (this.#wire === null) return;
+    this.#wire.close();
+    this.#comeBack(sameFirst);
+  }
+
+  /** Reconnects: to the same node first if perhaps only the connection was lost. */
+  #comeBack(sameFirst, elsewhere = null) {
+    this.#wire = null;
+    clearTimeout(this.#limit);
+    const was = this.#state;
+    if (was === "connected" && elsewhere !== null) {
+      this.#elsewhere = elsewhere;
+      this.#at = this.#urls.length;
+    } else if (was !== "connected" || !sameFirst) {
+      this.#at = (this.#at + 1) % this.#candidates.length;
+      if (was !== "connected") this.#failures += 1;
+    }
+    this.#choose(was === "connected");
+    this.#postman.lost();
+    this.#schedule();
+    if (was === "connected") this.#tell(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
+  }
+
+  /** Chooses the transport for the next attempt: the next one if no node could be reached. */
+  #choose(wasConnected) {
+    const rounds = this.#failures / this.#candidates.length;
+    const patience = this.#best === null ? 1 : ROUNDS_UNTIL_BLOCKED;
+    if (wasConnected) this.#by = this.#best;
+    else if (Number.isInteger(rounds) && rounds >= patience) this.#by = (this.#by + 1) % this.#transports.length;
+  }
+
+  #schedule() {
+    const rounds = Math.floor(this.#failures / this.#candidates.length);
+    const delay = Math.min(LONGEST_DELAY_MS, FIRST_DELAY_MS * 2 ** Math.min(rounds, 10));
+    this.#retry = setTimeout(() => {
+      if (this.#postman.inbox.isFull) this.#schedule();
+      else this.#connect();
+    }, delay * (0.5 + Math.random() / 2));
+  }
+
+  /** Reconnects at once if the client is waiting to do so. */
+  #hurry() {
+    if (this.#retry === null || this.#postman.inbox.isFull) return;
+    clearTimeout(this.#retry);
+    this.#connect();
+  }
+
+  /** The browser is online again, perhaps in another network, where the old connection is dead. */
+  #online() {
+    if (this.#state === "offline") this.#tell("reconnecting");
+    if (this.#state === "connected") this.#abandon(true);
+    this.#hurry();
+  }
+
+  #hide({ persisted }) {
+    // Without its id, nobody can continue the session.
+    if (!persisted && this.#slot === null) this.#wire?.close(1000);
+  }
+
+  #hear() {
+    this.#heard = now();
+    this.#heardAt = Date.now();
+  }
+
+  #checkSilence() {
+    // After a sleep, the connection may be lost without a sign.
+    const silence = Math.max(now() - this.#heard, Date.now() - this.#heardAt);
+    if (this.#wire !== null && silence > SILENCE_LIMIT_MS) this.#abandon(true);
+  }
+
+  /** Reports a probable mistake of the developer once. The client goes on trying: the route may come. */
+  #complain(text) {
+    if (this.#complaint === text) return;
+    this.#complaint = text;
+    this.#postman.fail(new Error(`${text}; trying again`));
+  }
+
+  #end(why) {
+    if (this.#state === "closed") return;
+    const wire = this.#wire;
+    this.#wire = null;
+    for (const timer of [this.#retry, this.#limit, this.#renewal]) clearTimeout(timer);
+    clearInterval(this.#look);
+    this.#unlisten();
+    this.#retry = null;
+    this.#postman.close(why);
+    wire?.close(1000);
+    this.#slot?.leave();
+    this.#tell("closed", why);
+  }
+
+  #tell(state, why) {
+    if (this.#state === state) return;
+    this.#state = state;
+    this.#options.onState?.(state, why);
+  }
+}
+
+function toHttpUrl(url) {
+  if (url === undefined || url === null) throw new TypeError("there is no URL to connect to");
+  const absolute = new URL(url, globalThis.location?.href);
+  absolute.protocol = absolute.protocol.replace(/^ws/, "http");
+  absolute.hash = "";
+  return absolute.href;
+}

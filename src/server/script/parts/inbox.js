@@ -1,0 +1,135 @@
+// What a client receives: the queue for the application, and the detection of repeated messages.
+
+// How many messages may wait for the application. At the limit the client disconnects until the
+// application has received them: the node sends again what was not confirmed.
+const INBOX_LIMIT = 10_000;
+// How many pairs of a topic and an origin are remembered, and how many causes.
+const MARKS_LIMIT = 4096;
+const CAUSES_LIMIT = 16384;
+// How many causes are kept across a reload. They are written after each message.
+const CAUSES_KEPT = 64;
+
+/** What arrived, in order, until the application has received it. */
+export class Inbox {
+  #items = [];
+  #handle;
+  #rest;
+  #busy = false;
+
+  /**
+   * `handle` may return a promise: the next item waits for it. `rest` is called when nothing is left, and
+   * when an item takes time.
+   */
+  constructor(handle, rest) {
+    this.#handle = handle;
+    this.#rest = rest;
+  }
+
+  get isFull() {
+    return this.#items.length >= INBOX_LIMIT;
+  }
+
+  put(item) {
+    this.#items.push(item);
+    if (!this.#busy) this.#run();
+  }
+
+  close() {
+    this.#items.length = 0;
+  }
+
+  #run() {
+    this.#busy = true;
+    while (this.#items.length > 0) {
+      const waits = this.#handle(this.#items.shift());
+      if (waits !== undefined) {
+        this.#rest();
+        waits.then(() => this.#run());
+        return;
+      }
+    }
+    this.#busy = false;
+    this.#rest();
+  }
+}
+
+/** The number of the last message for each topic and origin. The messages of one origin arrive in order. */
+export class Marks {
+  #marks;
+
+  constructor(entries = []) {
+    this.#marks = new Map(entries);
+  }
+
+  /** Notes a message. Returns whether it is newer than the last one. */
+  advance(frame) {
+    const { name, number } = splitId(frame);
+    if (number <= (this.#marks.get(name) ?? -1)) return false;
+    // The pair without news for the longest time goes first.
+    this.#marks.delete(name);
+    this.#marks.set(name, number);
+    if (this.#marks.size > MARKS_LIMIT) this.#marks.delete(this.#marks.keys().next().value);
+    return true;
+  }
+
+  entries() {
+    return [...this.#marks];
+  }
+}
+
+/** Tells new messages from repeated ones. */
+export class Seen {
+  #marks;
+  #causes;
+  /** The first message of each topic and origin that came by itself. From there on, all do. */
+  #live = new Map();
+
+  constructor(marks = [], causes = []) {
+    this.#marks = new Marks(marks);
+    this.#causes = new Map(causes);
+  }
+
+  isNew(frame) {
+    if (!this.#marks.advance(frame)) return false;
+    const { name, number } = splitId(frame);
+    if (!this.#live.has(name)) this.#live.set(name, number);
+    if (this.#live.size > MARKS_LIMIT) this.#live.delete(this.#live.keys().next().value);
+    return this.#isFirst(frame);
+  }
+
+  /**
+   * Whether the application gets a message from a page of older ones only. If it is still on its way, it is not new any
+   * more when it comes.
+   */
+  isOlder(frame) {
+    const { name, number } = splitId(frame);
+    if (number >= (this.#live.get(name) ?? Infinity)) return false;
+    this.#marks.advance(frame);
+    return this.#isFirst(frame);
+  }
+
+  beginAgain() {
+    this.#live.clear();
+  }
+
+  #isFirst(frame) {
+    if (frame.cause === undefined) return true;
+    // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
+    const first = this.#causes.get(frame.cause) ?? frame.id;
+    this.#causes.delete(frame.cause);
+    this.#causes.set(frame.cause, first);
+    if (this.#causes.size > CAUSES_LIMIT) this.#causes.delete(this.#causes.keys().next().value);
+    return first === frame.id;
+  }
+
+  /** The latest causes. */
+  causes() {
+    return [...this.#causes].slice(-CAUSES_KEPT);
+  }
+}
+
+/** The topic and the origin of a message as one text, and its number there. */
+function splitId({ id, topic }) {
+  const dash = id.lastIndexOf("-");
+  return { name: `${id.slice(0, dash)} ${topic}`, number: Number(id.slice(dash + 1)) };
+}

@@ -1,0 +1,270 @@
+// The protocol on any connection. `postman.rs` describes the frames.
+
+import { bodyOf, isTooLong, randomEpoch, readMessage } from "./common.js";
+import { Inbox, Marks, Seen } from "./inbox.js";
+import { isNamed, Outbox, Questions, refusal } from "./outbox.js";
+
+export const VERSION = 1;
+
+const ANSWER_LIMIT_MS = 30_000;
+const OLD_NODE = "the node is of an earlier version, which answers no questions";
+
+/**
+ * The protocol, independent of the connection. `wire.send(text, key)` returns whether there is a
+ * connection. `key` is the key of a push.
+ */
+export class Postman {
+  session = null;
+  node = null;
+  /** The position that was last confirmed to the node. */
+  position = null;
+  /** The first position that came in this session. */
+  liveSince = null;
+  /** Who is in the topic, as the application was told last. */
+  presence = null;
+  /** The principals that the application wants to see there. Without a list, everybody. */
+  watched;
+  /** Counts connections. What came on an older one cannot be confirmed. */
+  connection = 0;
+  isOpen = false;
+  #options;
+  #wire;
+  #store = null;
+  #isDirty = false;
+  /** Whether the node is of an earlier version. To its handler, questions and answers would be messages. */
+  #isOldNode = false;
+
+  constructor(options, wire) {
+    this.#options = options;
+    this.#wire = wire;
+    this.watched = options.watch;
+    this.seen = new Seen();
+    this.done = new Marks();
+    this.outbox = new Outbox(options, {
+      send: (text, key) => this.isOpen && wire.send(text, key),
+      doubt: (since) => this.isOpen && wire.onDoubt?.(since),
+      tell: (name, ...args) => this.#tell(name, ...args),
+    });
+    this.questions = new Questions(this.outbox);
+    this.inbox = new Inbox((item) => this.#handle(item), () => this.#rest());
+  }
+
+  push(message) {
+    return this.outbox.push(message);
+  }
+
+  ask(message, { timeout = ANSWER_LIMIT_MS } = {}) {
+    return this.#isOldNode ? refusal(new Error(OLD_NODE)) : this.questions.ask(message, timeout);
+  }
+
+  /** Sends a message once, if there is a connection. Returns whether there is. */
+  pushFleeting(message) {
+    // Nodes of earlier versions take it for a push, so it has a key of its own.
+    const id = `fleeting ${randomEpoch()}`;
+    const text = JSON.stringify({ id, fleeting: true, ...bodyOf(message) });
+    if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
+    return this.isOpen && this.#wire.send(text, null);
+  }
+
+  /** Handles a frame from a node. Throws if the text is not a frame. */
+  receive(text) {
+    const frame = JSON.parse(text);
+    if (frame.hello !== undefined) this.#greet(frame);
+    else if (frame.id !== undefined) {
+      if (this.seen.isNew(frame)) this.inbox.put({ message: readMessage(frame), frame });
+    } else if (frame.fleeting !== undefined) this.#tell("onFleeting", readMessage(frame), { topic: frame.fleeting });
+    else if (frame.mark !== undefined) this.inbox.put({ ...frame, connection: this.connection });
+    else if (frame.gap !== undefined) this.inbox.put(frame);
+    else if (frame.presence !== undefined) this.#see(frame);
+    else if (frame.ack !== undefined) this.outbox.acknowledge(frame);
+    else if (frame.refused !== undefined) this.outbox.refuse(frame);
+    else if (frame.answer !== undefined) this.questions.receive(frame);
+    else if (frame.close !== undefined) this.#wire.onClose?.(frame.close, frame.reason);
+    // Later versions may send other frames. This one ignores them.
+  }
+
+  /** The connection is lost. */
+  lost() {
+    this.isOpen = false;
+    this.connection += 1;
+  }
+
+  /** Returns the messages of a page of older ones that the application does not get by `onMessage`. */
+  joinHistory(frames) {
+    const older = frames.filter((frame) => this.seen.isOlder(frame));
+    return older.map((frame) => ({ message: readMessage(frame), id: frame.id, topic: frame.topic }));
+  }
+
+  /** Another connection has taken the session over. */
+  forgetSession() {
+    this.#beginAgain();
+    this.session = null;
+    this.position = null;
+    this.#save();
+  }
+
+  close(why) {
+    this.lost();
+    this.questions.fail(why);
+    this.outbox.close(why);
+    this.inbox.close();
+    this.#store?.clear();
+    this.#store = null;
+  }
+
+  /** Continues from what the last load of the page has stored, and stores everything from now on. */
+  async restore(store) {
+    const { state, pushes } = await store.load();
+    if (state !== undefined) {
+      const { session, node, position, done, causes } = state;
+      Object.assign(this, { session, node, position });
+      this.done = new Marks(done);
+      this.seen = new Seen(done, causes);
+    }
+    this.#store = store;
+    store.onError = (error) => this.fail(error);
+    this.outbox.restore(pushes, store);
+  }
+
+  fail(error, message) {
+    if (this.#options.onError === undefined) console.error("exosphere:", error);
+    else this.#options.onError(error, message);
+  }
+
+  #greet({ hello, session, node, resumed, series, expires, answers }) {
+    if (hello !== VERSION) throw new Error(`the node speaks version ${hello} of postman`);
+    const expired = this.session !== null && !resumed;
+    const from = this.node;
+    if (expired) {
+      this.position = null;
+      this.#beginAgain();
+    }
+    Object.assign(this, { session, node });
+    this.connection += 1;
+    this.isOpen = true;
+    this.#save();
+    this.#isOldNode = answers !== true;
+    if (this.#isOldNode) {
+      this.questions.fail(new Error(OLD_NODE));
+      this.outbox.forget(isNamed);
+    } else if (expired) this.questions.fail(new Error("the session ended before an answer came"), true);
+    // Waiting pushes are sent before those that the application makes when it learns of the connection.
+    this.outbox.transmit(this.connection);
+    this.#wire.onHello?.(expired, series, expires);
+    if (expired && this.#wire.onHello === undefined) this.#tell("onState", "expired");
+    if (from !== null && from !== node) this.#tell("onMove", { from, to: node });
+  }
+
+  /** A new session misses what was published before it began. */
+  #beginAgain() {
+    this.liveSince = null;
+    this.seen.beginAgain();
+  }
+
+  /** Tells the application who is present. Only the latest state counts, so this waits for no message. */
+  #see({ presence: topic, count, people = null, error }) {
+    if (error !== undefined) {
+      this.fail(new Error(error));
+      return;
+    }
+    let before = this.presence?.people ?? [];
+    if (this.watched !== undefined) {
+      // Nodes of earlier versions list everybody, and only count them in a large topic: that says nothing of these people.
+      if (people === null) return;
+      // The list may be another one than before.
+      const isWatched = ({ principal }) => this.watched.includes(principal);
+      before = before.filter(isWatched);
+      people = people.filter(isWatched);
+      count = people.length;
+    }
+    const lacking = (some, all) => all.filter((one) => !some.some((other) => nameOf(other) === nameOf(one)));
+    const [joined, left] = people === null ? [[], []] : [lacking(before, people), lacking(people, before)];
+    this.presence = { topic, count, people };
+    this.#tell("onPresence", { ...this.presence, joined, left });
+  }
+
+  /** Hands an item to the application. Returns a promise if the application does. */
+  #handle(item) {
+    if (item.mark !== undefined) {
+      if (item.position !== undefined) {
+        this.position = item.position;
+        this.liveSince ??= item.position;
+      }
+      this.#save();
+      if (item.connection === this.connection) this.#wire.send(JSON.stringify({ confirm: item.mark }));
+      return undefined;
+    }
+    if (item.gap !== undefined) {
+      this.#tell("onGap", { topic: item.gap, from: item.from, to: item.to });
+      return undefined;
+    }
+    const { message, frame } = item;
+    const { id, topic, cause, ask } = frame;
+    const finish = () => {
+      this.done.advance(frame);
+      this.#isDirty = true;
+    };
+    if (ask !== undefined && this.#options.onQuestion !== undefined) {
+      // The next message does not wait for the answer, which may take a person's time.
+      this.#answer(ask, message);
+      finish();
+      return undefined;
+    }
+    try {
+      const said = this.#options.onMessage?.(message, { id, topic, cause });
+      if (typeof said?.then === "function") {
+        return said.then(finish, (error) => {
+          finish();
+          this.fail(error, message);
+        });
+      }
+    } catch (error) {
+      this.fail(error, message);
+    }
+    finish();
+    return undefined;
+  }
+
+  /** Lets the application answer a question. If it throws, the question is refused. */
+  async #answer(id, question) {
+    let key = `answer:${id}`;
+    let said;
+    try {
+      said = (await this.#options.onQuestion(question)) ?? "";
+    } catch (error) {
+      [key, said] = [`refusal:${id}`, String(error?.message ?? error)];
+    }
+    if (!this.#isOldNode) this.outbox.push(said, key).catch((error) => this.fail(error, question));
+  }
+
+  /** Stores the progress, as the application has received everything, or is busy. */
+  #rest() {
+    if (this.#isDirty) this.#save();
+  }
+
+  #save() {
+    this.#isDirty = false;
+    if (this.#store === null) return;
+    const { session, node, position } = this;
+    const [done, causes] = [this.done.entries(), this.seen.causes()];
+    this.#store.save({ session, node, position, done, causes });
+  }
+
+  #tell(name, ...args) {
+    try {
+      this.#options[name]?.(...args);
+    } catch (error) {
+      this.fail(error);
+    }
+  }
+}
+
+/** Whom a client asks to see: these principals as JSON in ASCII, or everybody. */
+export function viewed(people) {
+  const escape = (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return people === undefined ? "1" : JSON.stringify(people).replace(/[^ -~]/g, escape);
+}
+
+function nameOf({ principal, guest }) {
+  return principal === undefined ? `guest ${guest}` : `principal ${principal}`;
+}

@@ -1,0 +1,283 @@
+// Connections. Each is used once. It calls `heard` whenever something arrives, `receive` for each frame,
+// and `lost` once with a code and a reason, unless the client closed it before.
+
+import { sleep } from "./common.js";
+import { TURN_S, Turns } from "./turns.js";
+
+// The longest body of a POST with several pushes, in characters. A longer push is posted alone.
+const BATCH_LIMIT = 1 << 16;
+// How long a confirmation waits for a push to be posted with, how long a POST may take, and how long the
+// client waits before it posts again what was not accepted.
+const CONFIRM_AFTER_MS = 100;
+const POST_LIMIT_MS = 15_000;
+const POST_AGAIN_MS = 50;
+const LONGEST_POST_AGAIN_MS = 1000;
+
+// The code of a connection that broke, and the codes that the statuses of answers stand for.
+const BROKEN = 1006;
+const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
+
+class Socket {
+  #socket;
+
+  constructor(address, { heard, receive, lost }) {
+    // With Atmosphere's protocol, a node without news sends heartbeats.
+    const url = address({ "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true" });
+    url.protocol = url.protocol.replace("http", "ws");
+    this.#socket = new WebSocket(url.href);
+    this.#socket.onmessage = ({ data }) => {
+      heard();
+      // The handshake and the heartbeats of that protocol are not frames.
+      if (typeof data === "string" && data.startsWith("{")) receive(data);
+    };
+    // A close event follows and says more.
+    this.#socket.onerror = () => {};
+    this.#socket.onclose = ({ code, reason }) => lost(code, reason);
+  }
+
+  send(text) {
+    if (this.#socket.readyState !== WebSocket.OPEN) return false;
+    this.#socket.send(text);
+    return true;
+  }
+
+  join() {}
+
+  close(code) {
+    this.#socket.onmessage = this.#socket.onclose = null;
+    this.#socket.close(code);
+  }
+}
+
+/**
+ * Requests that form one connection: an event stream or polls bring the node's frames, and POSTs, one
+ * after the other, carry the client's. Each may reach another node.
+ */
+class Requests {
+  #address;
+  #hooks;
+  #ending = new AbortController();
+  // The node's name for the requests that belong together, and how many polls it has answered.
+  #series = null;
+  #had = 0;
+  // What is to be posted: the pushes that are not acknowledged, and the last confirmation.
+  #pushes = [];
+  #confirmation = null;
+  #posting = null;
+  #timer = null;
+  #turns;
+  /** Aborts the request that listens. */
+  #listening = new AbortController();
+  /** Whether that request was aborted before its answer. Then the node begins a new series. */
+  #isCut = false;
+  /** The latest fleeting message that is not posted yet. */
+  #fleeting = null;
+  #isHurrying = false;
+
+  constructor(address, hooks, isStreamed) {
+    this.#address = address;
+    this.#hooks = hooks;
+    this.#turns = Turns.at(address({}).host);
+    this.#listen(isStreamed).catch((error) => this.#lose(BROKEN, error.message));
+  }
+
+  /** Sends a push, or without a key a confirmation. The key of a fleeting message is null. */
+  send(text, key) {
+    if (key === null) this.#hurry(text);
+    else if (key === undefined) {
+      // An object, because confirmations of two series may have the same text.
+      this.#confirmation = { text };
+      this.#confirmLater();
+    } else {
+      if (!this.#pushes.some((push) => push.key === key)) this.#pushes.push({ key, text });
+      this.#post();
+    }
+    return true;
+  }
+
+  /** The node has begun a series. */
+  join(series) {
+    this.#series = series;
+    this.#had = 0;
+    this.#isCut = false;
+    // The old confirmation belongs to the series before.
+    this.#confirmation = null;
+  }
+
+  close(code) {
+    if (this.#isOver) return;
+    this.#ending.abort();
+    this.#listening.abort();
+    this.#turns?.leave();
+    clearTimeout(this.#timer);
+    if (code !== 1000) return;
+    const farewell = this.#url({ "X-Atmosphere-Transport": "close" });
+    // Not all browsers complete a `fetch` of a page that the user leaves.
+    if (globalThis.navigator?.sendBeacon?.(farewell)) return;
+    this.#fetch(farewell, { method: "POST", keepalive: true }).catch(() => {});
+  }
+
+  get #isOver() {
+    return this.#ending.signal.aborted;
+  }
+
+  async #listen(isStreamed) {
+    while (!this.#isOver) {
+      await this.#turns?.take(() => this.#listening.abort());
+      if (this.#isOver) return;
+      this.#listening = new AbortController();
+      const isScarce = this.#turns?.isScarce ?? false;
+      try {
+        if (isStreamed && !isScarce) await this.#stream();
+        else await this.#poll(isScarce);
+      } catch (error) {
+        if (this.#isOver || !this.#listening.signal.aborted) throw error;
+        this.#isCut = true;
+      }
+    }
+  }
+
+  async #stream() {
+    const answer = await this.#ask("sse");
+    if (!answer.ok) return this.#refused(answer);
+    const [reader, decoder] = [answer.body.getReader(), new TextDecoder()];
+    let rest = "";
+    for (;;) {
+      const { done, value } = await reader.read();
+      if (done) return this.#lose(BROKEN, "the event stream ended");
+      const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
+      rest = lines.pop();
+      this.#read(lines);
+    }
+  }
+
+  async #poll(isScarce) {
+    const series = this.#series;
+    const answer = await this.#ask("long-polling", isScarce ? { "X-Heartbeat-Server": TURN_S } : {});
+    if (!answer.ok) return this.#refused(answer);
+    const lines = (await answer.text()).split("\n");
+    if (!this.#read(lines) && answer.status === 200) throw new Error("the answer is not from a node");
+    // The node does not count an answer without content.
+    if (answer.status === 200) this.#had += 1;
+    // Another node has answered, and the next poll may reach a third one, which has to know the confirmation.
+    const hasMoved = series !== null && series !== this.#series;
+    if (hasMoved && this.#confirmation !== null) await Promise.race([this.#post(), sleep(LONGEST_POST_AGAIN_MS)]);
+  }
+
+  #ask(transport, more = {}) {
+    const url = this.#url({ "X-Atmosphere-Transport": transport, ...more });
+    if (this.#isCut) url.searchParams.delete("X-Exosphere-Series");
+    return this.#fetch(url, { cache: "no-store", signal: this.#listening.signal });
+  }
+
+  #fetch(url, init) {
+    return fetch(url, { credentials: this.#hooks.credentials ?? "same-origin", ...init });
+  }
+
+  #url(query) {
+    return this.#address({ ...query, ...(this.#series !== null && { "X-Exosphere-Series": `${this.#series}.${this.#had}` }) });
+  }
+
+  /** Reads the lines of events, one line for each. Returns whether there were any. */
+  #read(lines) {
+    this.#hooks.heard();
+    const events = lines.filter((line) => line.startsWith("data:"));
+    for (const event of events) if (!this.#isOver) this.#hooks.receive(event.slice(5));
+    return events.length > 0;
+  }
+
+  #refused(answer) {
+    const { status, statusText } = answer;
+    if (status < 500 && CODE_OF[status] === undefined) this.#hooks.refused(`${status} ${statusText}`.trim());
+    this.#lose(CODE_OF[answer.status] ?? BROKEN, answer.headers.get("X-Atmosphere-error") ?? `answered with ${answer.status}`);
+  }
+
+  #lose(code, reason) {
+    if (this.#isOver) return;
+    this.close();
+    this.#hooks.lost(code, reason);
+  }
+
+  /** Posts a fleeting message. While an earlier one is on its way, only the latest waits. */
+  async #hurry(text) {
+    this.#fleeting = text;
+    if (this.#isHurrying) return;
+    this.#isHurrying = true;
+    while (this.#fleeting !== null && !this.#isOver) {
+      const post = { method: "POST", body: this.#fleeting, signal: this.#ending.signal };
+      this.#fleeting = null;
+      await this.#fetch(this.#url({}), post).catch(() => {});
+    }
+    this.#isHurrying = false;
+  }
+
+  #confirmLater() {
+    this.#timer ??= setTimeout(() => this.#post(), CONFIRM_AFTER_MS);
+  }
+
+  /** Posts everything, until the node has accepted it. */
+  #post() {
+    this.#posting ??= this.#postAll().finally(() => {
+      this.#posting = null;
+      if (this.#confirmation !== null && !this.#isOver) this.#confirmLater();
+    });
+    return this.#posting;
+  }
+
+  async #postAll() {
+    clearTimeout(this.#timer);
+    this.#timer = null;
+    let failures = 0;
+    do {
+      const isTaken = await this.#postSome().catch(() => false);
+      failures = isTaken ? 0 : failures + 1;
+      if (!isTaken) await sleep(Math.min(LONGEST_POST_AGAIN_MS, POST_AGAIN_MS * 2 ** failures) * (0.5 + Math.random() / 2));
+    } while (!this.#isOver && this.#pushes.length > 0);
+  }
+
+  /** Posts one batch. Returns whether the node accepted some of it. */
+  async #postSome() {
+    const lines = [];
+    let length = 0;
+    for (const { text } of this.#pushes) {
+      if (lines.length > 0 && length + text.length > BATCH_LIMIT) break;
+      lines.push(text);
+      length += text.length;
+    }
+    // A push of the greatest length is posted alone.
+    const confirmation = length <= BATCH_LIMIT ? this.#confirmation : null;
+    if (confirmation !== null) lines.unshift(confirmation.text);
+    const limit = setTimeout(() => this.#lose(BROKEN, "a post was not answered"), POST_LIMIT_MS);
+    const post = { method: "POST", body: lines.join("\n"), signal: this.#ending.signal };
+    try {
+      const answer = await this.#fetch(this.#url({}), post);
+      const text = await answer.text();
+      if (answer.status === 400) this.#lose(CODE_OF[400], text);
+      if (!answer.ok) return false;
+      this.#hooks.heard();
+      if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
+      const acknowledged = text.split("\n").filter((line) => line !== "");
+      this.#pushes.splice(0, acknowledged.length);
+      for (const line of acknowledged) if (!this.#isOver) this.#hooks.receive(line);
+      return true;
+    } finally {
+      clearTimeout(limit);
+    }
+  }
+}
+
+// The best is first.
+export const TRANSPORTS = {
+  websocket: {
+    isThere: () => globalThis.WebSocket !== undefined,
+    open: (address, hooks) => new Socket(address, hooks),
+  },
+  sse: {
+    isThere: () => globalThis.ReadableStream !== undefined,
+    open: (address, hooks) => new Requests(address, hooks, true),
+  },
+  "long-polling": {
+    isThere: () => globalThis.fetch !== undefined,
+    open: (address, hooks) => new Requests(address, hooks, false),
+  },
+};
