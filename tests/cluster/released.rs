@@ -57,3 +57,43 @@ async fn the_released_tool_issues_and_verifies_a_licence() {
         assert!(output.status.success(), "{args:?}: {output:?}");
     }
 }
+
+/// Method: the program does not print its address, so the test asks the kernel which port it got.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_released_hello_serves_clients() {
+    let place = Place::new("released-hello");
+    let hello = Chat::spawn_other("released-hello", &place, &["127.0.0.1:0"]);
+    let mut port = None;
+    crate::support::until("hello listens", || {
+        port = listening_port(hello.pid());
+        port.is_some()
+    })
+    .await;
+    let mut client = Client::new(([127, 0, 0, 1], port.unwrap()).into(), "/chat").await;
+    client.send("hello").await;
+    assert_eq!(client.text().await, "hello");
+}
+
+#[cfg(feature = "client")]
+#[tokio::test]
+async fn the_released_torture_finds_no_loss_when_a_node_is_killed() {
+    let args = ["--rounds", "1", "--fault", "kill", "--rate", "200"];
+    let output = Command::new(example("released-torture")).args(args).output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Returns the TCP port on which a process listens, if there is one yet.
+#[cfg(target_os = "linux")]
+fn listening_port(pid: u32) -> Option<u16> {
+    const LISTEN: &str = "0A";
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    let open: Vec<_> = open.filter_map(|file| file.ok()?.path().read_link().ok()).collect();
+    let sockets = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
+    sockets.lines().find_map(|line| {
+        let columns: Vec<_> = line.split_whitespace().collect();
+        let [_, addr, _, LISTEN, _, _, _, _, _, inode, ..] = columns[..] else { return None };
+        let port = u16::from_str_radix(addr.split_once(':')?.1, 16).ok()?;
+        open.contains(&format!("socket:[{inode}]").into()).then_some(port)
+    })
+}

@@ -1,7 +1,7 @@
 //! The public interface of the first release, `31edf74`: what compiled with it must compile with this version.
 //!
-//! All of it but `proto` is here. The programs of that release are beside this file. Never take a line away:
-//! give a better function beside the old one instead.
+//! Of `proto`, only the types that public signatures use are here. The programs of that release are beside this
+//! file. Never take a line away: give a better function beside the old one instead.
 
 #![allow(
     deprecated,
@@ -461,7 +461,6 @@ functions! {
     Member::new: fn(NodeId, SocketAddr, Option<Arc<_>>) -> Member;
     Member::has_told: fn(&'a Member) -> bool;
     Member::state: fn(&'a Member) -> MemberState;
-    Member::protocol: fn(&'a Member) -> _;
     Member::role: fn(&'a Member) -> Option<&'a str>;
     Member::tags: fn(&'a Member) -> &'a BTreeMap<String, String>;
     Member::url: fn(&'a Member) -> Option<&'a str>;
@@ -524,6 +523,7 @@ functions! {
     WebSocket::close: fn(&'a WebSocket, u16, Cow<'static, str>);
 }
 
+mod proto_types;
 mod reports;
 
 /// The constants.

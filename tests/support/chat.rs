@@ -68,9 +68,14 @@ impl Chat {
 
     /// Starts another example, which must print its address as the chat does, and waits until it listens.
     pub(crate) async fn start_other(name: &str, place: &Place, args: &[&str]) -> Self {
-        let mut other = Self::run(example(name), &[], place, args);
+        let mut other = Self::spawn_other(name, place, args);
         other.listening().await;
         other
+    }
+
+    /// Starts another example, and does not wait for it.
+    pub(crate) fn spawn_other(name: &str, place: &Place, args: &[&str]) -> Self {
+        Self::run(example(name), &[], place, args)
     }
 
     fn run(executable: PathBuf, launcher: &[String], place: &Place, args: &[&str]) -> Self {
