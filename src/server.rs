@@ -57,7 +57,7 @@ pub(crate) use greeting::{ClientVersion, Greeting};
 pub(crate) use grpc::Grpc;
 pub(crate) use host::Hosts;
 pub(crate) use http::{Limits as HttpLimits, let_wait, listen, serve};
-pub(crate) use negotiation::{Negotiation, NegotiationError, TrackingId, Transport};
+pub(crate) use negotiation::{Negotiation, NegotiationError, Purpose, TrackingId};
 pub(crate) use origin::Origin;
 pub(crate) use parameters::Parameters;
 pub(crate) use received::{Bodies, Posted, ReceiveError, receive};

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use ring::digest;
 
 use super::{
-    Feed, Framing, Greeting, Negotiation, Transport, envelope::Envelope, feed::token_of, frame,
-    greeting, resume_point::FINAL_ID,
+    Feed, Framing, Greeting, Negotiation, envelope::Envelope, feed::token_of, frame, greeting,
+    resume_point::FINAL_ID,
 };
 use crate::{
+    connection::Transport,
     hub::clock,
     id::{Answer, Cause, PushKey, SessionId, TopicName},
     message::Message,
@@ -63,12 +64,12 @@ pub(super) enum Decoded {
 
 impl Dialect {
     pub(super) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
-        let is_socket = negotiation.transport == Transport::WebSocket;
+        let is_socket = negotiation.uses(Transport::WebSocket);
         // Polls of a postman client are answered in the event stream format.
         let (envelope, framing) = if negotiation.postman && !is_socket {
             (Envelope::Event, Framing::Bare)
         } else {
-            (Envelope::of(negotiation.transport), negotiation.framing)
+            (Envelope::of(negotiation.purpose), negotiation.framing)
         };
         Self {
             envelope,

@@ -12,7 +12,7 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Feed, Framing, Negotiation, Origin, Posted, Slot, Transport,
+    Admission, Body, ClientVersion, Feed, Framing, Negotiation, Origin, Posted, Purpose, Slot,
     content,
     dialect::LEGACY_ACK,
     history, opening,
@@ -27,7 +27,7 @@ use super::{
     websocket,
 };
 use crate::{
-    connection::ClientRequest,
+    connection::{ClientRequest, Transport},
     hub::{Call, Front, Hub, Tasks, clock},
     id::{SessionId, TopicName},
     path::{self, InvalidPath},
@@ -185,14 +185,14 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let received = self.reception.receive(parts, added).await;
         negotiation.holder = received.map_err(|answer| answer.map(Body::from))?;
-        if negotiation.transport == Transport::Close {
+        if negotiation.purpose == Purpose::Close {
             return self.close(&negotiation, &path).await;
         }
         match parts.method {
             Method::GET if websocket::is_upgrade(&parts.headers) => {
                 self.attach(upgrade, negotiation, path, parts).await
             }
-            Method::GET if negotiation.transport != Transport::Undefined => {
+            Method::GET if negotiation.purpose != Purpose::Undefined => {
                 self.suspend(&negotiation, &path, parts).await
             }
             _ => self.take(&negotiation, &path, parts, body).await,
@@ -308,13 +308,17 @@ impl Server {
 
     /// Answers a client that waits for messages.
     async fn suspend(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
-        match negotiation.transport {
-            Transport::Sse | Transport::Streaming => self.stream(negotiation, path, parts).await,
-            Transport::Jsonp if !self.admission.scripts => Err(responses::no_scripts()),
-            Transport::Jsonp | Transport::LongPolling | Transport::Polling => {
+        match negotiation.purpose {
+            Purpose::Connect(Transport::EventStream | Transport::Streaming) => {
+                self.stream(negotiation, path, parts).await
+            }
+            Purpose::Connect(Transport::Jsonp) if !self.admission.scripts => {
+                Err(responses::no_scripts())
+            }
+            Purpose::Connect(Transport::Jsonp | Transport::LongPolling) | Purpose::Polling => {
                 self.poll(negotiation, path, parts).await
             }
-            Transport::WebSocket => Err(responses::not_a_websocket()),
+            Purpose::Connect(Transport::WebSocket) => Err(responses::not_a_websocket()),
             _ => Ok(responses::done()),
         }
     }
@@ -339,8 +343,8 @@ impl Server {
         let feed = self.open(negotiation, path, parts).await?;
         self.count_client(parts);
         let session = feed.session();
-        let kind = match negotiation.transport {
-            Transport::Sse => responses::EVENTS,
+        let kind = match negotiation.purpose {
+            Purpose::Connect(Transport::EventStream) => responses::EVENTS,
             _ => responses::TEXT_PLAIN,
         };
         let body = Body::from(Stream::new(feed, negotiation, path));
@@ -494,8 +498,10 @@ impl Server {
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
         let poll = LongPoll::new(poller, ticket, connection, negotiation, greeting, is_certain);
-        let mut response = match negotiation.transport {
-            Transport::Jsonp => responses::going_on(responses::SCRIPT, Body::from(poll)),
+        let mut response = match negotiation.purpose {
+            Purpose::Connect(Transport::Jsonp) => {
+                responses::going_on(responses::SCRIPT, Body::from(poll))
+            }
             _ if negotiation.is_stock() => {
                 responses::going_on(responses::TEXT_PLAIN, Body::from(poll))
             }

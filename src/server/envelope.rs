@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Framing, Transport, frame};
+use super::{Framing, Purpose, frame};
+use crate::connection::Transport;
 
 /// The format in which a transport carries a text.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -18,11 +19,11 @@ pub(super) enum Envelope {
 }
 
 impl Envelope {
-    /// Returns the envelope of `transport`.
-    pub(super) fn of(transport: Transport) -> Self {
-        match transport {
-            Transport::WebSocket => Self::Frame,
-            Transport::Sse => Self::Event,
+    /// Returns the envelope for a request with this purpose.
+    pub(super) fn of(purpose: Purpose) -> Self {
+        match purpose {
+            Purpose::Connect(Transport::WebSocket) => Self::Frame,
+            Purpose::Connect(Transport::EventStream) => Self::Event,
             _ => Self::Chunk,
         }
     }

@@ -18,8 +18,8 @@
 
 use std::time::Duration;
 
-use super::{Framing, Negotiation, TrackingId, Transport};
-use crate::id::SessionId;
+use super::{Framing, Negotiation, Purpose, TrackingId};
+use crate::{connection::Transport, id::SessionId};
 
 /// The first thing that a client is sent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,15 +36,14 @@ pub(crate) enum Greeting {
 impl Greeting {
     /// Returns the greeting that this client expects.
     pub(crate) fn of(negotiation: &Negotiation) -> Self {
+        use Transport::{EventStream, Streaming, WebSocket};
         let modern = negotiation.client == ClientVersion::Modern;
-        match (negotiation.asked, negotiation.transport) {
+        match (negotiation.asked, negotiation.purpose) {
             _ if !negotiation.protocol => Self::Nothing,
-            (_, Transport::Close) => Self::Nothing,
+            (_, Purpose::Close) => Self::Nothing,
             (TrackingId::New, _) => Self::Handshake,
-            (_, Transport::WebSocket) if !modern => Self::Whitespace,
-            (_, Transport::WebSocket | Transport::Sse | Transport::Streaming) if modern => {
-                Self::Handshake
-            }
+            (_, Purpose::Connect(WebSocket)) if !modern => Self::Whitespace,
+            (_, Purpose::Connect(WebSocket | EventStream | Streaming)) if modern => Self::Handshake,
             _ => Self::Nothing,
         }
     }

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::{JoinHandle, yield_now};
 
 use super::{
-    Framing, Greeting, Negotiation, Transport,
+    Framing, Greeting, Negotiation, Purpose,
     dialect::Dialect,
     envelope::Callback,
     feed::{BUDGET, PooledBatch},
@@ -109,7 +109,7 @@ impl LongPoll {
         let padding = super::stream::padding(negotiation);
         let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
         let patience = match negotiation.heartbeat {
-            _ if negotiation.transport == Transport::Polling => Duration::ZERO,
+            _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
             // Browser tabs that share too few connections take turns to poll, each for a moment.
             AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
             _ => heartbeat,

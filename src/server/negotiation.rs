@@ -10,7 +10,7 @@ use super::{
     presence::Viewed, resume_point::ResumePoint, websocket,
 };
 use crate::{
-    connection::{self, Connection},
+    connection::{Connection, Evidence, Transport},
     id::SessionId,
     postman,
     proto::{Holder, Position},
@@ -23,7 +23,7 @@ use crate::{
 pub(crate) struct Negotiation {
     pub(crate) asked: TrackingId,
     pub(crate) client: ClientVersion,
-    pub(crate) transport: Transport,
+    pub(crate) purpose: Purpose,
     pub(crate) framing: Framing,
     /// True if the client understands a handshake.
     pub(crate) protocol: bool,
@@ -60,13 +60,13 @@ impl Negotiation {
             asked: TrackingId::read(&parameters),
             client: value(name::FRAMEWORK)
                 .map_or(ClientVersion::Unknown, |text| ClientVersion::read(&text)),
-            transport: if websocket::is_upgrade(headers) {
-                Transport::WebSocket
+            purpose: if websocket::is_upgrade(headers) {
+                Purpose::Connect(Transport::WebSocket)
             } else {
                 match value(name::TRANSPORT) {
-                    Some(text) => Transport::read(&text),
-                    None if accepts_events(headers) => Transport::Sse,
-                    None => Transport::Undefined,
+                    Some(text) => Purpose::read(&text),
+                    None if accepts_events(headers) => Purpose::Connect(Transport::EventStream),
+                    None => Purpose::Undefined,
                 }
             },
             framing: match value(name::TRACK_MESSAGE_SIZE) {
@@ -103,9 +103,9 @@ impl Negotiation {
             holder: Holder::default(),
         };
         if negotiation.position.is_none() {
-            let is_event_source = negotiation.transport == Transport::Sse && !negotiation.postman;
+            let is_event_source = negotiation.uses(Transport::EventStream) && !negotiation.postman;
             let place = ResumePoint::read(&parameters, headers, is_event_source);
-            negotiation.position = negotiation.transport.start(place)?;
+            negotiation.position = negotiation.purpose.start(place)?;
         }
         negotiation.series = negotiation.series.filter(|_| negotiation.postman);
         negotiation.check_version()?;
@@ -124,16 +124,21 @@ impl Negotiation {
     ) -> Self {
         Self {
             asked: TrackingId::parse(tracking_id),
-            transport,
+            purpose: Purpose::Connect(transport),
             position,
             holder,
             ..Self::default()
         }
     }
 
+    /// Returns true if the client asks to be connected by `transport`.
+    pub(crate) fn uses(&self, transport: Transport) -> bool {
+        self.purpose == Purpose::Connect(transport)
+    }
+
     /// Returns true if the client waits for its first handshake, which carries its id.
     pub(crate) fn wants_first_handshake(&self) -> bool {
-        self.protocol && self.asked == TrackingId::New && self.transport != Transport::Close
+        self.protocol && self.asked == TrackingId::New && self.purpose != Purpose::Close
     }
 
     /// Returns true if this is a stock Atmosphere client, whose quirks the node must handle.
@@ -143,45 +148,43 @@ impl Negotiation {
 
     /// Returns true if this client speaks postman, and its connection is a series of requests.
     pub(crate) fn has_series(&self) -> bool {
-        self.postman && matches!(self.transport, Transport::Sse | Transport::LongPolling)
+        self.postman && (self.uses(Transport::EventStream) || self.uses(Transport::LongPolling))
     }
 
     /// Returns how the client will be connected.
     pub(crate) fn connection(&self) -> Connection {
-        use connection::{Evidence, Transport as Kind};
-        let (kind, evidence) = match self.transport {
-            Transport::WebSocket => (Kind::WebSocket, Evidence::Pong),
-            Transport::Sse => (Kind::EventStream, Evidence::Written),
-            Transport::Streaming => (Kind::Streaming, Evidence::Written),
-            #[cfg(feature = "grpc")]
-            Transport::Grpc => (Kind::Grpc, Evidence::Written),
-            #[cfg(feature = "socketio")]
-            Transport::SocketIoWebSocket => (Kind::SocketIoWebSocket, Evidence::Pong),
-            #[cfg(feature = "socketio")]
-            Transport::SocketIoPolling => (Kind::SocketIoPolling, Evidence::NextRequest),
-            Transport::Jsonp => (Kind::Jsonp, Evidence::NextRequest),
-            _ => (Kind::LongPolling, Evidence::NextRequest),
+        let transport = match self.purpose {
+            Purpose::Connect(transport) => transport,
+            Purpose::Polling | Purpose::Close | Purpose::Undefined => Transport::LongPolling,
         };
-        Connection::new(kind, if self.postman { Evidence::Client } else { evidence })
+        let evidence = match transport {
+            _ if self.postman => Evidence::Client,
+            Transport::WebSocket | Transport::SocketIoWebSocket => Evidence::Pong,
+            Transport::EventStream | Transport::Streaming | Transport::Grpc => Evidence::Written,
+            Transport::LongPolling | Transport::Jsonp | Transport::SocketIoPolling => {
+                Evidence::NextRequest
+            }
+        };
+        Connection::new(transport, evidence)
     }
 
     /// Checks that the transport supports postman, if asked for, and has the parameters that it
     /// needs.
     fn check_transport(&self) -> Result<(), NegotiationError> {
-        let is_spoken = match self.transport {
-            Transport::WebSocket => true,
+        let is_spoken = match self.purpose {
+            Purpose::Connect(Transport::WebSocket) => true,
             // A stock client that carries postman does not count the answers that it gets, so it
             // would get them again and again.
-            Transport::Sse | Transport::LongPolling => !self.is_stock(),
+            Purpose::Connect(Transport::EventStream | Transport::LongPolling) => !self.is_stock(),
             // These requests only send, so the node has nothing to deliver in their answers.
-            Transport::Close | Transport::Undefined => true,
+            Purpose::Close | Purpose::Undefined => true,
             _ => false,
         };
         if self.postman && !is_spoken {
             return Err(NegotiationError::PostmanTransport);
         }
-        match (self.transport, &self.callback) {
-            (Transport::Jsonp, None) => Err(NegotiationError::Callback),
+        match (self.purpose, &self.callback) {
+            (Purpose::Connect(Transport::Jsonp), None) => Err(NegotiationError::Callback),
             _ => Ok(()),
         }
     }
@@ -331,30 +334,13 @@ pub(crate) mod name {
     pub(crate) const TRANSPORT: &str = "x-atmosphere-transport";
 }
 
-/// How a client wants to be connected, or what else its request is for.
+/// The purpose of a request. Clients name it in the parameter `X-Atmosphere-Transport`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-pub(crate) enum Transport {
-    /// A WebSocket.
-    WebSocket,
-    /// An event stream, as `EventSource` reads it.
-    Sse,
-    /// A response that never ends.
-    Streaming,
-    /// A request that is answered once there is something to send.
-    LongPolling,
-    /// A long poll whose answer is a script.
-    Jsonp,
+pub(crate) enum Purpose {
+    /// A request that connects the client by this transport.
+    Connect(Transport),
     /// A request that is answered at once. Clients also use it to send.
     Polling,
-    /// A gRPC call, which has no request of its own for each session.
-    #[cfg(feature = "grpc")]
-    Grpc,
-    /// The WebSocket of a client of Socket.IO, which carries several sessions.
-    #[cfg(feature = "socketio")]
-    SocketIoWebSocket,
-    /// The polls of a client of Socket.IO, which carry several sessions.
-    #[cfg(feature = "socketio")]
-    SocketIoPolling,
     /// A request by which the client announces that it leaves.
     Close,
     /// An unknown transport, or none was named. The request is never held open.
@@ -362,14 +348,11 @@ pub(crate) enum Transport {
     Undefined,
 }
 
-impl Transport {
+impl Purpose {
     /// Returns true if each answer needs a request.
     pub(crate) fn is_polled(self) -> bool {
-        #[cfg(feature = "socketio")]
-        if self == Self::SocketIoPolling {
-            return true;
-        }
-        matches!(self, Self::LongPolling | Self::Jsonp | Self::Polling)
+        use Transport::{Jsonp, LongPolling, SocketIoPolling};
+        matches!(self, Self::Polling | Self::Connect(LongPolling | Jsonp | SocketIoPolling))
     }
 
     /// Returns the start position for a client that reports the resume point `place`.
@@ -382,7 +365,9 @@ impl Transport {
             (ResumePoint::At(position), _) => Ok(Some(position)),
             // The entity tag may be one of the application's own.
             (_, Self::Close | Self::Undefined) => Ok(None),
-            (ResumePoint::Over, Self::Sse) => Err(NegotiationError::Over),
+            (ResumePoint::Over, Self::Connect(Transport::EventStream)) => {
+                Err(NegotiationError::Over)
+            }
             (_, polled) if polled.is_polled() => Err(NegotiationError::Position),
             _ => Ok(Some(Position::new())),
         }
@@ -391,11 +376,11 @@ impl Transport {
     /// Reads a transport's name, in upper or lower case, with `-` or `_`.
     pub(crate) fn read(name: &str) -> Self {
         match &*name.to_ascii_lowercase() {
-            "websocket" => Self::WebSocket,
-            "sse" => Self::Sse,
-            "streaming" => Self::Streaming,
-            "long-polling" | "long_polling" => Self::LongPolling,
-            "jsonp" => Self::Jsonp,
+            "websocket" => Self::Connect(Transport::WebSocket),
+            "sse" => Self::Connect(Transport::EventStream),
+            "streaming" => Self::Connect(Transport::Streaming),
+            "long-polling" | "long_polling" => Self::Connect(Transport::LongPolling),
+            "jsonp" => Self::Connect(Transport::Jsonp),
             "polling" => Self::Polling,
             "close" => Self::Close,
             _ => Self::Undefined,
@@ -425,7 +410,7 @@ mod tests {
         let expected = Negotiation {
             asked: TrackingId::New,
             client: ClientVersion::Legacy,
-            transport: Transport::LongPolling,
+            purpose: Purpose::Connect(Transport::LongPolling),
             framing: Framing::Length,
             protocol: true,
             heartbeat: AskedHeartbeat::Default,
@@ -443,7 +428,7 @@ mod tests {
     #[test]
     fn a_request_without_parameters_gets_the_defaults() {
         let plain = read("/chat").unwrap();
-        assert_eq!((plain.asked, plain.transport), (TrackingId::New, Transport::Undefined));
+        assert_eq!((plain.asked, plain.purpose), (TrackingId::New, Purpose::Undefined));
         assert_eq!((plain.framing, plain.protocol), (Framing::Bare, false));
     }
 
@@ -453,7 +438,7 @@ mod tests {
         headers.insert("connection", "keep-alive, Upgrade".parse().unwrap());
         headers.insert("upgrade", "WebSocket".parse().unwrap());
         let read = Negotiation::read(&"/chat".parse().unwrap(), &headers).unwrap();
-        assert_eq!(read.transport, Transport::WebSocket);
+        assert_eq!(read.purpose, Purpose::Connect(Transport::WebSocket));
     }
 
     #[test]
@@ -531,7 +516,7 @@ mod tests {
             headers.insert(HeaderName::try_from(name).unwrap(), value.parse().unwrap());
             Negotiation::read(&"/chat".parse().unwrap(), &headers)
         };
-        assert_eq!(ask("x-a", "b").unwrap().transport, Transport::Sse);
+        assert_eq!(ask("x-a", "b").unwrap().purpose, Purpose::Connect(Transport::EventStream));
         let told = ask("last-event-id", &position.token()).unwrap().position;
         assert_eq!(told, Some(position), "the client resumes at its last event");
         let foreign = ask("last-event-id", "17").unwrap().position;
@@ -561,11 +546,11 @@ mod tests {
 
     #[test]
     fn transport_names_ignore_case_and_accept_underscores() {
-        assert_eq!(Transport::read("long_polling"), Transport::LongPolling);
-        assert_eq!(Transport::read("LONG-POLLING"), Transport::LongPolling);
-        assert_eq!(Transport::read("WebSocket"), Transport::WebSocket);
+        assert_eq!(Purpose::read("long_polling"), Purpose::Connect(Transport::LongPolling));
+        assert_eq!(Purpose::read("LONG-POLLING"), Purpose::Connect(Transport::LongPolling));
+        assert_eq!(Purpose::read("WebSocket"), Purpose::Connect(Transport::WebSocket));
         for unknown in ["", "AJAX", "webtransport", "web socket", "sse "] {
-            assert_eq!(Transport::read(unknown), Transport::Undefined, "{unknown:?}");
+            assert_eq!(Purpose::read(unknown), Purpose::Undefined, "{unknown:?}");
         }
     }
 }

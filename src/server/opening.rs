@@ -64,7 +64,7 @@ impl Feed {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
         // Each poll has a credential of its own.
-        if !negotiation.transport.is_polled() {
+        if !negotiation.purpose.is_polled() {
             expire(hub, attached.key, holder);
         }
         if let Some(position) = &negotiation.position {
@@ -92,7 +92,7 @@ impl Feed {
     /// every poll, so it counts as resumed only if its last connection is known to be gone.
     fn is_back(&self, negotiation: &Negotiation) -> bool {
         let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
-        resumed && !ready_due && (was_gone || !negotiation.transport.is_polled())
+        resumed && !ready_due && (was_gone || !negotiation.purpose.is_polled())
     }
 
     /// Returns how the client left its previous node, if that node reports it within `NEWS_PATIENCE`.

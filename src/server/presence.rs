@@ -15,8 +15,9 @@ use ring::digest;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Feed, Negotiation, Transport};
+use super::{Feed, Negotiation, Purpose};
 use crate::{
+    connection::Transport,
     hub::{Following, Front, Hub, LISTED, PresenceChange, Watching},
     id::{Principal, SessionId, TopicName},
     postman::{FromNode, Present, Shown},
@@ -71,10 +72,8 @@ fn read_people(text: &str) -> Option<BTreeSet<Principal>> {
 
 /// Starts sending presence updates to a client, if it has asked for them and can read them.
 pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &TopicName) {
-    let can_read = match asked.transport {
-        Transport::Sse => true,
-        #[cfg(feature = "grpc")]
-        Transport::Grpc => true,
+    let can_read = match asked.purpose {
+        Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
         _ => asked.postman,
     };
     if asked.presence == Viewed::Nobody || !can_read {

@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use thiserror::Error;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Body, Negotiation, Room, Transport, poller::Series, responses};
+use super::{Body, Negotiation, Purpose, Room, poller::Series, responses};
 use crate::{
     hub::{Call, Front, Hub},
     id::{SessionId, TopicName},
@@ -144,8 +144,8 @@ pub(super) async fn answer_posts(
 ) -> Result<Response<Body>, Response<Body>> {
     let session = session.ok_or_else(responses::no_session)?;
     // The body is read only now, so that a post without a valid session costs little.
-    let post = match negotiation.transport {
-        Transport::Close => Ok((Post::done(session), Vec::new())),
+    let post = match negotiation.purpose {
+        Purpose::Close => Ok((Post::done(session), Vec::new())),
         _ => read(session, negotiation.series, body),
     };
     let (post, fleeting) =

@@ -17,12 +17,13 @@ use http::{
 use http_body::Body as _;
 
 use super::{
-    Body, Negotiation, NegotiationError, Origin, ReceiveError, Transport,
+    Body, Negotiation, NegotiationError, Origin, ReceiveError,
     http::GoesOn,
     parameters::{AmbiguousHead, list},
     websocket::UpgradeError,
 };
 use crate::{
+    connection::Transport,
     hub::logging::debug,
     id::SessionId,
     proto::{Close, CloseCode},
@@ -258,7 +259,7 @@ pub(crate) fn name_position<B>(response: &mut Response<B>, token: &str) {
 pub(crate) fn is_event_source<B>(request: &Request<B>) -> bool {
     let negotiation = Negotiation::read(request.uri(), request.headers());
     request.method() == Method::GET
-        && negotiation.is_ok_and(|it| it.transport == Transport::Sse && !it.postman)
+        && negotiation.is_ok_and(|it| it.uses(Transport::EventStream) && !it.postman)
 }
 
 /// Returns the `ETag` of a file, which differs for each version of its text.

@@ -18,13 +18,14 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    ClientVersion, Feed, Greeting, Negotiation, Transport,
+    ClientVersion, Feed, Greeting, Negotiation,
     dialect::Dialect,
     feed::{BUDGET, TimedMark},
     negotiation::AskedHeartbeat,
     signals::Alarm,
 };
 use crate::{
+    connection::Transport,
     hub::{clock, logging::debug},
     id::TopicName,
     proto::Batch,
@@ -70,7 +71,7 @@ pub(super) struct Stream {
 impl Stream {
     pub(super) fn new(feed: Feed, negotiation: &Negotiation, path: &TopicName) -> Self {
         let dialect = Dialect::new(negotiation, path);
-        let is_events = negotiation.transport == Transport::Sse;
+        let is_events = negotiation.uses(Transport::EventStream);
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
         let hello = dialect.hello(&feed, &negotiation.holder);
         let mut first = if is_events { BytesMut::from(RETRY) } else { padding(negotiation) };

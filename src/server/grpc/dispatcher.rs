@@ -9,11 +9,11 @@ use super::{
     subscription::GrpcSubscription,
 };
 use crate::{
-    connection::ClientRequest,
+    connection::{ClientRequest, Transport},
     hub::{Call, Front, Hub, Tasks},
     id::{SessionId, TopicName},
     proto::{Close, CloseCode, CloseReason, Holder},
-    server::{Feed, Negotiation, Transport, opening},
+    server::{Feed, Negotiation, opening},
 };
 
 /// Carries out the requests of all gRPC calls.

@@ -16,10 +16,11 @@ use super::{
     packet,
 };
 use crate::{
+    connection::Transport,
     hub::{Call, Handshake, Rejection},
     id::{InvalidTopicName, SessionId, TopicName},
     proto::{Attached, Close, CloseCode, Core, Offsets, Position},
-    server::{Feed, Negotiation, Transport, opening},
+    server::{Feed, Negotiation, opening},
 };
 
 /// The path that stands for the namespace `/`, because `/` is not a valid topic name.
