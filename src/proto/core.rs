@@ -153,7 +153,7 @@ pub struct Core {
     audiences: Audiences,
     /// The flight recorder: recent events, used to explain what became of a message.
     flight: Flight,
-    /// The last message that was published here, until [`take_published`](Self::take_published) returns it.
+    /// The last message that was published here, until the driver takes it from [`Outputs`].
     published: Option<MessageId>,
     /// True once this node is about to leave.
     leaving: bool,

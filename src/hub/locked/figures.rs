@@ -53,7 +53,7 @@ impl Samples {
 
     /// Watches the message that was published just now, if a sample is due.
     pub(super) fn look_at_published(&mut self, core: &mut Core, now: Instant) {
-        let Some(id) = core.take_published() else { return };
+        let Some(id) = core.outputs().published.take() else { return };
         let is_due = self.last.is_none_or(|last| now - last >= SETTLED_EVERY);
         if is_due && self.settling.len() < MAX_SETTLING {
             self.last = Some(now);

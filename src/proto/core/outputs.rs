@@ -7,7 +7,7 @@ use std::{
 
 use super::{Core, Lane, PostKey, Verdict, WatchKey};
 use crate::{
-    id::{NodeId, PushKey, SessionId},
+    id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
     proto::{
         AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, Session, SubscriptionKey,
@@ -18,8 +18,17 @@ use crate::{
 /// The output queues of a [`Core`]. After each input, the driver empties the queues and clears the flags.
 /// What it leaves in a queue stays there.
 ///
-/// Frames and disk records are not queued here, because links and disks take them at their own speed: see
-/// [`Core::poll_transmit`] and [`Core::poll_work`]. The next timer is [`Core::poll_timeout`].
+/// Data is not queued here if its consumer takes it at its own speed:
+///
+/// | consumer | is woken by | then calls |
+/// |---|---|---|
+/// | a client's connection | `wakes` | [`Core::read_into`] |
+/// | a subscription | `subscriptions` | [`Core::read_subscription`] |
+/// | a presence watch | `audiences` | [`Core::take_watched`] |
+/// | a link | `lanes`, or its own timer, set to [`Core::poll_reports`] | [`Core::poll_transmit`] |
+/// | the disk | [`Core::has_work`] | [`Core::poll_work`] |
+///
+/// The driver sets one more timer to [`Core::poll_timeout`], and then calls [`Core::handle_timeout`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Outputs<'a> {
@@ -42,6 +51,8 @@ pub struct Outputs<'a> {
     pub ended: &'a mut Vec<SessionId>,
     /// The audiences and presence watches in which a person has joined or left.
     pub audiences: &'a mut BTreeSet<AudienceKey>,
+    /// The last message that was published here. Only a driver that samples latencies needs to take it.
+    pub published: &'a mut Option<MessageId>,
     /// True if peers or the disk have reported or done something.
     pub has_news: &'a mut bool,
     /// True if the last owners of more sessions were [asked](Core::asked).
@@ -70,6 +81,7 @@ impl Core {
             answers: &mut self.pushes.answers,
             ended: &mut self.pushes.ended,
             audiences: &mut self.audiences.changed,
+            published: &mut self.published,
             has_news: &mut self.news,
             has_asked: &mut self.takeovers.has_asked,
             node_events: &mut self.replica.topics_mut().ledger.events,

@@ -42,11 +42,6 @@ impl Core {
         self.flight.is_counting = on;
     }
 
-    /// Returns the last message that was published here since the last call.
-    pub fn take_published(&mut self) -> Option<MessageId> {
-        self.published.take()
-    }
-
     /// Returns when a message was stored here, if that is remembered.
     pub fn stored_at(&self, id: MessageId) -> Option<Instant> {
         self.replica.topics().ledger.line(id).map(|line| line.stored)
