@@ -101,6 +101,9 @@ pub(crate) struct Hub {
 struct State {
     core: Core,
     /// One for each task that serves an attachment, until that task drops the attachment.
+    ///
+    /// A slot outlives the core's attachment, to tell the task why that ended. The core may reuse the key's
+    /// index in the meantime, so this cannot be a `Vec` with that index.
     slots: HashMap<AttachmentKey, Slot, BuildHasherDefault<KeyHasher>>,
     /// The tasks that wait for messages, at most one for each subscription.
     subscribers: BTreeMap<SubscriptionKey, Waker>,

@@ -59,7 +59,8 @@ pub struct TopicLog {
     pub(super) gone: Gone,
     /// `gone.settled` when a late reader was last found behind it, and the minimum position of such readers.
     late: Option<(Position, Position)>,
-    /// The message counts, except for `pending`, which is computed from the entries.
+    /// The message counts of this topic, except for `pending`, which is computed from the entries. The
+    /// [`Ledger`] has those of the whole node, which outlast the topic.
     counted: Accounting,
     /// How many entries this node has published itself.
     own: u64,

@@ -333,6 +333,8 @@ impl Topics {
 
     /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
     /// missing in the accounting from then on.
+    ///
+    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger.
     pub(super) fn recount(&mut self) {
         let logs = self.due.iter().filter_map(|&key| Some(&self.try_get(key)?.log));
         let kept = logs.fold(self.rested, |(stored, published), log| {
