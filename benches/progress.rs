@@ -17,7 +17,9 @@ use clap::Parser;
 use exosphere::{
     Message,
     id::{NodeId, SessionId, TopicName},
-    proto::{AttachmentKey, Budget, Core, Holder, Lane, Limits, Position, Recipients, wire::Frame},
+    proto::{
+        AttachmentKey, Budget, Core, CoreLimits, Holder, Lane, Position, Recipients, wire::Frame,
+    },
 };
 
 /// How many sessions there are.
@@ -88,7 +90,7 @@ struct World {
 impl World {
     fn new(sessions: usize) -> Self {
         let topic = TopicName::parse("/chat/lobby").expect("it is a name");
-        let nodes = [1, 2].map(|id| Core::new(NodeId::from_bits(id), Limits::default()));
+        let nodes = [1, 2].map(|id| Core::new(NodeId::from_bits(id), CoreLimits::default()));
         let mut world =
             Self { now: now(), nodes, sessions: Vec::new(), topic, told: Told::default() };
         for (at, peer) in [(0, 2), (1, 1)] {

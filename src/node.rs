@@ -48,7 +48,9 @@ use crate::{
 };
 
 #[cfg(feature = "control")]
-pub(crate) use {crate::cluster::AskError, inspect::now_ms, question::Question, steering::Change};
+pub(crate) use {
+    crate::cluster::AskError, inspect::now_ms, question::Question, steering::NodeChange,
+};
 
 use self::{audit::AuditLog, inspect::InspectionThrottle, steering::Hooks};
 pub use builder::{Builder, IntoAddress};

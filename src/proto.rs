@@ -24,7 +24,7 @@
 //!
 //! # Reading order
 //!
-//! [`Position`], [`Op`], [`TopicLog`], [`Session`], [`Replica`], [`Core`]; then [`wire`].
+//! [`Position`], [`Op`], [`TopicLog`], [`SessionRecord`], [`Replica`], [`Core`]; then [`wire`].
 
 mod accounting;
 mod announcement;
@@ -83,8 +83,8 @@ pub(crate) use audience::Identity;
 pub use audience::{Audience, AudienceKey, Person};
 pub use closure::{Closure, Closures};
 pub use core::{
-    Acknowledgement, Attached, Core, Ended, Event, ExclusiveReader, Fate, Lag, LimitKind, Limits,
-    NearLimit, Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled, Usage, Verdict,
+    Attached, Core, CoreEvent, CoreLimits, Ended, ExclusiveReader, Fate, Lag, LimitKind, NearLimit,
+    Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled, StoredPush, Usage, Verdict,
     WatchKey,
 };
 pub use durability::{Durability, Level, SlowConsumers};
@@ -110,11 +110,11 @@ pub use replica::{Change, Replica};
 pub use roster::{Departure, Member, MemberEvent, Roster};
 pub use session::{
     Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
-    Session, SessionState, Stamp,
+    SessionRecord, SessionState, Stamp,
 };
 pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
 pub use testimony::{InTopic, Kept, Step, Testimony, What};
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
-pub use topics::{Topic, TopicKey, Topics};
+pub use topics::{TopicKey, TopicState, Topics};

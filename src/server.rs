@@ -56,7 +56,7 @@ pub(crate) use greeting::{ClientVersion, Greeting};
 #[cfg(feature = "grpc")]
 pub(crate) use grpc::Grpc;
 pub(crate) use host::Hosts;
-pub(crate) use http::{Limits as HttpLimits, let_wait, listen, serve};
+pub(crate) use http::{HttpLimits, let_wait, listen, serve};
 pub(crate) use negotiation::{Negotiation, NegotiationError, Purpose, TrackingId};
 pub(crate) use origin::Origin;
 pub(crate) use parameters::Parameters;
@@ -66,5 +66,5 @@ pub(crate) use slots::{IDLE_CONNECTION, Room, Slot, Slots};
 pub(crate) use subprotocols::Subprotocols;
 pub(crate) use tls::Tls;
 pub use tls::{TlsError, TlsFiles};
-pub(crate) use websocket::{Incoming, Reader, Socket, SocketError};
+pub(crate) use websocket::{FrameReader, Incoming, Socket, SocketError};
 pub(crate) use write_queue::WriteQueue;

@@ -19,7 +19,7 @@ use std::{
 use exosphere::{
     Message, NodeId, SessionId, TopicName,
     proto::{
-        Core, Holder, Lane, Limits, LogLimits, Recipients, TailLimits,
+        Core, CoreLimits, Holder, Lane, LogLimits, Recipients, TailLimits,
         wire::{Frame, SnapshotPart},
     },
 };
@@ -38,7 +38,7 @@ struct World {
     now: Instant,
     cores: BTreeMap<NodeId, Core>,
     links: BTreeSet<(NodeId, NodeId)>,
-    limits: Limits,
+    limits: CoreLimits,
     /// The largest number of sessions that a node learned of in one step.
     most_at_once: usize,
 }
@@ -46,7 +46,7 @@ struct World {
 impl World {
     fn new(sessions: usize) -> Self {
         let part = |whole: usize| NonZeroUsize::new(whole * sessions / DOCUMENTED).unwrap();
-        let usual = Limits::default();
+        let usual = CoreLimits::default();
         let tail = TailLimits {
             ops: part(usual.tail.ops.get()),
             bytes: part(usual.tail.bytes.get()),
@@ -54,7 +54,7 @@ impl World {
         };
         let log = LogLimits { unread_for: Duration::from_secs(3_600), ..usual.log };
         let logs_bytes = part(usual.logs_bytes).get();
-        let limits = Limits { sessions, tail, log, logs_bytes, ..usual };
+        let limits = CoreLimits { sessions, tail, log, logs_bytes, ..usual };
         #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
         let now = Instant::now();
         Self { now, cores: BTreeMap::new(), links: BTreeSet::new(), limits, most_at_once: 0 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use exosphere::{
     Message,
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{AttachmentKey, Budget, Core, Holder, Lane, Limits, Op, Position, Recipients},
+    proto::{AttachmentKey, Budget, Core, CoreLimits, Holder, Lane, Op, Position, Recipients},
 };
 
 /// All that there is to read.
@@ -23,7 +23,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(readers: usize, peers: usize) -> Self {
         let (now, topic) = (now(), topic());
-        let mut core = Core::new(NodeId::from_bits(1), Limits::default());
+        let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
         let peers: Vec<_> = (0..peers as u64).map(|peer| NodeId::from_bits(2 + peer)).collect();
         peers.iter().for_each(|&peer| core.handle_link_up(peer, Position::new(), now));
         let sessions = (0..readers as u128).map(SessionId::from_bits);

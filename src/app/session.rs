@@ -243,7 +243,7 @@ impl Session {
             let replica = core.replica();
             let topics = core.replica().topics();
             let read = replica.topics_of(self.inner.id).iter().map(|&key| topics.get(key));
-            let is_open = |topic: &&crate::proto::Topic| {
+            let is_open = |topic: &&crate::proto::TopicState| {
                 topic.members.get(&self.inner.id).is_some_and(|it| it.until.is_none())
             };
             read.filter(is_open).map(|topic| topic.name.clone()).collect()

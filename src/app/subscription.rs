@@ -228,12 +228,12 @@ impl Topics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hub::Tasks, id::NodeId, proto::Limits};
+    use crate::{hub::Tasks, id::NodeId, proto::CoreLimits};
 
     #[tokio::test(start_paused = true)]
     async fn streams_of_a_topic_keep_returning_none_after_shutdown() {
         let tasks = Tasks::default();
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
+        let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), tasks.clone());
         let topic = Topic::new(TopicName::parse("/a").unwrap(), Arc::new(hub));
         let mut messages = topic.subscribe(StartAt::Now);
         let mut people = topic.presence().changes();

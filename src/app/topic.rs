@@ -266,7 +266,7 @@ impl Topic {
     }
 
     /// Reads this node's state of the topic. Returns the default if the node does not have the topic.
-    pub(super) fn look<T: Default>(&self, read: impl FnOnce(&proto::Topic) -> T) -> T {
+    pub(super) fn look<T: Default>(&self, read: impl FnOnce(&proto::TopicState) -> T) -> T {
         self.hub.look(|core| {
             let topics = core.replica().topics();
             topics.find(&self.name).map(|key| read(topics.get(key))).unwrap_or_default()

@@ -203,12 +203,13 @@ mod tests {
     use crate::{
         hub::clock,
         id::{NodeId, Seq},
-        proto::{Core, Limits, Recipients},
+        proto::{Core, CoreLimits, Recipients},
     };
 
     #[test]
     fn lost_messages_may_have_been_for_any_topic_that_fits() {
-        let (mut core, now) = (Core::new(NodeId::from_bits(1), Limits::default()), clock::now());
+        let (mut core, now) =
+            (Core::new(NodeId::from_bits(1), CoreLimits::default()), clock::now());
         for name in ["/eu/a", "/eu/a/b", "/us/a", "/eu"] {
             let topic = TopicName::parse(name).unwrap();
             core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();

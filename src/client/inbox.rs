@@ -22,14 +22,14 @@ pub(super) type ConnectionNumber = u64;
 
 /// The queue of received events that the application has not consumed yet.
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
+pub(super) struct ReceiveQueue {
     waiting: VecDeque<Item>,
     messages: usize,
     bytes: usize,
     /// The event that the application received last, until it is confirmed.
     handed: Option<Item>,
     /// The last mark that was passed, until it is confirmed.
-    passed: Option<Mark>,
+    passed: Option<ReceivedMark>,
     /// The application's position in the route's topic, from the last passed mark that had one.
     position: Option<String>,
     /// The position in the route's topic from this session's first mark that had one.
@@ -48,18 +48,18 @@ struct Item {
     event: Event,
     bytes: usize,
     /// The last mark after this event and before the next one.
-    mark: Option<Mark>,
+    mark: Option<ReceivedMark>,
 }
 
 /// A checkpoint in a node's stream of frames, which the client confirms.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Mark {
+pub(super) struct ReceivedMark {
     pub(super) connection: ConnectionNumber,
     pub(super) number: u64,
     pub(super) position: Option<String>,
 }
 
-impl Inbox {
+impl ReceiveQueue {
     /// How many messages may wait for the application. At the limit, the client does not read from the node.
     pub(super) const MAX_MESSAGES: usize = 1024;
 
@@ -116,7 +116,7 @@ impl Inbox {
     }
 
     /// Handles a mark from the node.
-    pub(super) fn handle_mark(&mut self, mark: Mark) {
+    pub(super) fn handle_mark(&mut self, mark: ReceivedMark) {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
         }
@@ -216,7 +216,7 @@ impl Inbox {
         }
     }
 
-    fn pass(&mut self, mark: Mark) {
+    fn pass(&mut self, mark: ReceivedMark) {
         if mark.position.is_some() {
             self.position.clone_from(&mark.position);
         }
@@ -341,8 +341,8 @@ mod tests {
         Received { id, topic, message: "text".into() }
     }
 
-    fn mark(connection: u64, number: u64) -> Mark {
-        Mark { connection, number, position: Some(format!("p{number}")) }
+    fn mark(connection: u64, number: u64) -> ReceivedMark {
+        ReceivedMark { connection, number, position: Some(format!("p{number}")) }
     }
 
     fn interrupted() -> Event {
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_mark_is_passed_once_all_earlier_events_are_consumed() {
-        let mut inbox = Inbox::new(false);
+        let mut inbox = ReceiveQueue::new(false);
         inbox.handle_mark(mark(1, 1));
         assert_eq!(inbox.poll_passed(1), Some(1), "there is nothing before it");
         inbox.handle_message(received(1), None);
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_mark_of_a_lost_connection_is_not_confirmed_but_its_position_counts() {
-        let mut inbox = Inbox::new(false);
+        let mut inbox = ReceiveQueue::new(false);
         inbox.handle_message(received(1), None);
         inbox.handle_mark(mark(1, 1));
         inbox.handle_event(interrupted());
@@ -398,7 +398,7 @@ mod tests {
 
     #[test]
     fn repeated_reconnections_are_reported_once() {
-        let mut inbox = Inbox::new(false);
+        let mut inbox = ReceiveQueue::new(false);
         for connection in 1..10 {
             inbox.handle_event(interrupted());
             inbox.handle_event(resumed());
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn repeated_moves_and_refusals_are_reported_once() {
-        let mut inbox = Inbox::new(false);
+        let mut inbox = ReceiveQueue::new(false);
         let moved = |node| Event::Moved { node: NodeId::from_bits(node) };
         let refused = || Event::Refused { status: 401, reason: String::new() };
         for node in 1..10 {
@@ -437,22 +437,22 @@ mod tests {
 
     #[test]
     fn the_inbox_is_full_at_its_limits_until_the_application_takes_an_event() {
-        let mut inbox = Inbox::new(false);
-        for seq in 0..Inbox::MAX_MESSAGES as u64 {
+        let mut inbox = ReceiveQueue::new(false);
+        for seq in 0..ReceiveQueue::MAX_MESSAGES as u64 {
             assert!(!inbox.is_full());
             inbox.handle_message(received(seq), None);
         }
         assert!(inbox.is_full());
         inbox.next();
         assert!(!inbox.is_full());
-        let message = vec![0; Inbox::MAX_BYTES].into();
+        let message = vec![0; ReceiveQueue::MAX_BYTES].into();
         inbox.handle_message(Received { message, ..received(5_000) }, None);
         assert!(inbox.is_full());
     }
 
     #[test]
     fn a_push_only_client_drops_messages_and_confirms_marks_at_once() {
-        let mut inbox = Inbox::new(true);
+        let mut inbox = ReceiveQueue::new(true);
         inbox.handle_event(interrupted());
         inbox.handle_message(received(1), None);
         inbox.handle_mark(mark(1, 1));

@@ -26,7 +26,7 @@ use std::{
 
 use super::{
     backoff::{Backoff, Renewal},
-    inbox::{ConnectionNumber, Event, Inbox, Mark, Received},
+    inbox::{ConnectionNumber, Event, ReceiveQueue, Received, ReceivedMark},
     outbox::{Acknowledgement, Outbox, Ticket},
     questions::Questions,
 };
@@ -49,7 +49,7 @@ pub(super) struct Machine {
     pub(super) takes_questions: bool,
     /// True if the node is of an earlier version, which answers no questions.
     is_old_node: bool,
-    pub(super) inbox: Inbox,
+    pub(super) inbox: ReceiveQueue,
     backoff: Backoff,
     /// How many nodes there are in the list.
     listed: NonZeroUsize,
@@ -140,7 +140,7 @@ impl Machine {
             questions: Questions::new(&mut dice),
             takes_questions: false,
             is_old_node: false,
-            inbox: Inbox::new(config.is_push_only),
+            inbox: ReceiveQueue::new(config.is_push_only),
             backoff: Backoff::new(config.nodes),
             listed: config.nodes,
             destination: None,
@@ -464,7 +464,11 @@ impl Machine {
                 self.inbox.handle_event(Event::Fleeting { topic, message });
             }
             FromNode::Mark { number, position } => {
-                self.inbox.handle_mark(Mark { connection: self.connection, number, position });
+                self.inbox.handle_mark(ReceivedMark {
+                    connection: self.connection,
+                    number,
+                    position,
+                });
             }
             FromNode::Presence { topic, present } => {
                 self.inbox.handle_event(Event::of_presence(topic, present));

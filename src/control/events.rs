@@ -22,7 +22,7 @@ use crate::{
     license::License,
     message::Message,
     node::{Node, now_ms},
-    proto::{Close, CloseCode, Limits, LogLimits, MemberEvent, NodeEvent},
+    proto::{Close, CloseCode, CoreLimits, LogLimits, MemberEvent, NodeEvent},
     report::{AuditEntry, EventReport, detachment_name, end_of},
     server::{Admission, Hosts, Reception, Server, service::NodeService},
 };
@@ -83,8 +83,12 @@ impl Events {
             table.insert(path, route).expect("the template is a plain path");
         }
         let log = LogLimits { messages: MAX_KEPT, floor: KEPT_FOR, ..LogLimits::default() };
-        let limits =
-            Limits { log, session_kept: KEPT_FOR, sessions: MAX_FOLLOWERS, ..Limits::default() };
+        let limits = CoreLimits {
+            log,
+            session_kept: KEPT_FOR,
+            sessions: MAX_FOLLOWERS,
+            ..CoreLimits::default()
+        };
         let hub = Arc::new(Hub::new(node.id(), limits, tasks.clone()));
         let span = Span::current();
         let clients = tasks.clone();

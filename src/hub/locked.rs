@@ -43,9 +43,9 @@ use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Close, CloseCode, CloseReason, Core, Detachment,
-        Holder, Limits, NodeEvent, Post, PostKey, Posted, Session, SubscriptionKey, Verdict,
-        WatchKey,
+        Attached, AttachmentKey, AudienceKey, Close, CloseCode, CloseReason, Core, CoreLimits,
+        Detachment, Holder, NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey,
+        Verdict, WatchKey,
     },
 };
 use figures::Samples;
@@ -119,7 +119,7 @@ struct State {
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
-    early: Option<Vec<(Session, Call)>>,
+    early: Option<Vec<(SessionRecord, Call)>>,
     /// The attachments whose credentials expire, ordered by expiry time.
     expiries: BTreeSet<(Instant, AttachmentKey)>,
     /// When the sweeper runs next.
@@ -150,7 +150,7 @@ struct Slot {
 
 impl Hub {
     /// Creates the hub of node `id`.
-    pub(crate) fn new(id: NodeId, limits: Limits, tasks: Tasks) -> Self {
+    pub(crate) fn new(id: NodeId, limits: CoreLimits, tasks: Tasks) -> Self {
         let core = Core::new(id, limits);
         let now = clock::now();
         Self {
@@ -434,7 +434,7 @@ impl Hub {
     }
 
     /// Calls the handlers of sessions, until the node ends.
-    fn call(&self, calls: impl IntoIterator<Item = (Session, Call)>) {
+    fn call(&self, calls: impl IntoIterator<Item = (SessionRecord, Call)>) {
         for (session, call) in calls {
             if let Call::Disconnect(reason) = call {
                 self.counters.closed(reason);

@@ -31,7 +31,7 @@ use super::{CountedSocket, Happening, Line, Tasks, logging::quietly, message_of}
 use crate::{
     id::{Cause, Principal, PushKey, SessionId},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Detachment, Gap, Session},
+    proto::{Close, CloseCode, CloseReason, Detachment, Gap, SessionRecord},
 };
 
 /// How many calls may wait for a handler. At the limit, the node does not read from the client.
@@ -450,7 +450,7 @@ impl Handlers {
     }
 
     /// Queues a call to the handler of `session`, if its path has one.
-    pub(crate) fn call(&self, session: &Session, call: Call) {
+    pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
         let Some((front, span)) = self.0.get() else { return };
         let Some(front) = front.upgrade() else { return };
         let principal = session.holder.principal.as_ref();

@@ -245,7 +245,7 @@ mod tests {
     use crate::{
         hub::Tasks,
         id::{MessageId, NodeId, TopicName},
-        proto::{Limits, Recipients, Verdict, wire::SnapshotPart},
+        proto::{CoreLimits, Recipients, Verdict, wire::SnapshotPart},
         store::{
             DiskStore, Loaded,
             faulty::{DiskFault, FaultyFiles},
@@ -254,7 +254,7 @@ mod tests {
     };
 
     fn hub(files: &FaultyFiles) -> Arc<Hub> {
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), Tasks::default());
+        let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
         let hub = Arc::new(hub);
         let store = DiskStore::new(files.clone(), hub.id()).unwrap();
         let scribe = Scribe::start(&hub, store, Recovered::default(), Span::none());

@@ -224,7 +224,7 @@ fn usage(core: &Core) -> UsageReport {
 }
 
 /// Reports the limits in force. A memory budget may have lowered those of the core below the node's `own`.
-fn limits(limits: &proto::Limits, own: &Limits) -> LimitsReport {
+fn limits(limits: &proto::CoreLimits, own: &Limits) -> LimitsReport {
     LimitsReport {
         topic_messages: limits.log.messages.get(),
         topic_bytes: limits.log.bytes.get(),

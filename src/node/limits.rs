@@ -152,7 +152,7 @@ impl Limits {
     }
 
     /// Returns the core's limits: `before`, overridden by the values of `self`.
-    pub(super) fn of_core(&self, before: &proto::Limits) -> proto::Limits {
+    pub(super) fn of_core(&self, before: &proto::CoreLimits) -> proto::CoreLimits {
         let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
         let log = LogLimits {
             messages: count(self.topic_messages),
@@ -161,15 +161,15 @@ impl Limits {
             ..before.log
         };
         let Self { logs_bytes, presence_grace, session_kept, sessions, topics, .. } = *self;
-        let before = proto::Limits { log, presence_grace, ..*before };
-        proto::Limits { logs_bytes, session_kept, sessions, topics, ..before }
+        let before = proto::CoreLimits { log, presence_grace, ..*before };
+        proto::CoreLimits { logs_bytes, session_kept, sessions, topics, ..before }
             .within(self.memory_bytes)
     }
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        let core = proto::Limits::default();
+        let core = proto::CoreLimits::default();
         Self {
             connections: CONNECTIONS,
             heartbeat: HEARTBEAT,
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn a_memory_budget_lowers_other_limits_only_while_it_is_set() {
         let of = |bytes| Limits { memory_bytes: Some(bytes), ..Limits::default() };
-        let core = of(1 << 30).of_core(&proto::Limits::default());
+        let core = of(1 << 30).of_core(&proto::CoreLimits::default());
         assert_eq!((core.logs_bytes >> 20, core.sessions), (204, 65_535));
         assert_eq!(Limits::default().of_core(&core).sessions, 1_000_000);
         assert_eq!(of(512).check().unwrap_err().name, "memory_bytes");
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn limits_that_only_the_core_has_stay_unchanged() {
         let limits = Limits { topics: 7, topic_bytes: 9, ..Limits::default() };
-        let mut before = proto::Limits::default();
+        let mut before = proto::CoreLimits::default();
         before.log.floor = Duration::from_secs(77);
         let core = limits.of_core(&before);
         assert_eq!((core.topics, core.log.bytes.get(), core.sessions), (7, 9, 1_000_000));

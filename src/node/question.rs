@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::{Inner, Node, steering::Change};
+use super::{Inner, Node, steering::NodeChange};
 use crate::{
     cluster::{ASK_PATIENCE, Answer, Answerer, AskError},
     id::{MessageId, NodeId, SessionId, TopicName},
@@ -28,7 +28,7 @@ pub(crate) enum Question {
     /// [`RequestReport`](crate::report::RequestReport), or null.
     Request(String),
     /// Change a setting of the node. The answer is empty.
-    Change(Change),
+    Change(NodeChange),
     /// Start or stop counting statistics. The answer is empty.
     CountStatistics(bool),
     /// What became of a message on the node: a [`FateReport`](crate::report::FateReport).

@@ -142,7 +142,7 @@ impl Node {
 /// A change that a node applies to itself only.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Change {
+pub(crate) enum NodeChange {
     /// Remove a filter.
     RemoveFilter(String),
     /// Put the filters into this order.
@@ -164,22 +164,22 @@ pub(crate) enum Change {
 
 impl Node {
     /// Makes a change on this node.
-    pub(super) fn apply_change(&self, change: Change) -> Result<(), Box<dyn Error>> {
+    pub(super) fn apply_change(&self, change: NodeChange) -> Result<(), Box<dyn Error>> {
         match change {
-            Change::RemoveFilter(name) => self.remove_filter(&name)?,
-            Change::OrderFilters(names) => {
+            NodeChange::RemoveFilter(name) => self.remove_filter(&name)?,
+            NodeChange::OrderFilters(names) => {
                 let names: Vec<_> = names.iter().map(String::as_str).collect();
                 self.order_filters(&names)?;
             }
-            Change::Limits(patch) => {
+            NodeChange::Limits(patch) => {
                 self.change_limits(|before| patched(before, &patch))?;
             }
-            Change::Heartbeat(millis) => {
+            NodeChange::Heartbeat(millis) => {
                 let heartbeat = Duration::from_millis(millis);
                 self.change_limits(|before| Limits { heartbeat, ..before })?;
             }
-            Change::Swap { template, handler } => self.swap(&template, &handler)?,
-            Change::EmptyTopic(topic) => self.empty(&topic)?,
+            NodeChange::Swap { template, handler } => self.swap(&template, &handler)?,
+            NodeChange::EmptyTopic(topic) => self.empty(&topic)?,
         }
         Ok(())
     }

@@ -11,7 +11,7 @@
 use std::{sync::Arc, time::Instant};
 
 use super::{
-    Acknowledgement, Cursor, Entry, Membership, Position, Topic, TopicKey, fleeting::ClientQueue,
+    Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicState, fleeting::ClientQueue,
 };
 use crate::id::{Epoch, SessionId, TopicName};
 
@@ -89,7 +89,7 @@ pub struct Batch {
     /// The gaps of which the client must be notified.
     pub gaps: Vec<Gap>,
     /// The acknowledgements to send for the client's stored pushes.
-    pub acknowledged: Vec<Acknowledgement>,
+    pub acknowledged: Vec<StoredPush>,
     /// A frame that shows the client who is present. The runtime adds it.
     pub presence: Option<Arc<str>>,
     /// The mark that follows the messages, and the position it confirms in one topic. The runtime adds it.
@@ -189,7 +189,7 @@ pub(super) struct Attachment {
     pub(super) waiting: bool,
     pub(super) fleeting: ClientQueue,
     /// The stored pushes that are still to be acknowledged to the client.
-    pub(super) acknowledged: Vec<Acknowledgement>,
+    pub(super) acknowledged: Vec<StoredPush>,
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(super) unstored: usize,
     /// True if the client's return to any node implicitly confirms the outstanding mark.
@@ -298,21 +298,21 @@ impl Attachment {
     }
 
     /// Returns whether a message was dropped that the attachment was to read next.
-    pub(super) fn is_overtaken<'a>(&self, topic: impl Fn(TopicKey) -> &'a Topic) -> bool {
+    pub(super) fn is_overtaken<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
         self.readers.iter().any(|reader| reader.is_overtaken(topic(reader.topic)))
     }
 
     /// Returns the topics that have unread messages.
     pub(super) fn unread<'a>(
         &self,
-        topic: impl Fn(TopicKey) -> &'a Topic,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
     ) -> impl Iterator<Item = TopicKey> {
         let has_more = move |it: &&Reader| topic(it.topic).log.read(it.cursor).is_some();
         self.readers.iter().filter(has_more).map(|it| it.topic)
     }
 
     /// Returns whether unread messages were lost.
-    pub(super) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a Topic) -> bool {
+    pub(super) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
         self.readers.iter().any(|it| !it.sent.includes(topic(it.topic).log.lost()))
     }
 
@@ -320,7 +320,7 @@ impl Attachment {
     /// topics in which the client has reported its position.
     pub(super) fn read<'a>(
         &mut self,
-        topic: impl Fn(TopicKey) -> &'a Topic,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
         budget: Budget,
         only_told: bool,
         batch: &mut Batch,
@@ -405,7 +405,7 @@ impl Attachment {
 impl Reader {
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
     /// not affected: it starts at the oldest kept message.
-    fn is_overtaken(&self, topic: &Topic) -> bool {
+    fn is_overtaken(&self, topic: &TopicState) -> bool {
         let is_begun = self.cursor != Cursor::default();
         is_begun && self.cursor < topic.log.start() && !self.sent.includes(topic.log.lost())
     }
@@ -415,7 +415,7 @@ impl Reader {
     fn read(
         &mut self,
         session: SessionId,
-        topic: &Topic,
+        topic: &TopicState,
         left: &mut Budget,
         batch: &mut Batch,
     ) -> bool {

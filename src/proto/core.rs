@@ -77,10 +77,10 @@ use watches::Watches;
 
 pub use exclusive::ExclusiveReader;
 pub use explain::{Fate, Pending};
-pub use limits::{Limits, Refused};
-pub use outputs::{Ended, Event, Outputs};
+pub use limits::{CoreLimits, Refused};
+pub use outputs::{CoreEvent, Ended, Outputs};
 pub use posts::{Post, PostKey, Posted};
-pub use pushes::{Acknowledgement, Push};
+pub use pushes::{Push, StoredPush};
 pub use schedules::Scheduled;
 pub use survey::{Lag, LimitKind, NearLimit, Usage};
 pub use watches::{Verdict, WatchKey};
@@ -105,7 +105,7 @@ pub struct Attached {
 #[derive(Debug)]
 pub struct Core {
     id: NodeId,
-    limits: Limits,
+    limits: CoreLimits,
     replica: Replica,
     /// The tails of this node's journal and of its peers' journals.
     tails: BTreeMap<NodeId, Tail>,
@@ -161,7 +161,7 @@ pub struct Core {
     news: bool,
     /// True while changes are being handled. Changes that they cause are then queued.
     is_handling: bool,
-    events: VecDeque<Event>,
+    events: VecDeque<CoreEvent>,
     wakes: Vec<AttachmentKey>,
     /// The lanes on which there may be something to send, each to one peer or to all.
     lanes_due: BTreeSet<(Lane, Option<NodeId>)>,
@@ -169,7 +169,7 @@ pub struct Core {
 
 impl Core {
     /// Returns the core of the node `id`, which must be new.
-    pub fn new(id: NodeId, limits: Limits) -> Self {
+    pub fn new(id: NodeId, limits: CoreLimits) -> Self {
         Self {
             id,
             limits,
@@ -436,7 +436,7 @@ impl Core {
                     self.forget_giving_up(session.id);
                     self.look_at_session(session.id);
                     if owner == self.id {
-                        self.events.push_back(Event::SessionEnded { session, reason });
+                        self.events.push_back(CoreEvent::SessionEnded { session, reason });
                     }
                 }
                 Change::AttributesChanged(_) | Change::Detached(_) => {}

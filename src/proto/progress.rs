@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::{Membership, Position, Session};
+use super::{Membership, Position, SessionRecord};
 use crate::id::{NodeId, Seq, SessionId, TopicName};
 
 /// How far one node's sessions have read one topic.
@@ -77,7 +77,7 @@ impl Report {
     pub fn position_of(
         &self,
         sender: NodeId,
-        session: &Session,
+        session: &SessionRecord,
         membership: &Membership,
     ) -> Option<&Position> {
         let is_meant = session.claim.node == sender
@@ -225,7 +225,7 @@ mod tests {
         let sender = NodeId::from_bits(1);
         let report = report(&[50]).unwrap();
         let at = |node, seq| Stamp::new(Epoch::FIRST, node, Seq::new(seq));
-        let session = |claim| Session {
+        let session = |claim| SessionRecord {
             id: SessionId::from_bits(0),
             claim,
             presence: Presence::Attached,

@@ -42,7 +42,7 @@ use std::{
 
 use super::{
     Attributes, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op,
-    OpenPush, Position, Records, Session, SessionState, SharedMap, Stamp, TopicKey, Topics,
+    OpenPush, Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
     published_keys::PublishedKeys, withdrawals::Withdrawals,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName};
@@ -55,7 +55,7 @@ const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
 struct Tombstone {
     closed: Closed,
     /// The session, if it was known before it was closed.
-    session: Option<Session>,
+    session: Option<SessionRecord>,
     /// Its attributes, for its handler.
     attributes: Attributes,
     since: Instant,
@@ -84,7 +84,7 @@ pub enum Change {
     /// A session has ended.
     Closed {
         /// The session.
-        session: Session,
+        session: SessionRecord,
         /// The node that notifies the session's handler.
         owner: NodeId,
         /// The reason.
@@ -144,7 +144,7 @@ const MAX_DEPARTED: usize = 16;
 /// A session, and the topics that it has joined.
 #[derive(Clone, Debug)]
 pub(super) struct KnownSession {
-    pub(super) session: Session,
+    pub(super) session: SessionRecord,
     pub(super) topics: Vec<TopicKey>,
     /// The topics that the session has departed from, and when it left them.
     pub(super) departed: VecDeque<(TopicName, Stamp)>,
@@ -154,7 +154,7 @@ pub(super) struct KnownSession {
 }
 
 impl KnownSession {
-    fn new(session: Session) -> Self {
+    fn new(session: SessionRecord) -> Self {
         let topics = Vec::new();
         let departed = VecDeque::new();
         let inbox = Inbox::default();
@@ -384,7 +384,7 @@ impl Replica {
     }
 
     /// Returns the session `id`.
-    pub fn session(&self, id: SessionId) -> Option<&Session> {
+    pub fn session(&self, id: SessionId) -> Option<&SessionRecord> {
         self.sessions.get(&id).map(|known| &known.session)
     }
 
@@ -400,7 +400,7 @@ impl Replica {
 
     /// Returns the session `id`, if its client asked for `path` and a client that presents `shown`
     /// may use it.
-    pub fn session_of(&self, id: SessionId, path: &str, shown: &Holder) -> Option<&Session> {
+    pub fn session_of(&self, id: SessionId, path: &str, shown: &Holder) -> Option<&SessionRecord> {
         self.session(id).filter(|session| &*session.path == path && session.holder.admits(shown))
     }
 
@@ -415,7 +415,7 @@ impl Replica {
     }
 
     /// Returns all sessions, by id.
-    pub fn sessions(&self) -> impl Iterator<Item = &Session> {
+    pub fn sessions(&self) -> impl Iterator<Item = &SessionRecord> {
         self.sessions.values().map(|known| &known.session)
     }
 
@@ -425,7 +425,7 @@ impl Replica {
     }
 
     /// Returns the sessions after `after`, by id, or all of them for `None`.
-    pub fn sessions_after(&self, after: Option<SessionId>) -> impl Iterator<Item = &Session> {
+    pub fn sessions_after(&self, after: Option<SessionId>) -> impl Iterator<Item = &SessionRecord> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let sessions = self.sessions.range((from, Bound::Unbounded));
         sessions.map(|(_, known)| &known.session)
@@ -454,7 +454,7 @@ impl Replica {
         &self,
         owner: NodeId,
         since: Option<Instant>,
-    ) -> impl Iterator<Item = (&Session, Closed)> {
+    ) -> impl Iterator<Item = (&SessionRecord, Closed)> {
         let is_due = move |it: &&Tombstone| {
             it.closed.owner == owner && since.is_none_or(|since| it.since > since)
         };

@@ -87,7 +87,7 @@ impl From<Presence> for u8 {
 /// A session without its memberships, which are stored with the topics.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct Session {
+pub struct SessionRecord {
     /// The session's id.
     pub id: SessionId,
     /// The owner, and when it claimed the session.
@@ -155,7 +155,7 @@ impl Membership {
 #[non_exhaustive]
 pub struct SessionState {
     /// The session.
-    pub session: Session,
+    pub session: SessionRecord,
     /// The topics that the session has joined or left.
     pub memberships: Vec<(TopicName, Membership)>,
     /// The topics from which it has departed after receiving everything, and when it left them.

@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Budget, Cursor, Entry, Gap, Pattern, Position, Topic, TopicKey, Topics};
+use super::{Budget, Cursor, Entry, Gap, Pattern, Position, TopicKey, TopicState, Topics};
 use crate::id::{Cause, NodeId, TopicName};
 
 /// A subscription's key on one node. It is never used again.
@@ -252,7 +252,7 @@ impl Subscription {
     fn read_topic(
         &mut self,
         (key, mut reader): (TopicKey, RoundReader),
-        topic: &Topic,
+        topic: &TopicState,
         left: &mut Budget,
         read: &mut Vec<Reading>,
     ) {
@@ -317,7 +317,7 @@ impl Subscription {
     }
 
     /// Drops the state for a topic that is being closed. Returns whether there is a gap to report.
-    fn handle_closed(&mut self, key: TopicKey, topic: &Topic) -> bool {
+    fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) -> bool {
         let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
         self.round.remove(&key);
         self.grown.remove(&key);
@@ -522,7 +522,7 @@ impl Subscriptions {
     }
 
     /// Notifies subscriptions that a topic is about to be closed.
-    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &Topic) {
+    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) {
         for subscription in self.of(key, &topic.name) {
             let it = self.all.get_mut(&subscription);
             if it.is_some_and(|it| it.handle_closed(key, topic)) {

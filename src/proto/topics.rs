@@ -28,7 +28,7 @@ const ROUSE_EVERY: Duration = Duration::from_secs(1);
 /// The topics of a node.
 #[derive(Debug)]
 pub struct Topics {
-    slots: Vec<Option<Topic>>,
+    slots: Vec<Option<TopicState>>,
     free: Vec<usize>,
     names: BTreeMap<TopicName, TopicKey>,
     /// How many topics are private.
@@ -80,7 +80,7 @@ impl Topics {
         if key.0 == self.slots.len() {
             self.slots.push(None);
         }
-        self.slots[key.0] = Some(Topic {
+        self.slots[key.0] = Some(TopicState {
             name: name.clone(),
             log,
             members: SharedMap::default(),
@@ -286,7 +286,7 @@ impl Topics {
 
     /// Returns the topics that keep messages of an origin.
     pub(super) fn keeping(&self, origin: NodeId) -> Vec<TopicKey> {
-        let keeps = |topic: &Topic| topic.log.iter().any(|entry| entry.id().origin == origin);
+        let keeps = |topic: &TopicState| topic.log.iter().any(|entry| entry.id().origin == origin);
         self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
     }
 
@@ -347,7 +347,7 @@ impl Topics {
     /// Returns whether a session has left any topic and is still a member of it.
     pub(super) fn are_being_left(&self) -> bool {
         let topics = self.due.iter().filter_map(|&key| self.try_get(key));
-        topics.into_iter().any(Topic::is_being_left)
+        topics.into_iter().any(TopicState::is_being_left)
     }
 
     /// Returns how many messages are kept in all topics.
@@ -367,7 +367,7 @@ impl Topics {
     /// # Panics
     ///
     /// If the topic was closed. A caller that holds a key is a member, or has just opened the topic.
-    pub fn get(&self, key: TopicKey) -> &Topic {
+    pub fn get(&self, key: TopicKey) -> &TopicState {
         self.slots[key.0].as_ref().expect("a key in use is of an open topic")
     }
 
@@ -376,12 +376,12 @@ impl Topics {
     /// # Panics
     ///
     /// Like [`get`](Self::get).
-    pub fn get_mut(&mut self, key: TopicKey) -> &mut Topic {
+    pub fn get_mut(&mut self, key: TopicKey) -> &mut TopicState {
         self.change(key).0
     }
 
     /// Returns the topic at `key`, to be changed, and schedules a check.
-    fn change(&mut self, key: TopicKey) -> (&mut Topic, &mut Ledger) {
+    fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
         self.rouse(key);
         let topic = self.slots[key.0].as_mut().expect("a key in use is of an open topic");
         self.due.insert(key);
@@ -389,12 +389,12 @@ impl Topics {
     }
 
     /// Returns the topic at `key`, if it is still open.
-    pub fn try_get(&self, key: TopicKey) -> Option<&Topic> {
+    pub fn try_get(&self, key: TopicKey) -> Option<&TopicState> {
         self.slots.get(key.0)?.as_ref()
     }
 
     /// Returns the topic at `key`, to be changed, if it is still open.
-    pub fn try_get_mut(&mut self, key: TopicKey) -> Option<&mut Topic> {
+    pub fn try_get_mut(&mut self, key: TopicKey) -> Option<&mut TopicState> {
         self.try_get(key)?;
         Some(self.get_mut(key))
     }
@@ -405,17 +405,17 @@ impl Topics {
     }
 
     /// Returns the topic `name`, if it is open.
-    pub fn by_name(&self, name: &TopicName) -> Option<&Topic> {
+    pub fn by_name(&self, name: &TopicName) -> Option<&TopicState> {
         self.find(name).map(|key| self.get(key))
     }
 
     /// Returns all topics, by name.
-    pub fn iter(&self) -> impl Iterator<Item = (TopicKey, &Topic)> {
+    pub fn iter(&self) -> impl Iterator<Item = (TopicKey, &TopicState)> {
         self.names.values().map(|&key| (key, self.get(key)))
     }
 
     /// Returns the topics of a selection, by name.
-    pub(super) fn selected(&self, selection: &Selection) -> Vec<(TopicKey, &Topic)> {
+    pub(super) fn selected(&self, selection: &Selection) -> Vec<(TopicKey, &TopicState)> {
         match selection {
             Selection::Topic(name) => {
                 self.find(name).map(|key| (key, self.get(key))).into_iter().collect()
@@ -476,7 +476,7 @@ pub struct TopicKey(pub(super) usize);
 /// A topic.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Topic {
+pub struct TopicState {
     /// The topic's name.
     pub name: TopicName,
     /// The topic's messages.
@@ -488,7 +488,7 @@ pub struct Topic {
     leaving: BTreeSet<SessionId>,
 }
 
-impl Topic {
+impl TopicState {
     /// Returns the position up to which every recipient has the messages. Returns `None` if there
     /// is no session.
     pub fn settled(&self) -> Option<Position> {

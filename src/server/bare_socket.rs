@@ -250,7 +250,7 @@ mod tests {
         hub::{Callee, HEARTBEAT, Over},
         message::Message,
         proto::Close,
-        server::Reader,
+        server::FrameReader,
     };
 
     /// A handler that records each event, and takes a while for each.
@@ -284,7 +284,7 @@ mod tests {
         let (client, server) = duplex(pipe_bytes);
         let (tasks, line) = (Tasks::default(), Arc::new(Line::new()));
         let mailbox = Arc::new(Mailbox::new(notes.clone(), tasks.clone()));
-        let socket = Socket::new(server, Bytes::new(), Reader::in_pieces(1024));
+        let socket = Socket::new(server, Bytes::new(), FrameReader::in_pieces(1024));
         let mut conversation = BareSocket::new(socket, Arc::clone(&line), mailbox, HEARTBEAT);
         let lived = async move {
             let begin = clock::now();

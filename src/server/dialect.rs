@@ -24,9 +24,7 @@ use crate::{
     id::{Answer, Cause, PushKey, SessionId, TopicName},
     message::Message,
     postman::{FromClient, FromNode},
-    proto::{
-        Acknowledgement, Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position,
-    },
+    proto::{Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position, StoredPush},
 };
 
 /// How often a client that supports it is asked to send a heartbeat.
@@ -163,8 +161,8 @@ impl Dialect {
     }
 
     /// Returns the confirmation that a message from the client is stored.
-    pub(super) fn acknowledged(&self, acknowledgement: Acknowledgement) -> Bytes {
-        let Acknowledgement { key, level, nodes, .. } = acknowledgement;
+    pub(super) fn acknowledged(&self, acknowledgement: StoredPush) -> Bytes {
+        let StoredPush { key, level, nodes, .. } = acknowledgement;
         self.frame(&FromNode::Acknowledged { key, level, nodes })
     }
 

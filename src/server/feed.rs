@@ -209,7 +209,7 @@ pub(super) mod tests {
     use crate::{
         hub::{Callee, Tasks},
         id::NodeId,
-        proto::Limits,
+        proto::CoreLimits,
         server::Negotiation,
     };
 
@@ -232,7 +232,7 @@ pub(super) mod tests {
     /// Attaches a client with this query to a new node, whose handler does nothing.
     pub(crate) fn connect(query: &str) -> (Feed, Negotiation) {
         let tasks = Tasks::default();
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), tasks.clone());
+        let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), tasks.clone());
         let uri = format!("/chat?{query}").parse().unwrap();
         let asked = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
         let attached = hub.attach(None, SESSION, "/chat", &asked.holder, asked.connection(), None);

@@ -49,7 +49,7 @@ use crate::hub::{
 
 /// Limits on what any client may ask of the server, before the node knows who it is.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct HttpLimits {
     /// How long a client may take for a TLS handshake, and for the head of a request, counted from
     /// its first byte. Defaults to 10 s.
     pub(crate) head_patience: Duration,
@@ -65,7 +65,7 @@ pub(crate) struct Limits {
     pub(crate) shutdown_patience: Duration,
 }
 
-impl Default for Limits {
+impl Default for HttpLimits {
     fn default() -> Self {
         Self {
             head_patience: Duration::from_secs(10),
@@ -110,7 +110,7 @@ pub(crate) async fn serve<S, B>(
     tls: Option<&Tls>,
     slots: &Slots,
     tasks: &Tasks,
-    limits: Limits,
+    limits: HttpLimits,
 ) where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
@@ -178,7 +178,7 @@ fn admit<S, B>(
     tls: Option<&Tls>,
     slots: &Slots,
     tasks: &Tasks,
-    limits: Limits,
+    limits: HttpLimits,
 ) where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
@@ -223,7 +223,7 @@ fn is_of_one_client(error: &io::Error) -> bool {
 #[derive(Clone, Debug)]
 struct Context {
     tasks: Tasks,
-    limits: Limits,
+    limits: HttpLimits,
     /// The idle timeout.
     idle: Duration,
     /// Cancelled when the node leaves: each connection then closes after its next response.
@@ -259,7 +259,7 @@ async fn serve_stream<S, B>(
     S::Future: Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let Limits { head_patience, streams, .. } = context.limits;
+    let HttpLimits { head_patience, streams, .. } = context.limits;
     let Some(acceptor) = acceptor else {
         let is_http2 = match streams {
             0 => Ok(false),

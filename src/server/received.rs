@@ -16,7 +16,7 @@ use crate::{
     message::Message,
     postman::{FromClient, FromNode, InvalidFrame},
     proto,
-    proto::{Acknowledgement, Mark, Post},
+    proto::{Mark, Post, StoredPush},
 };
 
 /// The memory limit for all request bodies that a node holds. Cheap to clone: clones share the same
@@ -192,8 +192,8 @@ fn read(
     Ok((Post::new(session, confirmed, pushes), fleeting))
 }
 
-fn line(stored: Acknowledgement) -> String {
-    let Acknowledgement { key, level, nodes, .. } = stored;
+fn line(stored: StoredPush) -> String {
+    let StoredPush { key, level, nodes, .. } = stored;
     FromNode::Acknowledged { key, level, nodes }.encode() + "\n"
 }
 

@@ -13,7 +13,7 @@ use tokio::{
 use tracing::Span;
 
 use super::{
-    Feed, Negotiation, Reader, Slot, Socket, bare_socket::BareSocket, http::Watched,
+    Feed, FrameReader, Negotiation, Slot, Socket, bare_socket::BareSocket, http::Watched,
     session_socket::SessionSocket,
 };
 use crate::{
@@ -69,7 +69,7 @@ impl Upgrade for Attach {
         unread: Bytes,
     ) -> impl Future<Output = ()> + Send + 'static {
         let Self { feed, negotiation, path, slot } = self;
-        let socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
+        let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
         SessionSocket::new(socket, feed, &negotiation, &path).run().map(|()| drop(permit))
     }
@@ -95,7 +95,7 @@ impl Upgrade for Converse {
     ) -> impl Future<Output = ()> + Send + 'static {
         let Self { bare, request, tasks, slot, heartbeat, time_left } = self;
         let Bare { mailbox, line, whole_bytes, counted } = bare;
-        let socket = Socket::new(io, unread, Reader::in_pieces(whole_bytes));
+        let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes));
         mailbox.post(Happening::Opened(request));
         let mut conversation = BareSocket::new(socket, line, mailbox, heartbeat);
         time_left.into_iter().for_each(|left| conversation.end_after(left));

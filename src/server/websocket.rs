@@ -3,7 +3,7 @@
 mod reader;
 mod socket;
 
-pub(crate) use reader::{Reader, Violation};
+pub(crate) use reader::{FrameReader, Violation};
 pub(crate) use socket::{Incoming, Socket, SocketError};
 
 use http::{HeaderMap, Method, Response, StatusCode, Version, header, request::Parts};
@@ -91,7 +91,7 @@ pub(crate) fn feed(
     chunk_bytes: usize,
     limit_bytes: usize,
 ) -> (Vec<Incoming>, Option<Violation>) {
-    let mut reader = Reader::new(limit_bytes);
+    let mut reader = FrameReader::new(limit_bytes);
     let mut frames = Vec::new();
     for mut chunk in bytes.chunks(chunk_bytes.max(1)) {
         loop {

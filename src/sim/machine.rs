@@ -18,7 +18,7 @@ use crate::{
     },
     hub::{Call, Hub, Tasks},
     id::NodeId,
-    proto::{Announcement, Close, Limits, Member, Roster},
+    proto::{Announcement, Close, CoreLimits, Member, Roster},
 };
 #[cfg(feature = "socketio")]
 use crate::{
@@ -35,7 +35,7 @@ pub(super) type MakeHandler = Box<dyn Fn() -> Arc<dyn AnyHandler>>;
 #[derive(Default)]
 pub(super) struct NodeSettings {
     pub(super) routes: Vec<(String, MakeHandler)>,
-    pub(super) limits: Limits,
+    pub(super) limits: CoreLimits,
     pub(super) retention: Retention,
     #[cfg(feature = "socketio")]
     pub(super) socket_io: Option<Box<dyn Fn() -> SocketIo>>,

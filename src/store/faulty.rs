@@ -34,7 +34,7 @@ struct Disk {
     names: BTreeMap<String, usize>,
     /// The directory entries on the disk, and the changes since the last sync.
     stored_names: BTreeMap<String, usize>,
-    changes: Vec<Change>,
+    changes: Vec<DirectoryChange>,
     /// After how many more calls a fault begins, and which.
     fault: Option<(u64, DiskFault)>,
     /// True if syncing a file does nothing, and reports success.
@@ -48,7 +48,7 @@ struct Content {
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum DirectoryChange {
     Named(String, usize),
     Removed(String),
 }
@@ -137,7 +137,7 @@ impl Disk {
         }
     }
 
-    fn change(&mut self, change: Change) -> io::Result<()> {
+    fn change(&mut self, change: DirectoryChange) -> io::Result<()> {
         if let Some(DiskFault::Broken | DiskFault::Full) = self.fault() {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -147,7 +147,7 @@ impl Disk {
     }
 }
 
-impl Change {
+impl DirectoryChange {
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             Self::Named(name, content) => {
@@ -181,18 +181,18 @@ impl Files for FaultyFiles {
         }
         disk.contents.push(Content::default());
         let content = disk.contents.len() - 1;
-        disk.change(Change::Named(name.to_owned(), content))?;
+        disk.change(DirectoryChange::Named(name.to_owned(), content))?;
         Ok(FaultyFile { disk: self.clone(), content })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut disk = self.lock();
         let content = *disk.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        disk.change(Change::Named(to.to_owned(), content))
+        disk.change(DirectoryChange::Named(to.to_owned(), content))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.lock().change(Change::Removed(name.to_owned()))
+        self.lock().change(DirectoryChange::Removed(name.to_owned()))
     }
 
     fn sync(&self) -> io::Result<()> {

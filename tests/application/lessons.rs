@@ -9,7 +9,7 @@ use crate::support::{
 };
 use exosphere::{
     Close, Handler, Message, Node, NodeId, Session, SessionId, TopicName,
-    proto::{Budget, Core, Detachment, Holder, Limits, Recipients},
+    proto::{Budget, Core, CoreLimits, Detachment, Holder, Recipients},
 };
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -94,9 +94,9 @@ async fn issue_1674_messages_wait_for_a_disconnected_client() {
 #[test]
 fn issue_2117_the_session_timeout_begins_when_the_client_disconnects() {
     const ALL: Budget = Budget { messages: usize::MAX, bytes: usize::MAX };
-    let kept = Limits::default().session_kept;
+    let kept = CoreLimits::default().session_kept;
     let (start, session) = (now(), SessionId::from_bits(7));
-    let mut core = Core::new(NodeId::from_bits(1), Limits::default());
+    let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
     let room = TopicName::parse(ROOM).unwrap();
     let key = core.attach(None, session, ROOM, &Holder::default(), start).key;
     core.join(session, &room, start).unwrap();

@@ -14,7 +14,7 @@ use exosphere::{
     Message,
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        Core, Holder, Lane, Limits, Op, Position, Recipients,
+        Core, CoreLimits, Holder, Lane, Op, Position, Recipients,
         wire::{Encoded, Frame, MAX_FRAME_BYTES, ProtocolRange, WireError, split_frame},
     },
 };
@@ -346,7 +346,7 @@ fn split<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<Bytes> {
 
 /// Returns a node with a link to [`peer`], and with a session that has joined a topic.
 fn linked(now: Instant) -> Core {
-    let mut core = Core::new(NodeId::from_bits(0xa), Limits::default());
+    let mut core = Core::new(NodeId::from_bits(0xa), CoreLimits::default());
     core.handle_link_up(peer(), Position::new(), now);
     let session = SessionId::from_bits(1);
     core.attach(None, session, "/chat", &Holder::default(), now);

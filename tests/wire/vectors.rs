@@ -15,9 +15,9 @@ use exosphere::{
         BrowserId, Cause, Epoch, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName,
     },
     proto::{
-        Acknowledgement, Attribute, Attributes, CloseReason, Closed, Closure, Core, Detachment,
-        Entry, Fleeting, Holder, Inbox, Limits, Mark, Membership, Op, OpenPush, Position, Post,
-        Posted, Presence, Recipients, Released, SessionState, Stamp,
+        Attribute, Attributes, CloseReason, Closed, Closure, Core, CoreLimits, Detachment, Entry,
+        Fleeting, Holder, Inbox, Mark, Membership, Op, OpenPush, Position, Post, Posted, Presence,
+        Recipients, Released, SessionState, Stamp, StoredPush,
         progress::Report,
         wire::{Encoded, Frame, Hello, Proof, SnapshotPart},
     },
@@ -162,7 +162,7 @@ fn confirmation() -> Post {
 }
 
 /// Deserializes an acknowledgement, because there is no other way to make one.
-fn stored() -> Acknowledgement {
+fn stored() -> StoredPush {
     let json = serde_json::json!({ "key": push_key(), "level": "replicated", "nodes": 2 });
     serde_json::from_value(json).expect("an acknowledgement")
 }
@@ -393,14 +393,14 @@ fn released() -> Released {
 
 /// The state of a session after its first claim.
 fn new_session() -> SessionState {
-    let mut core = Core::new(node(1), Limits::default());
+    let mut core = Core::new(node(1), CoreLimits::default());
     core.attach(None, session(1), "/chat/lobby", &Holder::default(), start());
     core.replica().state_of(session(1)).expect("it was just attached")
 }
 
 /// A closed session.
 fn closed_session() -> Closed {
-    let mut core = Core::new(node(1), Limits::default());
+    let mut core = Core::new(node(1), CoreLimits::default());
     core.attach(None, session(2), "/chat/lobby", &Holder::default(), start());
     core.close(session(2), CloseReason::Client, start());
     let closed = core.replica().closed_since(&Position::new()).next();

@@ -221,7 +221,7 @@ fn a_silent_node_is_pinged_and_then_given_up() {
 #[test]
 fn a_slow_application_does_not_make_its_node_look_silent() {
     let mut world = World::connected(1);
-    for seq in 0..Inbox::MAX_MESSAGES as u64 {
+    for seq in 0..ReceiveQueue::MAX_MESSAGES as u64 {
         assert!(world.machine.has_room());
         world.hear_message(seq);
     }
@@ -231,7 +231,7 @@ fn a_slow_application_does_not_make_its_node_look_silent() {
         world.machine.handle_timeout(world.now);
     }
     assert!(world.machine.is_connected());
-    assert_eq!(world.texts().len(), Inbox::MAX_MESSAGES);
+    assert_eq!(world.texts().len(), ReceiveQueue::MAX_MESSAGES);
 }
 
 #[test]

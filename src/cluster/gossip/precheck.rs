@@ -64,7 +64,7 @@ impl Precheck {
         if from.0 == self.own.0 {
             return Err(Refusal::Impostor);
         }
-        let mut reader = Reader(message);
+        let mut reader = Unparsed(message);
         if reader.u16()? != MAGIC || reader.u8()? != VERSION {
             return Err(Refusal::Malformed);
         }
@@ -90,7 +90,7 @@ impl Precheck {
     fn check_digest(
         &self,
         from: Member,
-        reader: &mut Reader<'_>,
+        reader: &mut Unparsed<'_>,
         named: &mut BTreeSet<Member>,
     ) -> Result<(), Refusal> {
         for _ in 0..reader.u16()? {
@@ -111,11 +111,11 @@ impl Precheck {
 
     fn check_delta(
         &self,
-        reader: &mut Reader<'_>,
+        reader: &mut Unparsed<'_>,
         named: &mut BTreeSet<Member>,
     ) -> Result<(), Refusal> {
         let operations = inflate(reader)?;
-        let mut reader = Reader(&operations);
+        let mut reader = Unparsed(&operations);
         let mut last = Last::None;
         let mut seen = BTreeSet::new();
         while !reader.0.is_empty() {
@@ -157,7 +157,7 @@ enum Last {
     Entry(u64),
 }
 
-fn read_member(reader: &mut Reader<'_>) -> Result<Member, Refusal> {
+fn read_member(reader: &mut Unparsed<'_>) -> Result<Member, Refusal> {
     let name = reader.text()?;
     let node: NodeId = name.parse().map_err(|_| Refusal::Malformed)?;
     let generation = reader.u64()?;
@@ -169,7 +169,7 @@ fn read_member(reader: &mut Reader<'_>) -> Result<Member, Refusal> {
 }
 
 /// Reads an entry, and returns its version, which must be above `version`.
-fn read_entry(reader: &mut Reader<'_>, version: u64) -> Result<u64, Refusal> {
+fn read_entry(reader: &mut Unparsed<'_>, version: u64) -> Result<u64, Refusal> {
     let key = reader.text()?;
     let value = reader.text()?;
     if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
@@ -181,7 +181,7 @@ fn read_entry(reader: &mut Reader<'_>, version: u64) -> Result<u64, Refusal> {
 }
 
 /// Reads the blocks of a delta. A block is inflated only once it is known to stay small.
-fn inflate(reader: &mut Reader<'_>) -> Result<Vec<u8>, Refusal> {
+fn inflate(reader: &mut Unparsed<'_>) -> Result<Vec<u8>, Refusal> {
     let mut inflated = Vec::new();
     for _ in 0..MAX_BLOCKS {
         match reader.u8()? {
@@ -296,9 +296,9 @@ mod block {
 
 /// The rest of a message that is still to be read. Every read checks that enough is left.
 #[derive(Debug)]
-struct Reader<'a>(&'a [u8]);
+struct Unparsed<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> Unparsed<'a> {
     fn u8(&mut self) -> Result<u8, Refusal> {
         self.0.try_get_u8().map_err(|_| Refusal::Malformed)
     }

@@ -19,7 +19,7 @@ use crate::{
     },
     hub::Tasks,
     proto::{
-        Limits, Position,
+        CoreLimits, Position,
         wire::{Proof, ProtocolRange},
     },
 };
@@ -43,7 +43,7 @@ impl Place {
 
     async fn node(&self) -> (Arc<Hub>, Mesh) {
         let key = NodeKey::generate();
-        let hub = Hub::new(key.id(), Limits::default(), Tasks::default());
+        let hub = Hub::new(key.id(), CoreLimits::default(), Tasks::default());
         let hub = Arc::new(hub);
         let mut config = MeshConfig::new(CLUSTER.to_owned());
         config.security = Security::secret_file(self.secret());

@@ -65,7 +65,7 @@ const ELSEWHERE: u32 = 0x24;
 const ONE_TOO_MANY: u32 = 0x25;
 
 /// An event of a connection.
-enum Event {
+enum MeshEvent {
     /// A connection has closed. `gone` is how the peer departed, if the close reason shows that.
     Closed {
         peer: NodeId,
@@ -144,7 +144,7 @@ pub(super) async fn run(
 
 struct MeshTask {
     local: Arc<LocalNode>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<MeshEvent>,
     /// The members that the application sees.
     shown: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
@@ -166,17 +166,17 @@ struct MeshTask {
 }
 
 impl MeshTask {
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: MeshEvent) {
         match event {
-            Event::Closed { peer, stable_id, gone } => {
+            MeshEvent::Closed { peer, stable_id, gone } => {
                 gone.into_iter().for_each(|departure| self.depart(peer, departure));
                 let next = self.peers.remove(peer, stable_id);
                 self.follow(peer, next);
                 self.show();
             }
-            Event::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
-            Event::HandshakeEnded => self.handshakes -= 1,
-            Event::Greeted(greeted) => self.handle_greeted(*greeted),
+            MeshEvent::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
+            MeshEvent::HandshakeEnded => self.handshakes -= 1,
+            MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted),
         }
     }
 
@@ -210,7 +210,7 @@ impl MeshTask {
         self.follow(peer, next); // Before anything is read: the core drops frames of a peer without a link.
         self.local.hub.tasks().spawn(span, async move {
             let gone = link::run(local, greeted, is_sending).await;
-            let closed = Event::Closed { peer, stable_id, gone };
+            let closed = MeshEvent::Closed { peer, stable_id, gone };
             let _ = events.send(closed).await; // The mesh may be gone.
         });
         for spare in self.peers.spare(peer).iter().filter(|spare| spare.initiator == own) {
@@ -353,7 +353,7 @@ impl MeshTask {
         let accept = async move {
             let addr = incoming.remote_address();
             establish(&local, addr, incoming.into_future(), false, &events).await;
-            let _ = events.send(Event::HandshakeEnded).await; // The mesh may be gone.
+            let _ = events.send(MeshEvent::HandshakeEnded).await; // The mesh may be gone.
         };
         self.local.hub.tasks().spawn(Span::current(), accept);
     }
@@ -383,7 +383,7 @@ impl MeshTask {
             tokio::time::sleep(wait).await;
             let is_linked = node.is_some_and(|node| local.hub.with(|core, _| core.is_linked(node)));
             let succeeded = is_linked || dial(&local, addr, &events).await;
-            let _ = events.send(Event::Dialed { addr, succeeded }).await; // The mesh may be gone.
+            let _ = events.send(MeshEvent::Dialed { addr, succeeded }).await; // The mesh may be gone.
         };
         self.local.hub.tasks().spawn(Span::current(), dial);
     }
@@ -470,7 +470,7 @@ impl MeshTask {
     }
 }
 
-async fn dial(local: &LocalNode, addr: SocketAddr, events: &mpsc::Sender<Event>) -> bool {
+async fn dial(local: &LocalNode, addr: SocketAddr, events: &mpsc::Sender<MeshEvent>) -> bool {
     let config = local.binder.lock().dialing();
     match local.endpoint.connect_with(config, addr, SERVER_NAME) {
         Ok(connecting) => establish(local, addr, connecting, true, events).await,
@@ -487,13 +487,13 @@ async fn establish(
     addr: SocketAddr,
     handshake: impl Future<Output = Result<Connection, ConnectionError>>,
     dialed: bool,
-    events: &mpsc::Sender<Event>,
+    events: &mpsc::Sender<MeshEvent>,
 ) -> bool {
     let connected = tokio::time::timeout(DIAL_PATIENCE, handshake).await;
     match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
         Ok(connection) => match link::greet(local, connection, dialed).await {
             // Sending fails only if the mesh is gone.
-            Ok(greeted) => return events.send(Event::Greeted(Box::new(greeted))).await.is_ok(),
+            Ok(greeted) => return events.send(MeshEvent::Greeted(Box::new(greeted))).await.is_ok(),
             Err(error) if error.is_offence() => local.warnings.note(Offence::Greeting, addr, error),
             Err(error) => debug!(%error, "greeting failed"),
         },

@@ -14,7 +14,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 use crate::{
     control::{operator::Operator, problem::Problem, service::SharedState},
     id::NodeId,
-    node::{AskError, Change, Node, Question},
+    node::{AskError, Node, NodeChange, Question},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport},
 };
 
@@ -121,7 +121,7 @@ async fn order_filters(
     Json(Order { order }): Json<Order>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = order.join(", ");
-    let change = Question::Change(Change::OrderFilters(order));
+    let change = Question::Change(NodeChange::OrderFilters(order));
     operator.apply("order filters", &target, at, &change).await
 }
 
@@ -133,7 +133,7 @@ async fn remove_filter(
     Path(name): Path<String>,
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
-    let removal = Question::Change(Change::RemoveFilter(name.clone()));
+    let removal = Question::Change(NodeChange::RemoveFilter(name.clone()));
     operator.apply("remove a filter", &name, at, &removal).await
 }
 
@@ -156,7 +156,7 @@ async fn change_limits(
     Json(patch): Json<LimitsPatch>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = serde_json::to_string(&patch).unwrap_or_default();
-    let change = Question::Change(Change::Limits(patch));
+    let change = Question::Change(NodeChange::Limits(patch));
     operator.apply("change limits", &target, at, &change).await
 }
 
@@ -169,7 +169,7 @@ async fn change_heartbeat(
     Json(Beat { ms }): Json<Beat>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{ms} ms");
-    let change = Question::Change(Change::Heartbeat(ms));
+    let change = Question::Change(NodeChange::Heartbeat(ms));
     operator.apply("change heartbeats", &target, at, &change).await
 }
 
@@ -193,7 +193,7 @@ async fn swap(
     Json(Swap { handler }): Json<Swap>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{template} {handler}");
-    let swap = Question::Change(Change::Swap { template, handler });
+    let swap = Question::Change(NodeChange::Swap { template, handler });
     operator.apply("swap a handler", &target, at, &swap).await
 }
 

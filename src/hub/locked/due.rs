@@ -20,8 +20,8 @@ use crate::{
     hub::{Call, FanOutTarget, fan_out},
     id::NodeId,
     proto::{
-        Budget, Detachment, Event, Lane, NodeEvent, Position, Posted, Reading, Selection, Session,
-        StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Lane, NodeEvent, Position, Posted, Reading, Selection,
+        SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -31,7 +31,7 @@ pub(super) struct Due {
     wakers: Vec<Waker>,
     writables: Vec<Weak<dyn FanOutTarget>>,
     /// Calls to session handlers, for events that do not come from a client's connection.
-    calls: Vec<(Session, Call)>,
+    calls: Vec<(SessionRecord, Call)>,
     lanes: BTreeSet<(Lane, Option<NodeId>)>,
     verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
     posted: Vec<(oneshot::Sender<Posted>, Posted)>,
@@ -56,15 +56,15 @@ impl State {
         let mut out = self.core.outputs();
         while let Some(event) = out.events.pop_front() {
             match event {
-                Event::SessionEnded { session, reason } => {
+                CoreEvent::SessionEnded { session, reason } => {
                     due.calls.push((session, Call::Disconnect(reason)));
                 }
-                Event::Pushed { session } => due.calls.push((session, Call::Push)),
-                Event::NodeDied { session } => {
+                CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
+                CoreEvent::NodeDied { session } => {
                     due.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }
-                Event::NeverGone { session } => due.calls.push((session, Call::Resumed)),
-                Event::AttachmentEnded { key, why } => {
+                CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
+                CoreEvent::AttachmentEnded { key, why } => {
                     if let Some(slot) = self.slots.get_mut(&key) {
                         slot.ended.get_or_insert_with(|| farewell::closing(why));
                         due.wakers.extend(slot.waker.take());

@@ -82,14 +82,14 @@ mod tests {
         connection::{Connection, Evidence, Transport},
         hub::Tasks,
         id::{NodeId, SessionId, TopicName},
-        proto::{Detachment, Holder, Limits, Recipients, Refused},
+        proto::{CoreLimits, Detachment, Holder, Recipients, Refused},
     };
 
     /// Goal: after a panic under the lock no caller waits forever or panics as well, and nothing
     /// more is accepted.
     #[tokio::test]
     async fn a_core_that_panicked_accepts_nothing_more_and_answers_every_caller() {
-        let hub = Hub::new(NodeId::from_bits(1), Limits::default(), Tasks::default());
+        let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
         hub.with(|core, now| core.handle_live(NodeId::from_bits(2), now));
         let topic = TopicName::parse("/a").unwrap();
         let publish = || {

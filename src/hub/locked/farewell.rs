@@ -5,7 +5,9 @@ use std::task::Waker;
 use super::{Hub, State};
 use crate::{
     id::SessionId,
-    proto::{AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, Session},
+    proto::{
+        AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, SessionRecord,
+    },
 };
 
 impl Hub {
@@ -80,7 +82,7 @@ impl Hub {
 
 impl State {
     /// Returns a session whose client was connected to this node last and is away, and the reason.
-    pub(super) fn absence(&self, session: SessionId) -> Option<(&Session, Detachment)> {
+    pub(super) fn absence(&self, session: SessionId) -> Option<(&SessionRecord, Detachment)> {
         let known = self.core.replica().session(session)?;
         match known.presence {
             Presence::Detached(why) if known.claim.node == self.core.id() => Some((known, why)),

@@ -10,7 +10,7 @@ use crate::{
 
 #[tokio::test]
 async fn a_wait_for_peers_is_not_checked_again_at_every_local_event() {
-    let hub = Hub::new(NodeId::from_bits(1), Limits::default(), Tasks::default());
+    let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
     let (looks, peer) = (Cell::new(0), NodeId::from_bits(2));
     let waits = hub.until(|core| {
         looks.set(looks.get() + 1);
@@ -32,7 +32,7 @@ async fn a_wait_for_peers_is_not_checked_again_at_every_local_event() {
 
 #[tokio::test]
 async fn a_watch_ends_with_its_caller_and_with_the_node() {
-    let hub = Hub::new(NodeId::from_bits(1), Limits::default(), Tasks::default());
+    let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
     hub.with(|core, now| core.handle_live(NodeId::from_bits(2), now));
     let topic = TopicName::parse("/a").unwrap();
     let publish =

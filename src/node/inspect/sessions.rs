@@ -18,7 +18,7 @@ use crate::{
         Node,
         question::{MAX_ASKED_SESSIONS, Question, split},
     },
-    proto::{Audience, Core, Holder, Identity, Person, Presence, Session},
+    proto::{Audience, Core, Holder, Identity, Person, Presence, SessionRecord},
     report::{
         ConnectionReport, MembershipReport, Page, PersonReport, PresenceReport, RequestReport,
         SessionDetails, SessionFilter, SessionReport,
@@ -298,7 +298,7 @@ impl Node {
     }
 }
 
-pub(super) fn state_of(session: &Session) -> &'static str {
+pub(super) fn state_of(session: &SessionRecord) -> &'static str {
     match session.presence {
         Presence::Attached => "attached",
         Presence::Detached(_) => "detached",
@@ -323,7 +323,7 @@ fn to_compare(core: &Core, session: SessionId) -> usize {
     kept.map(|kept| kept.min(PENDING_WITHIN)).sum()
 }
 
-fn report(core: &Core, session: &Session) -> SessionReport {
+fn report(core: &Core, session: &SessionRecord) -> SessionReport {
     let topics = core.replica().topics_of(session.id);
     let pending = topics.iter().map(|&topic| core.pending_in(topic, session.id, PENDING_WITHIN));
     SessionReport {
@@ -342,7 +342,7 @@ fn report(core: &Core, session: &Session) -> SessionReport {
     }
 }
 
-fn details(core: &Core, session: &Session) -> SessionDetails {
+fn details(core: &Core, session: &SessionRecord) -> SessionDetails {
     let replica = core.replica();
     let memberships = replica.topics_of(session.id).iter().filter_map(|&key| {
         let topic = replica.topics().get(key);
@@ -404,7 +404,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether a session matches, without regard to its transport.
-    fn matches(&self, core: &Core, session: &Session) -> bool {
+    fn matches(&self, core: &Core, session: &SessionRecord) -> bool {
         let SessionFilter { path, state, transport, principal, prefix, .. } = self.filter;
         let is_in = |topic: &TopicName| {
             let key = core.replica().topics().find(topic);

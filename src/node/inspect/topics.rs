@@ -8,7 +8,7 @@ use super::{MAX_COMPARED, PENDING_WITHIN, SLICE, calendar, millis, now_ms, sessi
 use crate::{
     id::{MessageId, SessionId, TopicName},
     node::Node,
-    proto::{Core, Entry, Recipients, Topic},
+    proto::{Core, Entry, Recipients, TopicState},
     report::{
         AccountingReport, MessageEntry, Page, ReaderReport, ScheduleReport, SubscriptionReport,
         TopicReport,
@@ -153,7 +153,7 @@ impl Node {
         let look = |core: &Core| {
             let topics = core.replica().topics();
             let key = topics.find(name)?;
-            let Topic { log, members, .. } = topics.get(key);
+            let TopicState { log, members, .. } = topics.get(key);
             let behind = |entry: &&Arc<Entry>| before.is_some_and(|id| entry.id() != id);
             let skipped = usize::from(before.is_some());
             let rest = log.iter().rev().skip_while(behind).skip(skipped);
@@ -208,7 +208,7 @@ impl Node {
     }
 }
 
-fn topic_report(core: &Core, topic: &Topic) -> TopicReport {
+fn topic_report(core: &Core, topic: &TopicState) -> TopicReport {
     TopicReport {
         name: topic.name.as_str().to_owned(),
         sessions: topic.members.len(),

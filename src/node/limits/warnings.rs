@@ -125,7 +125,7 @@ mod tests {
     use crate::{
         hub::{Tasks, logging::BrokenLog},
         id::{NodeId, TopicName},
-        proto::{Limits, Recipients},
+        proto::{CoreLimits, Recipients},
     };
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
     async fn a_limit_that_is_near_is_logged_as_it_is_reported() {
         let log = BrokenLog::default();
         let _log = log.install();
-        let limits = Limits { topics: 5, ..Limits::default() };
+        let limits = CoreLimits { topics: 5, ..CoreLimits::default() };
         let hub = Arc::new(Hub::new(NodeId::from_bits(1), limits, Tasks::guarded()));
         hub.tasks().spawn(tracing::Span::none(), watch(Arc::clone(&hub)));
         for name in ["/a", "/b", "/c", "/d"] {

@@ -234,7 +234,8 @@ mod tests {
         id::{NodeId, PushKey, SessionId, TopicName},
         message::Message,
         proto::{
-            Budget, Detachment, Durability, Holder, Level, Limits, Op, Presence, Push, Recipients,
+            Budget, CoreLimits, Detachment, Durability, Holder, Level, Op, Presence, Push,
+            Recipients,
         },
     };
 
@@ -270,7 +271,7 @@ mod tests {
                 Frame::Snapshot { part, .. } => part,
                 other => panic!("{other:?}"),
             };
-            let mut core = Core::new(NodeId::from_bits(id), Limits::default());
+            let mut core = Core::new(NodeId::from_bits(id), CoreLimits::default());
             core.set_calendar(self.loaded_at, now);
             core.load_checkpoint(self.checkpoint.iter().map(part).collect(), now);
             for record in &self.records {
@@ -312,7 +313,7 @@ mod tests {
 
     /// A node with a session that has read the first of two messages.
     fn node(disk: &mut Disk, now: Instant) -> Core {
-        let mut core = Core::new(NodeId::from_bits(1), Limits::default());
+        let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
         core.handle_disk();
         disk.store(&mut core, now);
         let attached = core.attach(None, SESSION, "/a", &Holder::default(), now);
@@ -433,7 +434,7 @@ mod tests {
         let (now, mut disk) = (start(), Disk::default());
         node(&mut disk, now);
         let mut core = disk.load(2, now);
-        let kept = Limits::default().session_kept;
+        let kept = CoreLimits::default().session_kept;
         sweep(&mut core, now, now + kept);
         let session = core.replica().session(SESSION).expect("the client may still come back");
         assert_eq!(
@@ -447,7 +448,7 @@ mod tests {
     #[test]
     fn a_loaded_session_is_adopted_even_without_messages() {
         let (now, mut disk) = (start(), Disk::default());
-        let mut core = Core::new(NodeId::from_bits(1), Limits::default());
+        let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
         core.handle_disk();
         core.attach(None, SESSION, "/a", &Holder::default(), now);
         disk.store(&mut core, now);

@@ -7,7 +7,7 @@ use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
         CloseReason, DropCause, Ending, InTopic, Kept, Membership, NodeEvent, Op, Presence,
-        Session, Step, Testimony, TopicKey, What,
+        SessionRecord, Step, Testimony, TopicKey, What,
     },
 };
 
@@ -250,7 +250,7 @@ impl Core {
             }
             Op::SessionClaimed(state) => {
                 if state.session.presence == Presence::Attached {
-                    let Session { id, ref path, .. } = state.session;
+                    let SessionRecord { id, ref path, .. } = state.session;
                     let resumed = self.replica.session(id).is_some();
                     self.tell(|| {
                         let path = path.as_ref().into();
@@ -285,7 +285,7 @@ impl Core {
     }
 
     /// Records the end of a session.
-    pub(super) fn note_closed(&mut self, session: &Session, reason: CloseReason) {
+    pub(super) fn note_closed(&mut self, session: &SessionRecord, reason: CloseReason) {
         self.pushes.ended.push(session.id);
         self.flight.record(session.id, Happened::Step(What::Closed(reason)));
         let (session, node) = (session.id, session.claim.node);

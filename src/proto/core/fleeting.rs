@@ -84,7 +84,7 @@ mod tests {
     use crate::{
         id::SessionId,
         proto::{
-            Budget, Holder, Limits, Position, Recipients,
+            Budget, CoreLimits, Holder, Position, Recipients,
             wire::{Encoded, Frame},
         },
     };
@@ -110,7 +110,7 @@ mod tests {
 
     /// Creates a node with one client in the topic.
     fn node(id: u64, client: u128, now: Instant) -> (Core, AttachmentKey) {
-        let mut core = Core::new(NodeId::from_bits(id), Limits::default());
+        let mut core = Core::new(NodeId::from_bits(id), CoreLimits::default());
         let key = core.attach(None, session(client), "/a", &Holder::default(), now).key;
         core.join(session(client), &name(), now).unwrap();
         (core, key)

@@ -33,7 +33,7 @@ const MAX_HELD_BYTES: usize = 32 << 20;
     clippy::exhaustive_structs,
     reason = "every value is valid, and a new limit breaks no caller"
 )]
-pub struct Limits {
+pub struct CoreLimits {
     /// The limits of each topic.
     pub log: LogLimits,
     /// The most bytes that the messages of all topics may take together. At the limit the largest topics lose
@@ -66,7 +66,7 @@ pub struct Limits {
     pub at_once: NonZeroUsize,
 }
 
-impl Default for Limits {
+impl Default for CoreLimits {
     fn default() -> Self {
         Self {
             log: LogLimits::default(),
@@ -86,7 +86,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl CoreLimits {
     /// Returns these limits, lowered to fit a memory budget.
     ///
     /// Messages get 20 % of it, the tails of all journals 10 %, and operations that wait for a snapshot 5 %. The
@@ -181,8 +181,8 @@ pub enum Refused {
 impl Core {
     /// Applies new limits, except those of journals, which stay. Messages beyond the limits are dropped at
     /// once. Sessions that exist are kept, even if they are too many.
-    pub fn set_limits(&mut self, limits: Limits, now: Instant) {
-        self.limits = Limits { tail: self.limits.tail, ..limits };
+    pub fn set_limits(&mut self, limits: CoreLimits, now: Instant) {
+        self.limits = CoreLimits { tail: self.limits.tail, ..limits };
         for topic in self.replica.topics_mut().set_limits(limits.log) {
             self.wake_readers(topic);
         }
@@ -252,7 +252,7 @@ mod tests {
         id::{Epoch, MessageId, NodeId, Seq, SessionId, TopicName},
         message::Message,
         proto::{
-            Attributes, Entry, Holder, Membership, Position, Presence, Recipients, Session,
+            Attributes, Entry, Holder, Membership, Position, Presence, Recipients, SessionRecord,
             SessionState, Stamp, wire::SnapshotPart,
         },
     };
@@ -260,27 +260,27 @@ mod tests {
     #[test]
     fn derived_limits_fit_the_memory_budget_and_allow_a_full_snapshot() {
         for budget in [64 << 20, 1 << 30, 16 << 30] {
-            let limits = Limits::default().within(Some(budget));
+            let limits = CoreLimits::default().within(Some(budget));
             let journals = limits.tails_bytes() + limits.held_bytes();
             assert!(limits.logs_bytes + journals + limits.snapshot_bytes() <= budget);
             let full = limits.sessions * SNAPSHOT_BYTES_PER_SESSION + limits.logs_in_snapshot();
             assert!(limits.sessions >= 4_000 && full <= limits.snapshot_bytes());
         }
-        assert_eq!(Limits::default().within(None).sessions, 1_000_000);
+        assert_eq!(CoreLimits::default().within(None).sessions, 1_000_000);
     }
 
     /// Goal: a new node accepts a snapshot of a cluster at its limits. Its sessions are in several topics,
     /// and its messages are short, as these have the most overhead.
     #[test]
     fn a_snapshot_of_a_cluster_at_its_limits_is_not_refused() {
-        let limits = Limits::default();
+        let limits = CoreLimits::default();
         let id = SessionId::from_bits(1);
         let view: Position =
             (1..=30).map(|node| (NodeId::from_bits(node), Seq::new(1_000_000))).collect();
         let stamp = Stamp::new(Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
         let topic = |name: &str| TopicName::parse(name).unwrap();
         let member = |name| (topic(name), Membership::new(stamp, view.clone()));
-        let session = Session {
+        let session = SessionRecord {
             id,
             claim: stamp,
             presence: Presence::Attached,
@@ -306,9 +306,9 @@ mod tests {
         let whole = limits.sessions * session_bytes + messages * message_bytes;
         assert!(whole > 1 << 30, "earlier versions refused this much");
         assert!(whole <= limits.snapshot_bytes(), "{whole} of {}", limits.snapshot_bytes());
-        let few = Limits { sessions: 10, ..limits };
+        let few = CoreLimits { sessions: 10, ..limits };
         assert_eq!(few.snapshot_bytes(), MIN_SNAPSHOT_BYTES);
-        let many = Limits { sessions: usize::MAX, ..limits };
+        let many = CoreLimits { sessions: usize::MAX, ..limits };
         assert_eq!(many.snapshot_bytes(), usize::MAX);
     }
 }

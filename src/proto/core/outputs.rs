@@ -10,7 +10,7 @@ use crate::{
     id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, Session, SubscriptionKey,
+        AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, SessionRecord, SubscriptionKey,
         news::EventQueue,
     },
 };
@@ -33,7 +33,7 @@ use crate::{
 #[non_exhaustive]
 pub struct Outputs<'a> {
     /// Connections to close and handlers to call, the oldest first.
-    pub events: &'a mut VecDeque<Event>,
+    pub events: &'a mut VecDeque<CoreEvent>,
     /// The attachments that were waiting, and can read or push now.
     pub wakes: &'a mut Vec<AttachmentKey>,
     /// The subscriptions that were waiting, and may have something to read now.
@@ -92,7 +92,7 @@ impl Core {
 /// An event that the runtime has to act on.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum Event {
+pub enum CoreEvent {
     /// An attachment has ended, and the runtime must close its connection.
     AttachmentEnded {
         /// The attachment.
@@ -104,23 +104,23 @@ pub enum Event {
     /// [`Core::begin_push`].
     Pushed {
         /// The session that sent it.
-        session: Session,
+        session: SessionRecord,
     },
     /// The node of a client has died, and this node must notify the handler of the client's session.
     NodeDied {
         /// The session.
-        session: Session,
+        session: SessionRecord,
     },
     /// A client has been connected to this node all along, although another node took this one for dead.
     /// This node must notify the handler.
     NeverGone {
         /// The session.
-        session: Session,
+        session: SessionRecord,
     },
     /// A session has ended, and this node must notify its handler.
     SessionEnded {
         /// The session in its last state.
-        session: Session,
+        session: SessionRecord,
         /// The reason.
         reason: CloseReason,
     },

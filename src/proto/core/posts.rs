@@ -15,7 +15,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use super::{Acknowledgement, AttachmentKey, Core, Lane, Push};
+use super::{AttachmentKey, Core, Lane, Push, StoredPush};
 use crate::{
     id::{NodeId, PushKey, SessionId},
     message::Message,
@@ -66,7 +66,7 @@ impl Post {
 pub enum Posted {
     /// These pushes, the first of the post, are stored. The client must post the others again. The
     /// confirmation was applied, or it was for a connection that is gone.
-    Stored(Vec<Acknowledgement>),
+    Stored(Vec<StoredPush>),
     /// Nothing is known to be stored: no node has the session attached, or its owner accepts no
     /// more posts or cannot be reached. The client must post all of it again, which is harmless.
     Later,
@@ -89,7 +89,7 @@ enum Poster {
 #[derive(Debug)]
 struct OpenPost {
     poster: Poster,
-    stored: Vec<Acknowledgement>,
+    stored: Vec<StoredPush>,
     /// The number of pushes that are not stored yet, plus one while the post is being accepted.
     left: usize,
 }
@@ -157,7 +157,7 @@ impl Core {
     }
 
     /// Records that a push of a post is stored.
-    pub(super) fn note_stored(&mut self, key: PostKey, acknowledgement: Acknowledgement) {
+    pub(super) fn note_stored(&mut self, key: PostKey, acknowledgement: StoredPush) {
         if let Some(taken) = self.posts.taken.get_mut(&key) {
             taken.stored.push(acknowledgement);
             self.finish_one(key);

@@ -9,8 +9,8 @@ use super::{Core, Refused};
 use crate::{
     id::{Principal, SessionId, TopicName},
     proto::{
-        Audience, AudienceKey, Change, Detachment, Op, Person, Presence, Replica, Session, Topic,
-        TopicKey,
+        Audience, AudienceKey, Change, Detachment, Op, Person, Presence, Replica, SessionRecord,
+        TopicKey, TopicState,
         audience::{Identity, SeenSession},
     },
 };
@@ -23,7 +23,7 @@ impl Core {
         if !is_new {
             return key;
         }
-        let add = |session: &Session| {
+        let add = |session: &SessionRecord| {
             let seen = see(&self.replica, session, self.limits.presence_grace, now);
             self.audiences.update(key, &seen, true, now);
         };
@@ -134,7 +134,7 @@ impl Core {
         }
     }
 
-    fn note_absence(&mut self, session: &Session, topics: &[TopicKey], now: Instant) {
+    fn note_absence(&mut self, session: &SessionRecord, topics: &[TopicKey], now: Instant) {
         let mut seen = see(&self.replica, session, self.limits.presence_grace, now);
         if session.holder.principal.is_none() {
             seen.leaves_at = now; // No grace period: no client can return as this session.
@@ -148,7 +148,7 @@ impl Core {
     }
 }
 
-fn see(replica: &Replica, session: &Session, grace: Duration, now: Instant) -> SeenSession {
+fn see(replica: &Replica, session: &SessionRecord, grace: Duration, now: Instant) -> SeenSession {
     let identity = match &session.holder.principal {
         Some(principal) => Identity::Principal(principal.clone()),
         None => Identity::Session(session.id),
@@ -165,6 +165,6 @@ fn see(replica: &Replica, session: &Session, grace: Duration, now: Instant) -> S
 }
 
 /// Returns whether a session is in a topic, and has not left it.
-fn is_in(topic: &Topic, session: SessionId) -> bool {
+fn is_in(topic: &TopicState, session: SessionId) -> bool {
     topic.members.get(&session).is_some_and(|member| member.until.is_none())
 }

@@ -12,7 +12,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{AttachmentKey, Core, Event, PostKey, Refused, check_message};
+use super::{AttachmentKey, Core, CoreEvent, PostKey, Refused, check_message};
 use crate::{
     id::{MessageId, PushKey, Seq, SessionId},
     message::Message,
@@ -37,7 +37,7 @@ pub(super) const PATIENT_FOR: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Push {
-    /// The push is accepted, now or before. [`Core::read`] will return an [`Acknowledgement`].
+    /// The push is accepted, now or before. [`Core::read`] will return a [`StoredPush`].
     Accepted,
     /// The push cannot be accepted yet: too many are open, or the session is being taken over.
     /// The attachment is [woken](super::Outputs::wakes) when the client may try again.
@@ -49,7 +49,7 @@ pub enum Push {
 /// An acknowledgement: a push is stored and need not be sent again.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct Acknowledgement {
+pub struct StoredPush {
     /// The client's key for the push.
     pub key: PushKey,
     /// How safely it is stored.
@@ -290,7 +290,7 @@ impl Core {
             && known.claim.node == self.id
             && !self.is_taking_over(session)
         {
-            self.events.push_back(Event::Pushed { session: known.clone() });
+            self.events.push_back(CoreEvent::Pushed { session: known.clone() });
         }
     }
 
@@ -373,7 +373,7 @@ impl Core {
         }
     }
 
-    fn acknowledgement(&self, key: PushKey, next: Seq, recorded: Option<u64>) -> Acknowledgement {
+    fn acknowledgement(&self, key: PushKey, next: Seq, recorded: Option<u64>) -> StoredPush {
         let last = MessageId::new(self.id, Seq::new(next.get().saturating_sub(1)));
         let nodes = 1 + self.stored_on(last);
         let is_on_disk = self.durable.is_some_and(|durable| durable >= next)
@@ -383,7 +383,7 @@ impl Core {
             1 => Level::Local,
             _ => Level::Replicated,
         };
-        Acknowledgement { key, level, nodes }
+        StoredPush { key, level, nodes }
     }
 
     /// Returns up to where this node's journal has the configured durability, or the best one available.

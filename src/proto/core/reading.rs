@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Attached, AttachmentKey, Core, Ended, Event, Happened, PATIENT_FOR};
+use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
         Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
-        Session, SessionState, SlowConsumers, Stamp, TopicKey, What, attachment::Attachment,
+        SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What, attachment::Attachment,
     },
 };
 
@@ -187,7 +187,7 @@ impl Core {
     pub(super) fn end_attachment(&mut self, session: SessionId, why: Ended) {
         if let Some(key) = self.attachment_of(session) {
             self.remove_attachment(key);
-            self.events.push_back(Event::AttachmentEnded { key, why });
+            self.events.push_back(CoreEvent::AttachmentEnded { key, why });
         }
     }
 
@@ -208,7 +208,7 @@ impl Core {
         for key in slow {
             self.flight.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
-            self.events.push_back(Event::AttachmentEnded { key, why: Ended::Slow });
+            self.events.push_back(CoreEvent::AttachmentEnded { key, why: Ended::Slow });
         }
     }
 
@@ -290,7 +290,7 @@ impl Core {
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
         let state = known.unwrap_or_else(|| SessionState {
-            session: Session {
+            session: SessionRecord {
                 id: fresh,
                 claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
                 presence: Presence::Attached,

@@ -1,6 +1,6 @@
 //! Progress reports (read positions of sessions): builds each once for all peers, and applies those of peers.
 //!
-//! A topic is large if it has more than `Limits::at_once` members. Reports on it would cost too much if each
+//! A topic is large if it has more than `CoreLimits::at_once` members. Reports on it would cost too much if each
 //! looked at all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver
 //! applies only the latest at each sweep. A receipt that waits, or a session that moves, gets its part at once.
 

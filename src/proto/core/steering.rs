@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use super::{Core, Ended, Event, Refused};
+use super::{Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, TopicName},
     proto::{Detachment, Op, Recipients, TopicKey},
@@ -85,7 +85,7 @@ impl Core {
         for session in sessions {
             let Some(key) = self.attachment_of(session) else { continue };
             self.detach(key, Detachment::Resumed, self.limits.session_kept, now);
-            self.events.push_back(Event::AttachmentEnded { key, why: Ended::Resumed });
+            self.events.push_back(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
         }
     }
 

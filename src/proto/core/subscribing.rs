@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::{
         id::{NodeId, SessionId},
-        proto::{Gap, Limits, LogLimits, Older, Recipients},
+        proto::{CoreLimits, Gap, LogLimits, Older, Recipients},
     };
 
     const ALL: Budget = Budget { messages: usize::MAX, bytes: usize::MAX };
@@ -132,7 +132,7 @@ mod tests {
     fn core(messages: usize) -> Core {
         let messages = messages.try_into().unwrap();
         let log = LogLimits { messages, ..LogLimits::default() };
-        Core::new(NodeId::from_bits(1), Limits { log, ..Limits::default() })
+        Core::new(NodeId::from_bits(1), CoreLimits { log, ..CoreLimits::default() })
     }
 
     fn name(topic: &str) -> TopicName {

@@ -5,10 +5,10 @@
 
 use std::{ops::Bound, time::Instant};
 
-use super::{Core, Limits};
+use super::{Core, CoreLimits};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{Deliveries, Entry, Position, Session, TopicKey, snapshot::Snapshot},
+    proto::{Deliveries, Entry, Position, SessionRecord, TopicKey, snapshot::Snapshot},
 };
 
 /// How far a peer lags behind a node.
@@ -23,12 +23,12 @@ pub struct Lag {
 
 impl Core {
     /// Returns the sessions after `after`, ordered by id. `None` returns all sessions.
-    pub fn sessions_after(&self, after: Option<SessionId>) -> impl Iterator<Item = &Session> {
+    pub fn sessions_after(&self, after: Option<SessionId>) -> impl Iterator<Item = &SessionRecord> {
         self.replica.sessions_after(after)
     }
 
     /// Returns the limits of this node.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &CoreLimits {
         &self.limits
     }
 
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
     use crate::{
         id::{SessionId, TopicName},
-        proto::{Holder, Limits, Recipients, TailLimits},
+        proto::{CoreLimits, Holder, Recipients, TailLimits},
     };
 
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_limit_is_near_from_80_percent_on() {
-        let limits = Limits { sessions: 10, topics: 5, ..Limits::default() };
+        let limits = CoreLimits { sessions: 10, topics: 5, ..CoreLimits::default() };
         let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
         let attach = |core: &mut Core, session| {
             core.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), now);
@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn a_peer_that_confirms_nothing_is_reported_before_it_needs_a_snapshot() {
         let tail = TailLimits { ops: NonZeroUsize::new(10).unwrap(), ..TailLimits::default() };
-        let limits = Limits { tail, ..Limits::default() };
+        let limits = CoreLimits { tail, ..CoreLimits::default() };
         let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
         let peer = NodeId::from_bits(2);
         core.handle_link_up(peer, Position::new(), now);
@@ -313,8 +313,9 @@ mod tests {
     fn a_refused_snapshot_is_reported_by_both_nodes() {
         use crate::proto::{Lane, wire::Frame};
         let tail = TailLimits { ops: NonZeroUsize::MIN, ..TailLimits::default() };
-        let mut full = Core::new(NodeId::from_bits(1), Limits { tail, ..Limits::default() });
-        let mut small = Core::new(NodeId::from_bits(2), Limits::default().within(Some(1_000)));
+        let mut full =
+            Core::new(NodeId::from_bits(1), CoreLimits { tail, ..CoreLimits::default() });
+        let mut small = Core::new(NodeId::from_bits(2), CoreLimits::default().within(Some(1_000)));
         let mut now = start();
         for session in 1..10 {
             full.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), now);
@@ -333,7 +334,7 @@ mod tests {
 
     #[test]
     fn the_limit_of_remembered_nodes_is_reported() {
-        let (mut core, now) = (Core::new(NodeId::from_bits(1), Limits::default()), start());
+        let (mut core, now) = (Core::new(NodeId::from_bits(1), CoreLimits::default()), start());
         let peer = NodeId::from_bits(2);
         core.handle_link_up(peer, Position::new(), now);
         let op = || crate::proto::Op::SessionReady { session: SessionId::from_bits(1) };

@@ -6,12 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Event, Happened, Lane};
+use super::{Core, CoreEvent, Happened, Lane};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
-        CloseReason, Closed, Detachment, Op, Position, Presence, Session, SlowConsumers, TopicKey,
-        What,
+        CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
+        TopicKey, What,
     },
 };
 
@@ -128,7 +128,7 @@ impl Core {
     }
 
     /// Returns whether the owner of a session is gone and the session is assigned to this node.
-    fn is_orphan(&self, session: &Session) -> bool {
+    fn is_orphan(&self, session: &SessionRecord) -> bool {
         self.is_gone(session.claim.node) && self.falls_to_us(session.id)
     }
 
@@ -145,7 +145,8 @@ impl Core {
                 let last_owner = state.session.claim.node;
                 let presence = match state.session.presence {
                     Presence::Attached => {
-                        self.events.push_back(Event::NodeDied { session: state.session.clone() });
+                        self.events
+                            .push_back(CoreEvent::NodeDied { session: state.session.clone() });
                         Presence::Detached(Detachment::NodeDied)
                     }
                     away => away,
@@ -169,7 +170,7 @@ impl Core {
         });
         let told = due.map(|(session, Closed { reason, .. })| {
             let session = session.clone();
-            Event::SessionEnded { session, reason }
+            CoreEvent::SessionEnded { session, reason }
         });
         let told: Vec<_> = told.collect();
         self.events.extend(told);
@@ -333,7 +334,7 @@ impl Core {
         }
     }
 
-    /// Forgets the nodes that have been dead for `Limits::dead_kept`, once nothing of theirs is left. A node
+    /// Forgets the nodes that have been dead for `CoreLimits::dead_kept`, once nothing of theirs is left. A node
     /// with postponed operations is kept, as they may concern sessions that this node must adopt.
     fn retire_dead(&mut self, now: Instant) {
         let is_due = |node: NodeId, since: Instant| {

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Ended, Event};
+use super::{Core, CoreEvent, Ended};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{
@@ -200,7 +200,7 @@ impl Core {
         if self.keeps(&state) {
             let last_owner = state.session.claim.node;
             if state.session.presence != Presence::Attached {
-                self.events.push_back(Event::NeverGone { session: state.session.clone() });
+                self.events.push_back(CoreEvent::NeverGone { session: state.session.clone() });
                 self.note_parting(session, Parting::Lost); // The last owner never had the client.
             }
             self.claim(state, Presence::Attached, now);

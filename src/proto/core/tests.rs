@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Ended, Event, Fate, Lane, Limits, Pending, Refused, Verdict};
+use super::{Core, CoreEvent, CoreLimits, Ended, Fate, Lane, Pending, Refused, Verdict};
 use crate::{
     id::{Epoch, MessageId, NodeId, Seq, SessionId, TopicName},
     message::Message,
@@ -51,7 +51,7 @@ impl Nodes {
     }
 
     fn start(&mut self, id: u64) {
-        self.add(Core::new(NodeId::from_bits(id), Limits::default()));
+        self.add(Core::new(NodeId::from_bits(id), CoreLimits::default()));
     }
 
     fn add(&mut self, mut core: Core) {
@@ -178,7 +178,7 @@ fn a_session_can_be_closed_from_any_node() {
         }
         let ended = nodes.get(owner).outputs().events.pop_front();
         let why = Ended::Closed(CloseReason::Application);
-        assert!(matches!(ended, Some(Event::AttachmentEnded { why: told, .. }) if told == why));
+        assert!(matches!(ended, Some(CoreEvent::AttachmentEnded { why: told, .. }) if told == why));
     }
 }
 
@@ -189,7 +189,7 @@ fn a_close_that_overtakes_a_claim_is_not_undone_by_it() {
     let state = nodes.get(1).replica().state_of(session()).unwrap();
     let (owner, reason) = (NodeId::from_bits(1), CloseReason::Client);
     let close = Op::SessionClosed { session: session(), owner, reason };
-    let mut replica = Replica::new(NodeId::from_bits(1), Limits::default().log);
+    let mut replica = Replica::new(NodeId::from_bits(1), CoreLimits::default().log);
     for (origin, op) in (1..).zip([close, Op::SessionClaimed(state)]) {
         replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, nodes.now);
     }
@@ -204,7 +204,7 @@ fn a_close_that_overtakes_a_claim_is_not_undone_by_it() {
 /// has too, and once a node has come that never heard of node 1.
 #[test]
 fn a_forgotten_node_does_not_keep_messages_from_being_settled() {
-    let (mut nodes, kept) = (Nodes::new([1, 2, 4]), Limits::default().dead_kept);
+    let (mut nodes, kept) = (Nodes::new([1, 2, 4]), CoreLimits::default().dead_kept);
     let knows_1 = |core: &Core| core.replica().applied().get(NodeId::from_bits(1)) > Seq::FIRST;
     nodes.attach(1);
     let now = nodes.now;
@@ -246,7 +246,7 @@ fn a_forgotten_node_that_is_alive_continues_where_it_was() {
         let still = nodes.cores.remove(&two).unwrap();
         nodes.get(1).handle_link_down(two);
         nodes.get(1).handle_dead(two, now);
-        nodes.pass(Limits::default().dead_kept * 2, Duration::from_secs(1));
+        nodes.pass(CoreLimits::default().dead_kept * 2, Duration::from_secs(1));
         assert!(nodes.get(1).replica().is_retired(two));
         if had_news {
             nodes.publish(1);
@@ -407,8 +407,8 @@ fn a_node_that_was_taken_for_dead_keeps_its_clients() {
         assert_eq!(owner(core), one);
     }
     // The handler on each side learns what that side believes, and the client notices nothing.
-    assert!(matches!(nodes.get(2).outputs().events.pop_front(), Some(Event::NodeDied { .. })));
-    assert!(matches!(nodes.get(1).outputs().events.pop_front(), Some(Event::NeverGone { .. })));
+    assert!(matches!(nodes.get(2).outputs().events.pop_front(), Some(CoreEvent::NodeDied { .. })));
+    assert!(matches!(nodes.get(1).outputs().events.pop_front(), Some(CoreEvent::NeverGone { .. })));
     for core in nodes.cores.values_mut() {
         assert!(core.outputs().events.pop_front().is_none());
     }
@@ -424,7 +424,7 @@ fn a_node_has_caught_up_once_it_has_what_its_live_peers_have() {
     nodes.attach(1);
     nodes.kill(1);
     let (now, [two, three]) = (nodes.now, [2, 3].map(NodeId::from_bits));
-    let mut core = Core::new(three, Limits::default());
+    let mut core = Core::new(three, CoreLimits::default());
     assert!(core.is_caught_up(), "there is nobody to hear from");
     core.handle_live(two, now);
     assert!(!core.is_caught_up(), "there is no link yet");
@@ -563,8 +563,8 @@ fn another_node_notifies_the_handler_if_the_owner_has_died() {
         "the owner, which seems to live, does it"
     );
     nodes.get(2).handle_dead(NodeId::from_bits(1), now + Duration::from_secs(2));
-    let told = nodes.get(2).outputs().events.pop_front();
-    assert!(matches!(told, Some(Event::SessionEnded { session: it, .. }) if it.id == session()));
+    let told = nodes.get(2).outputs().events.pop_front().unwrap();
+    assert!(matches!(told, CoreEvent::SessionEnded { session: it, .. } if it.id == session()));
     assert!(nodes.get(2).outputs().events.pop_front().is_none());
 }
 
@@ -576,7 +576,7 @@ fn a_join_that_arrives_before_its_session_takes_effect() {
     let (now, state) = (nodes.now, nodes.get(1).replica().state_of(session()).unwrap());
     let (epoch, from) = (state.session.claim.epoch, Position::new());
     let join = Op::Joined { session: session(), epoch, topic: topic(), from };
-    let mut replica = Replica::new(NodeId::from_bits(9), Limits::default().log);
+    let mut replica = Replica::new(NodeId::from_bits(9), CoreLimits::default().log);
     for (origin, op) in [(2, join), (1, Op::SessionClaimed(state))] {
         replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, now);
     }

@@ -21,7 +21,7 @@ use tokio_tungstenite::{
 use super::*;
 use crate::{
     hub::clock,
-    server::{self, IDLE_CONNECTION, Reader, Socket, websocket},
+    server::{self, FrameReader, IDLE_CONNECTION, Socket, websocket},
 };
 
 const SOON: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ async fn answer(
     if accepted.is_ok() {
         tasks.spawn(Span::none(), async move {
             let io = TokioIo::new(upgrade.await.unwrap());
-            echo(Socket::new(io, Bytes::new(), Reader::new(1024))).await;
+            echo(Socket::new(io, Bytes::new(), FrameReader::new(1024))).await;
         });
     }
     Ok(accepted.unwrap_or_else(Response::from))
@@ -69,12 +69,12 @@ async fn echo(mut socket: Socket<TokioIo<hyper::upgrade::Upgraded>>) {
     let _ = timeout(SOON, poll_fn(|cx| socket.poll_shutdown(cx))).await;
 }
 
-fn start(limits: Limits) -> (SocketAddr, Tasks) {
+fn start(limits: HttpLimits) -> (SocketAddr, Tasks) {
     start_with(limits, IDLE_CONNECTION)
 }
 
 /// Starts a server with an idle timeout.
-fn start_with(limits: Limits, idle: Duration) -> (SocketAddr, Tasks) {
+fn start_with(limits: HttpLimits, idle: Duration) -> (SocketAddr, Tasks) {
     let slots = Slots::new(16);
     slots.keep_idle(idle);
     let tasks = Tasks::default();
@@ -103,7 +103,7 @@ fn client(http2: bool) -> Client<HttpConnector, Empty<Bytes>> {
 
 #[tokio::test]
 async fn one_port_serves_both_versions_of_http() {
-    let (addr, tasks) = start(Limits::default());
+    let (addr, tasks) = start(HttpLimits::default());
     for (http2, version) in [(false, "HTTP/1.1"), (true, "HTTP/2.0")] {
         let client = client(http2);
         for _ in 0..3 {
@@ -117,7 +117,7 @@ async fn one_port_serves_both_versions_of_http() {
 
 #[tokio::test]
 async fn a_websocket_is_served_by_its_own_task() {
-    let (addr, tasks) = start(Limits::default());
+    let (addr, tasks) = start(HttpLimits::default());
     let (mut socket, _) = connect_async(format!("ws://{addr}/chat")).await.unwrap();
     use futures_util::{SinkExt, StreamExt};
     socket.send(Message::text("hi")).await.unwrap();
@@ -131,7 +131,7 @@ async fn a_websocket_is_served_by_its_own_task() {
 
 #[tokio::test]
 async fn an_invalid_upgrade_is_refused_with_the_reason() {
-    let (addr, _tasks) = start(Limits::default());
+    let (addr, _tasks) = start(HttpLimits::default());
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, close\r\n\
                    Upgrade: websocket\r\nSec-WebSocket-Version: 8\r\n\r\n";
     let answer = raw(addr, request.as_bytes()).await;
@@ -143,7 +143,7 @@ async fn an_invalid_upgrade_is_refused_with_the_reason() {
 
 #[tokio::test]
 async fn request_heads_that_are_too_large_are_refused() {
-    let (addr, _tasks) = start(Limits::default());
+    let (addr, _tasks) = start(HttpLimits::default());
     let long = format!("GET / HTTP/1.1\r\nHost: a\r\nA: {}\r\n\r\n", "x".repeat(17 * 1024));
     let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "a: b\r\n".repeat(65));
     for head in [long, many] {
@@ -160,7 +160,7 @@ async fn request_heads_that_are_too_large_are_refused() {
 
 #[tokio::test]
 async fn a_client_that_sends_no_full_request_is_disconnected() {
-    let limits = Limits { head_patience: Duration::from_millis(100), ..Limits::default() };
+    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
     let (addr, _tasks) = start_with(limits, limits.head_patience);
     for beginning in ["", "P", "PRI", "GET", "GET / HTTP/1.1\r\nHost:", "POST"] {
         let answer = raw(addr, beginning.as_bytes()).await;
@@ -170,7 +170,7 @@ async fn a_client_that_sends_no_full_request_is_disconnected() {
 
 #[tokio::test]
 async fn an_http2_connection_accepts_requests_after_a_pause() {
-    let limits = Limits { head_patience: Duration::from_millis(100), ..Limits::default() };
+    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
     let (addr, tasks) = start(limits);
     let io = TokioIo::new(TcpStream::connect(addr).await.unwrap());
     let (mut client, connection) =
@@ -185,7 +185,7 @@ async fn an_http2_connection_accepts_requests_after_a_pause() {
 
 #[tokio::test]
 async fn long_running_and_short_responses_alternate_on_one_connection() {
-    let (addr, tasks) = start(Limits::default());
+    let (addr, tasks) = start(HttpLimits::default());
     let ask = |path, more| format!("GET {path} HTTP/1.1\r\nHost: a\r\n{more}\r\n");
     let requests = ["/going-on", "/", "/going-on", "/slow", "/going-on"];
     let mut ahead = requests.map(|path| ask(path, "")).concat();
@@ -201,7 +201,7 @@ async fn long_running_and_short_responses_alternate_on_one_connection() {
 
 #[tokio::test]
 async fn hyper_writes_responses_that_cannot_be_chunked() {
-    let (addr, _tasks) = start(Limits::default());
+    let (addr, _tasks) = start(HttpLimits::default());
     let old = "GET /going-on HTTP/1.0\r\nHost: a\r\n\r\n";
     let answer = raw(addr, old.as_bytes()).await;
     assert!(answer.ends_with("\r\n\r\nHTTP/1.0"), "{answer}");
@@ -219,7 +219,7 @@ async fn hyper_writes_responses_that_cannot_be_chunked() {
 
 #[tokio::test]
 async fn a_response_with_connection_close_is_the_last() {
-    let (addr, _tasks) = start(Limits::default());
+    let (addr, _tasks) = start(HttpLimits::default());
     let request = "GET /last HTTP/1.1\r\nHost: a\r\n\r\n".repeat(2);
     let answer = raw(addr, request.as_bytes()).await;
     assert_eq!(answer.matches("HTTP/1.1 200 OK\r\n").count(), 1, "{answer}");
@@ -228,7 +228,7 @@ async fn a_response_with_connection_close_is_the_last() {
 
 #[tokio::test]
 async fn the_server_survives_garbage() {
-    let limits = Limits { head_patience: Duration::from_millis(100), ..Limits::default() };
+    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
     let (addr, _tasks) = start_with(limits, limits.head_patience);
     let garbage: [&[u8]; 7] = [
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a client hello\r\n\r\n",
@@ -248,7 +248,7 @@ async fn the_server_survives_garbage() {
 
 #[tokio::test]
 async fn open_requests_are_answered_at_shutdown() {
-    let (addr, tasks) = start(Limits::default());
+    let (addr, tasks) = start(HttpLimits::default());
     for http2 in [false, true] {
         // Idle connections must not hold the shutdown up.
         let response = client(http2).get(format!("http://{addr}/").parse().unwrap());
@@ -273,7 +273,7 @@ async fn open_requests_are_answered_at_shutdown() {
 /// Returns the context for connections in memory, which follow the paused time of a test.
 fn context() -> Context {
     let (tasks, leaving) = (Tasks::default(), CancellationToken::new());
-    Context { tasks, limits: Limits::default(), idle: IDLE_CONNECTION, leaving }
+    Context { tasks, limits: HttpLimits::default(), idle: IDLE_CONNECTION, leaving }
 }
 
 fn connect(http2: bool, context: &Context) -> DuplexStream {
@@ -417,7 +417,7 @@ async fn requests_sent_during_a_shutdown_are_answered() {
 /// the connection at once would reset it.
 #[tokio::test]
 async fn an_answer_arrives_although_the_request_body_was_not_read() {
-    let (addr, _tasks) = start(Limits::default());
+    let (addr, _tasks) = start(HttpLimits::default());
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let length = 4 << 20;
     let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n");

@@ -36,7 +36,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::{
-    Context, Limits, Served,
+    Context, HttpLimits, Served,
     chunks::Chunks,
     drive,
     loan::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
@@ -249,7 +249,7 @@ where
     }
 }
 
-fn builder(limits: Limits) -> http1::Builder {
+fn builder(limits: HttpLimits) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())

@@ -18,7 +18,7 @@ fn attach(query: &str) -> (DuplexStream, Arc<Hub>, SessionSocket<DuplexStream>) 
     let (feed, negotiation) = connect(query);
     let hub = Arc::clone(feed.hub());
     let (client, server) = tokio::io::duplex(4096);
-    let socket = Socket::new(server, Bytes::new(), crate::server::Reader::new(1024));
+    let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
     (client, hub, SessionSocket::new(socket, feed, &negotiation, &path()))
 }
 
@@ -127,7 +127,7 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
         hub.with(|core, now| core.join(session, &path(), now)).unwrap();
         let feed = Feed::new(Arc::clone(hub), Arc::clone(first.mailbox()), attached);
         let (client, server) = tokio::io::duplex(64);
-        let socket = Socket::new(server, Bytes::new(), crate::server::Reader::new(1024));
+        let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
         let mut task = Box::pin(SessionSocket::new(socket, feed, &asked, &path()).run());
         assert!(futures_util::poll!(&mut task).is_pending());
         clients.push(client);

@@ -21,7 +21,7 @@ use crate::{
     hub::Payload,
     id::{Answer, PushKey, SessionId},
     message::Message,
-    proto::{Acknowledgement, Core, Entry, Push},
+    proto::{Core, Entry, Push, StoredPush},
 };
 
 /// The keyed events whose acknowledgement a client awaits, and their handlers' answers.
@@ -166,7 +166,7 @@ impl Channel {
     }
 
     /// Records that the cluster has stored an event.
-    pub(super) fn set_stored(&mut self, stored: &Acknowledgement) {
+    pub(super) fn set_stored(&mut self, stored: &StoredPush) {
         self.retried.entry(&stored.key).is_stored = true;
     }
 

@@ -31,7 +31,7 @@ use crate::{
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
-        Incoming, Reader, Slot, Socket, frame,
+        FrameReader, Incoming, Slot, Socket, frame,
         marking::Marking,
         session_socket::CLOSE_PATIENCE,
         signals::{Alarm, Signals, Wakers},
@@ -61,7 +61,7 @@ impl Upgrade for Opening {
         unread: Bytes,
     ) -> impl Future<Output = ()> + Send + 'static {
         let Self { endpoint, upgraded, client, slot } = self;
-        let mut socket = Socket::new(io, unread, Reader::new(MAX_MESSAGE_BYTES));
+        let mut socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
         async move {
             let conn = match upgraded {
                 None => Some(endpoint.greet(&mut socket, client)),

@@ -26,7 +26,7 @@ use crate::{
 
 /// A decoder for the frames of one client.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct FrameReader {
     limit_bytes: usize,
     /// True if a message beyond the limit is passed on in pieces, and not refused.
     in_pieces: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Reader {
     message: Option<Fragments>,
 }
 
-impl Reader {
+impl FrameReader {
     /// Creates a reader that refuses messages of more than `limit_bytes`.
     pub(crate) fn new(limit_bytes: usize) -> Self {
         let stage = Stage::Head(Head::default());

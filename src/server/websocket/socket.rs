@@ -34,7 +34,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Reader, Violation};
+use super::{FrameReader, Violation};
 use crate::{
     message::Message,
     server::{WriteQueue, frame},
@@ -45,7 +45,7 @@ use crate::{
 pub(crate) struct Socket<IO> {
     io: IO,
     state: State,
-    reader: Reader,
+    reader: FrameReader,
     /// Bytes that came with the last read and are not decoded yet.
     unread: Bytes,
     queue: WriteQueue,
@@ -56,7 +56,7 @@ pub(crate) struct Socket<IO> {
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     /// Creates the WebSocket on `io`. `unread` was read from it already.
-    pub(crate) fn new(io: IO, unread: Bytes, reader: Reader) -> Self {
+    pub(crate) fn new(io: IO, unread: Bytes, reader: FrameReader) -> Self {
         // An empty slice would keep the read buffer of the HTTP server alive.
         let unread = if unread.is_empty() { Bytes::new() } else { unread };
         Self { io, state: State::Open, reader, unread, queue: WriteQueue::default(), pong: None }

@@ -11,7 +11,7 @@ use exosphere::{
     Message,
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Budget, Core, Holder, Lane, Limits, Position, Recipients, Refused,
+        Budget, Core, CoreLimits, Holder, Lane, Position, Recipients, Refused,
         wire::{Encoded, Frame, split_frame},
     },
 };
@@ -71,7 +71,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let now = std::time::Instant::now();
-        let mut core = Core::new(NodeId::from_bits(0x0198_c9c4_0000_0002), Limits::default());
+        let mut core = Core::new(NodeId::from_bits(0x0198_c9c4_0000_0002), CoreLimits::default());
         core.handle_link_up(peer(), Position::new(), now);
         core.attach(None, session(), "/chat/lobby", &Holder::default(), now);
         core.join(session(), &topic(), now).expect("the session is there");

@@ -15,7 +15,7 @@ use exosphere::{
     Message,
     id::{NodeId, Seq, SessionId, TopicName},
     proto::{
-        AttachmentKey, Budget, CloseReason, Core, Detachment, Event, Holder, Lane, Limits,
+        AttachmentKey, Budget, CloseReason, Core, CoreEvent, CoreLimits, Detachment, Holder, Lane,
         LogLimits, Recipients, TailLimits, wire::Frame,
     },
 };
@@ -51,10 +51,10 @@ struct World {
 impl World {
     fn new() -> Self {
         const FEW: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
-        let limits = Limits {
+        let limits = CoreLimits {
             log: LogLimits { messages: FEW, ..LogLimits::default() },
             tail: TailLimits { ops: FEW, stable_ops: 2, ..TailLimits::default() },
-            ..Limits::default()
+            ..CoreLimits::default()
         };
         let start = Instant::now();
         let mut world = Self {
@@ -187,7 +187,7 @@ impl World {
     fn handle_events(&mut self) {
         for (core, attachments) in self.nodes.iter_mut().zip(&mut self.attachments) {
             while let Some(event) = core.outputs().events.pop_front() {
-                if let Event::AttachmentEnded { key, .. } = event {
+                if let CoreEvent::AttachmentEnded { key, .. } = event {
                     attachments.retain(|(attachment, _)| *attachment != key);
                 }
             }

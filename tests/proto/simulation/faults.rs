@@ -4,7 +4,7 @@
 use std::{num::NonZeroUsize, time::Duration};
 
 use exosphere::proto::dice::Dice;
-use exosphere::proto::{Durability, History, Limits, LogLimits, TailLimits};
+use exosphere::proto::{CoreLimits, Durability, History, LogLimits, TailLimits};
 
 use super::blows::Blow;
 
@@ -42,7 +42,7 @@ pub(super) struct Faults {
     /// How much of each topic is kept for later readers, if anything is.
     pub(super) history: Option<History>,
     /// The limits of the nodes.
-    pub(super) limits: Limits,
+    pub(super) limits: CoreLimits,
 }
 
 impl Faults {
@@ -97,9 +97,9 @@ impl Faults {
 }
 
 /// Returns small limits, which are soon reached.
-fn limits(dice: &mut Dice) -> Limits {
+fn limits(dice: &mut Dice) -> CoreLimits {
     let count = |number: u64| NonZeroUsize::new(number as usize).unwrap_or(NonZeroUsize::MIN);
-    Limits {
+    CoreLimits {
         log: LogLimits {
             messages: count(dice.pick(&[10, 20, 50, 1_000]).unwrap_or(50)),
             bytes: count(dice.pick(&[6_000, 20_000, 1_000_000]).unwrap_or(20_000)),
@@ -120,6 +120,6 @@ fn limits(dice: &mut Dice) -> Limits {
             _ => Durability::Replicated(1),
         },
         at_once: count(dice.pick(&[1, 3, 10, 512]).unwrap_or(10)),
-        ..Limits::default()
+        ..CoreLimits::default()
     }
 }

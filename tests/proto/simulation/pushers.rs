@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use exosphere::{
     Message,
     id::{Cause, MessageId, NodeId, PushKey, Seq, TopicName},
-    proto::{Acknowledgement, Durability, Entry, Push, dice::Dice},
+    proto::{Durability, Entry, Push, StoredPush, dice::Dice},
 };
 
 use super::{
@@ -217,7 +217,7 @@ impl World {
     pub(super) fn take_acknowledgements(
         &mut self,
         connection: usize,
-        acknowledged: Vec<Acknowledgement>,
+        acknowledged: Vec<StoredPush>,
     ) -> Result<Vec<PushKey>, super::Violation> {
         let node = self.connections[connection].node;
         for acknowledgement in &acknowledged {
@@ -232,7 +232,7 @@ impl World {
         &mut self,
         node: usize,
         connection: usize,
-        acknowledged: &Acknowledgement,
+        acknowledged: &StoredPush,
     ) -> Checked {
         let session = self.connections[connection].session;
         let (key, nodes) = (&acknowledged.key, acknowledged.nodes);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use exosphere::{
     id::Seq,
-    proto::{Accounting, Position, Presence, Session, Stamp},
+    proto::{Accounting, Position, Presence, SessionRecord, Stamp},
 };
 
 use super::{
@@ -239,7 +239,7 @@ impl World {
             |stamp: Stamp| format!("{}@{}-{}", stamp.epoch, &stamp.node.short()[..4], stamp.seq);
         let mut states = BTreeMap::new();
         for session in replica.sessions() {
-            let Session { id, claim, presence, ready, holder, .. } = session;
+            let SessionRecord { id, claim, presence, ready, holder, .. } = session;
             let what = format!("{} {presence:?} {ready} {holder:?}", stamp(*claim));
             states.insert((short(*id), String::new(), what), Position::new());
             for (topic, member) in replica.state_of(*id).into_iter().flat_map(|s| s.memberships) {

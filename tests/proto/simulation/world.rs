@@ -11,8 +11,8 @@ use bytes::Bytes;
 use exosphere::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     proto::{
-        AudienceKey, CloseReason, Core, Ended, Entry, Event, Gap, Lane, Mark, Position, Session,
-        WatchKey, dice::Dice,
+        AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Lane, Mark, Position,
+        SessionRecord, WatchKey, dice::Dice,
     },
 };
 
@@ -420,9 +420,9 @@ impl World {
         self.after(node)
     }
 
-    fn handle_event(&mut self, node: usize, event: Event) -> Checked {
+    fn handle_event(&mut self, node: usize, event: CoreEvent) -> Checked {
         match event {
-            Event::AttachmentEnded { key, why } => {
+            CoreEvent::AttachmentEnded { key, why } => {
                 let is_its = |c: &Connection| c.node == node && c.key == key;
                 if let Some(connection) = self.connections.iter().rposition(is_its) {
                     self.say(|| format!("n{node} ends connection {connection}: {why:?}"));
@@ -433,17 +433,22 @@ impl World {
                 }
                 Ok(())
             }
-            Event::Pushed { session, .. } => {
+            CoreEvent::Pushed { session, .. } => {
                 self.queue_push(node, session.id);
                 Ok(())
             }
-            Event::NodeDied { .. } | Event::NeverGone { .. } => Ok(()),
-            Event::SessionEnded { session, reason } => self.end_session(node, &session, reason),
+            CoreEvent::NodeDied { .. } | CoreEvent::NeverGone { .. } => Ok(()),
+            CoreEvent::SessionEnded { session, reason } => self.end_session(node, &session, reason),
             other => unreachable!("the simulation does not know {other:?}"),
         }
     }
 
-    fn end_session(&mut self, node: usize, session: &Session, reason: CloseReason) -> Checked {
+    fn end_session(
+        &mut self,
+        node: usize,
+        session: &SessionRecord,
+        reason: CloseReason,
+    ) -> Checked {
         self.seen.ended += 1;
         let id = session.id;
         self.say(|| format!("n{node} reports the end of session {}: {reason:?}", short(id)));

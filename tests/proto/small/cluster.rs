@@ -9,9 +9,9 @@ use bytes::Bytes;
 use exosphere::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, AudienceKey, Budget, Core, Detachment, Event, History, HistoryReader,
-        Holder, Lane, Limits, Older, Page, Position, Reading, Recipients, Selection, StartAt,
-        SubscriptionKey, dice::Dice, wire::Frame,
+        AttachmentKey, AudienceKey, Budget, Core, CoreEvent, CoreLimits, Detachment, History,
+        HistoryReader, Holder, Lane, Older, Page, Position, Reading, Recipients, Selection,
+        StartAt, SubscriptionKey, dice::Dice, wire::Frame,
     },
 };
 
@@ -145,7 +145,7 @@ impl Cluster {
     /// Starts a node, which soon has links to all others.
     fn start(&mut self) {
         let id = NodeId::from_bits(self.dice.roll());
-        let limits = Limits { session_kept: Duration::from_secs(2), ..Limits::default() };
+        let limits = CoreLimits { session_kept: Duration::from_secs(2), ..CoreLimits::default() };
         let mut core = Core::new(id, limits);
         let all = "*".parse().expect("the pattern is valid");
         core.set_history(vec![(all, History::default())], self.now);
@@ -297,7 +297,7 @@ impl Cluster {
                 }
             }
             while let Some(event) = node.core.outputs().events.pop_front() {
-                if let Event::AttachmentEnded { key, .. } = event {
+                if let CoreEvent::AttachmentEnded { key, .. } = event {
                     node.clients.remove(&key);
                 }
             }

@@ -48,7 +48,7 @@ fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
 
 /// Returns three nodes that keep 30 messages, and only the last operations of their journals.
 fn old_cluster() -> Nodes {
-    let mut limits = Limits { at_once: 8.try_into().unwrap(), ..Limits::default() };
+    let mut limits = CoreLimits { at_once: 8.try_into().unwrap(), ..CoreLimits::default() };
     limits.tail.ops = 4.try_into().unwrap();
     let mut nodes = Nodes::new([]);
     (1..=3).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
@@ -63,7 +63,7 @@ fn old_cluster() -> Nodes {
 /// Links the new node 4 with these nodes, which all look for what it lacks before it has received anything.
 fn join(nodes: &mut Nodes, peers: &[u64]) {
     let now = nodes.now;
-    let mut new = Core::new(NodeId::from_bits(4), Limits::default());
+    let mut new = Core::new(NodeId::from_bits(4), CoreLimits::default());
     for &peer in peers {
         let peer = nodes.get(peer);
         new.handle_link_up(peer.id(), peer.replica().applied().clone(), now);
@@ -125,7 +125,7 @@ fn messages_in_quick_succession_are_gathered_for_nodes_without_readers() {
 
 #[test]
 fn the_journals_of_all_nodes_together_keep_to_the_memory_budget() {
-    let limits = Limits::default().within(Some(100_000));
+    let limits = CoreLimits::default().within(Some(100_000));
     let mut nodes = Nodes::new([]);
     (1..=5).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
     (0..500).for_each(|number| nodes.publish(1 + number % 5));
@@ -153,7 +153,7 @@ fn a_burst_of_fleeting_messages_reaches_another_node_completely() {
 #[test]
 fn a_session_of_a_large_topic_resumes_after_its_latest_report() {
     for is_adopted in [false, true] {
-        let limits = Limits { at_once: 1.try_into().unwrap(), ..Limits::default() };
+        let limits = CoreLimits { at_once: 1.try_into().unwrap(), ..CoreLimits::default() };
         let mut nodes = Nodes::new([]);
         (1..=2).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
         let key = nodes.attach(1);

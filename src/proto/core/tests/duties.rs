@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ALL, Core, Limits, Nodes, session, steering::tell, topic};
+use super::{ALL, Core, CoreLimits, Nodes, session, steering::tell, topic};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -149,7 +149,7 @@ fn a_periodic_message_stays_cancelled_after_a_long_partition() {
 #[test]
 fn a_snapshot_neither_revives_nor_keeps_a_deleted_record() {
     let now = Nodes::new([]).now;
-    let fresh = || Replica::new(NodeId::from_bits(9), Limits::default().log);
+    let fresh = || Replica::new(NodeId::from_bits(9), CoreLimits::default().log);
     let apply = |replica: &mut Replica, (node, seq), name: &str, value: Option<&'static str>| {
         let value = value.map(Bytes::from);
         let op = Op::RecordSet { name: name.into(), number: seq + 1, value };
@@ -186,7 +186,7 @@ fn a_node_that_joins_later_publishes_in_time() {
 #[test]
 fn messages_that_are_due_together_are_published_some_at_a_time() {
     let mut nodes = Nodes::new([]);
-    let limits = Limits { at_once: 2.try_into().unwrap(), ..Limits::default() };
+    let limits = CoreLimits { at_once: 2.try_into().unwrap(), ..CoreLimits::default() };
     nodes.add(Core::new(NodeId::from_bits(1), limits));
     let (now, second) = (nodes.now, Duration::from_secs(1));
     for name in ["1", "2", "3", "4", "5"] {

@@ -6,17 +6,17 @@ use std::num::NonZeroUsize;
 use super::*;
 use crate::{
     id::{BrowserId, Principal},
-    proto::{Detachment, Presence, Session, SlowConsumers},
+    proto::{Detachment, Presence, SessionRecord, SlowConsumers},
 };
 
 /// Lets detached sessions expire, and returns which nodes notify their handlers, with the reasons.
 fn told(nodes: &mut Nodes) -> Vec<(u64, CloseReason)> {
-    let kept = Limits::default().session_kept;
+    let kept = CoreLimits::default().session_kept;
     nodes.pass(kept + Duration::from_secs(5), Duration::from_secs(1));
     let mut told = Vec::new();
     for core in nodes.cores.values_mut() {
         while let Some(event) = core.outputs().events.pop_front() {
-            if let Event::SessionEnded { reason, .. } = event {
+            if let CoreEvent::SessionEnded { reason, .. } = event {
                 told.push((core.id().to_bits(), reason));
             }
         }
@@ -25,7 +25,7 @@ fn told(nodes: &mut Nodes) -> Vec<(u64, CloseReason)> {
 }
 
 fn presence(nodes: &mut Nodes, id: u64) -> Option<Presence> {
-    let known: Option<&Session> = nodes.get(id).replica().session(session());
+    let known: Option<&SessionRecord> = nodes.get(id).replica().session(session());
     known.map(|known| known.presence)
 }
 
@@ -34,7 +34,7 @@ fn a_client_that_does_not_come_back_is_abandoned_for_the_reason_it_left() {
     for why in [Detachment::Left, Detachment::Lost, Detachment::NodeLeft, Detachment::Violation] {
         let mut nodes = Nodes::new([1, 2]);
         let key = nodes.attach(1);
-        let (now, kept) = (nodes.now, Limits::default().session_kept);
+        let (now, kept) = (nodes.now, CoreLimits::default().session_kept);
         nodes.get(1).detach(key, why, kept, now);
         nodes.settle();
         assert_eq!(presence(&mut nodes, 2), Some(Presence::Detached(why)), "the others know it");
@@ -46,7 +46,7 @@ fn a_client_that_does_not_come_back_is_abandoned_for_the_reason_it_left() {
 fn the_reason_of_an_earlier_absence_is_forgotten() {
     let mut nodes = Nodes::new([1, 2]);
     let key = nodes.attach(1);
-    let (now, kept) = (nodes.now, Limits::default().session_kept);
+    let (now, kept) = (nodes.now, CoreLimits::default().session_kept);
     nodes.get(1).detach(key, Detachment::Violation, kept, now);
     nodes.settle();
     let key = nodes.attach(2);
@@ -67,7 +67,7 @@ fn a_client_whose_node_died_is_abandoned_for_that_reason() {
         let mut nodes = Nodes::new([1, 2]);
         let key = nodes.attach(1);
         if let Some(why) = before {
-            let (now, kept) = (nodes.now, Limits::default().session_kept);
+            let (now, kept) = (nodes.now, CoreLimits::default().session_kept);
             nodes.get(1).detach(key, why, kept, now);
             nodes.settle();
         }
@@ -155,7 +155,7 @@ fn a_session_keeps_its_holder_on_every_node() {
 
 #[test]
 fn a_full_node_has_room_only_for_the_holders_of_existing_sessions() {
-    let limits = Limits { sessions: 1, ..Limits::default() };
+    let limits = CoreLimits { sessions: 1, ..CoreLimits::default() };
     let mut core = Core::new(NodeId::from_bits(1), limits);
     let (alice, bob) = (holder("alice", None), holder("bob", None));
     let now = Nodes::new([]).now;
@@ -168,7 +168,7 @@ fn a_full_node_has_room_only_for_the_holders_of_existing_sessions() {
 /// Goal: the session that has been detached longest is evicted first, and an attached one never is.
 #[test]
 fn the_client_that_is_away_for_the_longest_is_given_up_first() {
-    let mut core = Core::new(NodeId::from_bits(1), Limits::default());
+    let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
     let (alice, mut now) = (holder("alice", None), Nodes::new([]).now);
     let keys = (1..=3)
         .map(|number| core.attach(None, SessionId::from_bits(number), "/a", &alice, now).key);
@@ -187,8 +187,8 @@ fn the_client_that_is_away_for_the_longest_is_given_up_first() {
 /// Returns a node that keeps ten messages of a topic, and a client that has received the first message.
 fn begin(slow_consumers: SlowConsumers) -> (Nodes, AttachmentKey) {
     let mut nodes = Nodes::new([]);
-    let log = LogLimits { messages: NonZeroUsize::new(10).unwrap(), ..Limits::default().log };
-    let limits = Limits { log, slow_consumers, ..Limits::default() };
+    let log = LogLimits { messages: NonZeroUsize::new(10).unwrap(), ..CoreLimits::default().log };
+    let limits = CoreLimits { log, slow_consumers, ..CoreLimits::default() };
     nodes.add(Core::new(NodeId::from_bits(1), limits));
     let key = nodes.attach(1);
     let now = nodes.now;
@@ -204,7 +204,7 @@ fn publish_many(nodes: &mut Nodes) {
 
 fn is_ended(nodes: &mut Nodes, key: AttachmentKey) -> bool {
     let ended = nodes.get(1).outputs().events.pop_front();
-    matches!(ended, Some(Event::AttachmentEnded { key: told, why: Ended::Slow }) if told == key)
+    matches!(ended, Some(CoreEvent::AttachmentEnded { key: told, why: Ended::Slow }) if told == key)
 }
 
 #[test]

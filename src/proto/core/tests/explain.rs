@@ -8,9 +8,9 @@ use crate::proto::{Detachment, DropCause, Explanation, FlightLimits, Outcome, Te
 /// Returns three nodes that keep ten messages of each topic, and a session that is attached to the first.
 fn begin() -> (Nodes, AttachmentKey) {
     let mut nodes = Nodes::new([]);
-    let log = LogLimits { messages: NonZeroUsize::new(10).unwrap(), ..Limits::default().log };
+    let log = LogLimits { messages: NonZeroUsize::new(10).unwrap(), ..CoreLimits::default().log };
     for id in 1..=3 {
-        nodes.add(Core::new(NodeId::from_bits(id), Limits { log, ..Limits::default() }));
+        nodes.add(Core::new(NodeId::from_bits(id), CoreLimits { log, ..CoreLimits::default() }));
     }
     let key = nodes.attach(1);
     (nodes, key)
@@ -260,7 +260,7 @@ fn a_closed_session_did_not_get_what_it_still_lacked() {
 fn an_outcome_is_unknown_if_no_events_are_remembered() {
     let mut nodes = Nodes::new([]);
     let flight = FlightLimits { sessions: 0, deliveries: 0 };
-    nodes.add(Core::new(NodeId::from_bits(1), Limits { flight, ..Limits::default() }));
+    nodes.add(Core::new(NodeId::from_bits(1), CoreLimits { flight, ..CoreLimits::default() }));
     let key = nodes.attach(1);
     let before = nodes.publish_one(1);
     nodes.join(1);
@@ -314,7 +314,7 @@ fn many_reconnects_leave_the_answer_correct_and_short() {
 fn forgetful(sessions: usize, deliveries: usize) -> (Nodes, AttachmentKey) {
     let mut nodes = Nodes::new([]);
     let flight = FlightLimits { sessions, deliveries };
-    nodes.add(Core::new(NodeId::from_bits(1), Limits { flight, ..Limits::default() }));
+    nodes.add(Core::new(NodeId::from_bits(1), CoreLimits { flight, ..CoreLimits::default() }));
     let key = nodes.attach(1);
     nodes.join(1);
     (nodes, key)

@@ -13,7 +13,7 @@ fn thousands_of_sessions_are_taken_back_one_after_the_other() {
     let tail = TailLimits { stable_ops: 1, ..TailLimits::default() };
     let mut nodes = Nodes::new([]);
     for id in [1, 2] {
-        nodes.add(Core::new(NodeId::from_bits(id), Limits { tail, ..Limits::default() }));
+        nodes.add(Core::new(NodeId::from_bits(id), CoreLimits { tail, ..CoreLimits::default() }));
     }
     let now = nodes.now;
     for id in 0..SESSIONS {
@@ -57,7 +57,8 @@ fn a_forgotten_topic_still_causes_a_gap() {
         nodes.get(1).join(session(), &topic(), now).unwrap();
         nodes.get(1).set_ready(session(), now);
 
-        let mut apart = Core::new(NodeId::from_bits(2), Limits { tail, log, ..Limits::default() });
+        let mut apart =
+            Core::new(NodeId::from_bits(2), CoreLimits { tail, log, ..CoreLimits::default() });
         apart.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
         let elsewhere = TopicName::parse("/elsewhere").unwrap();
         for _ in 0..2 {
@@ -86,7 +87,7 @@ fn a_message_of_a_forgotten_topic_is_counted_again_for_a_late_member() {
     nodes.attach(1);
     nodes.get(1).join(session(), &topic(), now).unwrap();
 
-    let mut apart = Core::new(NodeId::from_bits(2), Limits::default());
+    let mut apart = Core::new(NodeId::from_bits(2), CoreLimits::default());
     apart.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
     nodes.now = now + 2 * LogLimits::default().floor;
     apart.handle_timeout(nodes.now);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::{Cause, PushKey},
-    proto::{Acknowledgement, Detachment, Level, Push, Snapshot},
+    proto::{Detachment, Level, Push, Snapshot, StoredPush},
 };
 
 fn key(number: u64) -> PushKey {
@@ -23,7 +23,7 @@ impl Nodes {
         let (now, core) = (self.now, self.get(id));
         let mut begun = Vec::new();
         while let Some(event) = core.outputs().events.pop_front() {
-            if let Event::Pushed { session, .. } = event
+            if let CoreEvent::Pushed { session, .. } = event
                 && let Some((key, _)) = core.begin_push(session.id, now)
             {
                 begun.push(key);
@@ -40,7 +40,7 @@ impl Nodes {
 
     fn acknowledged(&mut self, id: u64, attachment: AttachmentKey) -> Vec<(PushKey, Level, usize)> {
         let told = self.get(id).read(attachment, ALL).acknowledged.into_iter();
-        told.map(|Acknowledgement { key, level, nodes }| (key, level, nodes)).collect()
+        told.map(|StoredPush { key, level, nodes }| (key, level, nodes)).collect()
     }
 }
 
@@ -325,7 +325,7 @@ fn a_session_ends_once_another_node_has_handled_its_pushes() {
 /// Method: an operation of a dead node follows one of another node that nobody has heard of.
 #[test]
 fn a_dead_node_with_postponed_operations_is_not_forgotten() {
-    let limits = Limits { dead_kept: Duration::from_secs(12), ..Limits::default() };
+    let limits = CoreLimits { dead_kept: Duration::from_secs(12), ..CoreLimits::default() };
     let mut nodes = Nodes::new([2]);
     nodes.add(Core::new(NodeId::from_bits(1), limits));
     nodes.start(3);
@@ -447,7 +447,7 @@ fn a_late_node_knows_which_pushes_are_open_and_handled() {
         Frame::Snapshot { part, .. } => part,
         other => panic!("{other:?}"),
     });
-    let mut late = Replica::new(NodeId::from_bits(9), Limits::default().log);
+    let mut late = Replica::new(NodeId::from_bits(9), CoreLimits::default().log);
     assert!(late.restore(&view, parts.collect(), nodes.now));
     let inbox = late.inbox(session()).unwrap();
     let open: Vec<_> = inbox.open().map(|push| push.key.clone()).collect();

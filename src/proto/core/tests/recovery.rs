@@ -29,7 +29,7 @@ struct Listener {
 impl Listener {
     fn new(seed: u64) -> Self {
         let mut nodes = Nodes::new([]);
-        let mut limits = Limits::default();
+        let mut limits = CoreLimits::default();
         limits.log.messages = NonZeroUsize::new(12).unwrap();
         (1..=3).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
         let (dice, offsets) = (Dice::new(seed), Offsets::new(Position::new()));

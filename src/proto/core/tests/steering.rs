@@ -131,7 +131,7 @@ fn a_withdrawal_counts_before_and_after_its_message_arrives() {
     let withdrawn = Op::Withdrawn { topic: topic(), id, from: to };
     let withdrawn = || (MessageId::new(node(5), Seq::FIRST), withdrawn.clone());
     let fresh = || {
-        let mut replica = Replica::new(node(1), Limits::default().log);
+        let mut replica = Replica::new(node(1), CoreLimits::default().log);
         let claimed = Op::SessionClaimed(state.clone());
         replica.apply(MessageId::new(node(6), Seq::FIRST), claimed, now);
         replica
@@ -175,7 +175,7 @@ fn a_withdrawn_message_causes_no_gap() {
     let (mut nodes, [one, _]) = begin();
     let id = publish(&mut nodes, "m");
     withdraw(&mut nodes, 1, id, Recipients::Everyone).unwrap();
-    nodes.pass(Limits::default().log.unread_for * 2, Duration::from_secs(1));
+    nodes.pass(CoreLimits::default().log.unread_for * 2, Duration::from_secs(1));
     for core in nodes.cores.values() {
         assert_eq!(core.accounting().stored.dropped.withdrawn, 1);
     }
@@ -300,7 +300,7 @@ fn any_node_can_make_clients_connect_again() {
     let ended = |nodes: &mut Nodes, on: u64| {
         std::iter::from_fn(|| nodes.get(on).outputs().events.pop_front())
             .map(|event| match event {
-                Event::AttachmentEnded { key, why: Ended::Resumed } => key,
+                CoreEvent::AttachmentEnded { key, why: Ended::Resumed } => key,
                 other => panic!("{other:?}"),
             })
             .collect::<Vec<_>>()
@@ -330,7 +330,10 @@ fn a_snapshot_contains_the_withdrawals_of_messages_that_are_gone() {
     let mut nodes = Nodes::new([1]);
     let log = LogLimits { messages: NonZeroUsize::MIN, ..LogLimits::default() };
     for id in [2, 3] {
-        nodes.add(Core::new(NodeId::from_bits(id), Limits { tail, log, ..Limits::default() }));
+        nodes.add(Core::new(
+            NodeId::from_bits(id),
+            CoreLimits { tail, log, ..CoreLimits::default() },
+        ));
     }
     let key = nodes.attach(1);
     let now = nodes.now;

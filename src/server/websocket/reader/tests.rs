@@ -111,7 +111,7 @@ fn every_violation_is_reported() {
 /// Returns each message, and whether it came as a whole. Checks that exactly the last piece of a
 /// message is marked as the last.
 fn in_pieces(bytes: &[u8], chunk_bytes: usize, limit_bytes: usize) -> Vec<(bool, Message)> {
-    let (mut reader, mut messages) = (Reader::in_pieces(limit_bytes), Vec::new());
+    let (mut reader, mut messages) = (FrameReader::in_pieces(limit_bytes), Vec::new());
     let mut parts: Vec<Message> = Vec::new();
     for mut chunk in bytes.chunks(chunk_bytes) {
         while let Some(frame) = reader.read(&mut chunk).unwrap() {
@@ -183,7 +183,7 @@ fn the_pieces_of_a_long_message_add_up_to_it() {
 fn a_character_split_between_two_pieces_is_checked() {
     let split = |first: &[u8], second: &[u8]| {
         let bytes = [frame(0x01, first), frame(0x80, second)].concat();
-        let (mut reader, mut input) = (Reader::in_pieces(0), &bytes[..]);
+        let (mut reader, mut input) = (FrameReader::in_pieces(0), &bytes[..]);
         loop {
             match reader.read(&mut input) {
                 Ok(Some(Incoming::Piece { is_last: true, .. })) => break Ok(()),
@@ -207,7 +207,7 @@ fn a_character_split_between_two_pieces_is_checked() {
 
 #[test]
 fn an_announced_message_takes_no_memory_until_it_arrives() {
-    let mut reader = Reader::new(usize::MAX);
+    let mut reader = FrameReader::new(usize::MAX);
     let announced = [0x82, MASKED | frame::LONG, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6];
     assert_eq!(reader.read(&mut &announced[..]), Ok(None));
     assert!(reader.message.as_ref().unwrap().bytes.capacity() < 64);
@@ -216,7 +216,7 @@ fn an_announced_message_takes_no_memory_until_it_arrives() {
 
 #[test]
 fn a_reader_keeps_no_memory_after_a_message() {
-    let mut reader = Reader::new(usize::MAX);
+    let mut reader = FrameReader::new(usize::MAX);
     let payload = vec![7; 100_000];
     let bytes = frame(0x82, &payload);
     let mut frames = bytes.chunks(1500).flat_map(|mut chunk| reader.read(&mut chunk).unwrap());

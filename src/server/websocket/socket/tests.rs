@@ -28,7 +28,7 @@ type Far = WebSocketStream<DuplexStream>;
 async fn pair(pipe_bytes: usize) -> (Near, Far) {
     let (near, far) = duplex(pipe_bytes);
     let far = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
-    (Socket::new(near, Bytes::new(), Reader::new(LIMIT)), far)
+    (Socket::new(near, Bytes::new(), FrameReader::new(LIMIT)), far)
 }
 
 /// Returns the next event, and writes what is queued meanwhile.
@@ -244,7 +244,7 @@ async fn a_client_that_breaks_a_rule_gets_the_reason_and_is_closed() {
     ];
     for (bytes, code) in cases {
         let (near, mut far) = duplex(1024);
-        let mut near = Socket::new(near, Bytes::new(), Reader::new(LIMIT));
+        let mut near = Socket::new(near, Bytes::new(), FrameReader::new(LIMIT));
         far.write_all(&bytes).await.unwrap();
         far.write_all(&[0x89, 0x80, 0, 0, 0, 0]).await.unwrap();
         let Incoming::Failed(SocketError::Violation(violation)) = next(&mut near).await else {
@@ -280,7 +280,7 @@ async fn a_lost_connection_is_noticed() {
 #[tokio::test]
 async fn a_flood_of_pings_is_answered_within_the_limit() {
     let (mut near, mut far) = duplex(1024);
-    let mut socket = Socket::new(&mut near, Bytes::new(), Reader::new(LIMIT));
+    let mut socket = Socket::new(&mut near, Bytes::new(), FrameReader::new(LIMIT));
     let mut flood = Vec::new();
     for _ in 0..100 {
         flood.extend([0x89, 0x80 | 125, 0, 0, 0, 0]);
@@ -308,7 +308,7 @@ async fn a_flood_of_pings_is_answered_within_the_limit() {
 async fn bytes_that_came_with_the_upgrade_are_read_first() {
     let (near, _far) = duplex(64);
     let early = Bytes::from_static(b"\x81\x82\0\0\0\0hi\x89\x80\0\0\0\0\x81\x85\0\0");
-    let mut near = Socket::new(near, early, Reader::new(LIMIT));
+    let mut near = Socket::new(near, early, FrameReader::new(LIMIT));
     assert!(matches!(next(&mut near).await, Incoming::Message(message) if message.len() == 2));
     assert!(matches!(next(&mut near).await, Incoming::Ping(_)));
     assert!(timeout(Duration::from_millis(10), next(&mut near)).await.is_err());
@@ -338,6 +338,6 @@ fn an_idle_socket_frees_the_buffer_of_its_handshake() {
     let mut buffer = bytes::BytesMut::from("GET / HTTP/1.1");
     let head = buffer.split().freeze();
     let (io, _client) = tokio::io::duplex(1);
-    let _socket = Socket::new(io, buffer.freeze(), Reader::new(1));
+    let _socket = Socket::new(io, buffer.freeze(), FrameReader::new(1));
     assert!(head.is_unique());
 }
