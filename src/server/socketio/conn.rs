@@ -28,7 +28,6 @@ use socketioxide_core::{
     parser::ParserState,
 };
 use tokio::sync::oneshot;
-use tracing::debug;
 
 use super::{
     Endpoint, Settings,
@@ -40,7 +39,7 @@ use super::{
 };
 use crate::{
     connection::ClientRequest,
-    hub::{Acknowledge, Call, Emitted, FanOutTarget, Full, Payload, clock},
+    hub::{Acknowledge, Call, Emitted, FanOutTarget, Full, Payload, clock, logging::debug},
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Holder, Mark},
 };

@@ -9,7 +9,6 @@
 use std::{collections::VecDeque, time::Instant};
 
 use ring::digest;
-use tracing::debug;
 
 use super::{
     LOOK_EVERY,
@@ -18,7 +17,7 @@ use super::{
     packet::{self, Sink},
 };
 use crate::{
-    hub::Payload,
+    hub::{Payload, logging::debug},
     id::{Answer, PushKey, SessionId},
     message::Message,
     proto::{Core, Entry, Push, StoredPush},

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use socketioxide_core::parser::ParserState;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tracing::{Span, debug};
+use tracing::Span;
 
 use super::{
     Endpoint,
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     connection::ClientRequest,
-    hub::{FanOutTarget, clock},
+    hub::{FanOutTarget, clock, logging::debug},
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
