@@ -115,6 +115,8 @@ pub use session::{
 pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
+#[doc(hidden)] // The released name.
+pub use testimony::InTopic as Seat;
 pub use testimony::{InTopic, Kept, Step, Testimony, What};
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{TopicKey, TopicState, Topics};

@@ -173,13 +173,13 @@ impl Evidence<'_> {
     /// Returns whether any node reports that the session was in the topic, whatever others
     /// remember.
     fn is_contradicted(&self) -> bool {
-        self.all.iter().any(|it| it.in_topic == InTopic::In)
+        self.all.iter().any(|it| it.seat == InTopic::In)
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
     fn unheard(&self) -> Decision {
         let origin = self.all.iter().find(|it| it.node == self.message.origin);
-        let is_lost = |it: &&Testimony| it.is_lost && it.in_topic == InTopic::In;
+        let is_lost = |it: &&Testimony| it.is_lost && it.seat == InTopic::In;
         let is_gone = self.all.iter().all(|it| !it.origin_lives);
         let knows_origin = |it: &Testimony| it.knows_origin;
         if self.all.iter().filter(is_lost).any(|it| !it.is_past) {
@@ -202,9 +202,9 @@ impl Evidence<'_> {
     /// Returns the session's membership. The owner's testimony counts first.
     fn in_topic(&self) -> InTopic {
         let told =
-            self.owner.map(|owner| owner.in_topic).filter(|in_topic| *in_topic != InTopic::Unknown);
+            self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
         let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
-        let first = |in_topic: &InTopic| self.all.iter().any(|it| it.in_topic == *in_topic);
+        let first = |in_topic: &InTopic| self.all.iter().any(|it| it.seat == *in_topic);
         told.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
     }
 
@@ -302,7 +302,7 @@ impl Evidence<'_> {
     /// Returns whether a node had the message while it knew the session, or the session never moved
     /// since. Otherwise a node that did not know the session may have dropped the message.
     fn is_vouched_for(&self) -> bool {
-        let knew_both = |it: &Testimony| is_heard(it) && it.in_topic == InTopic::In;
+        let knew_both = |it: &Testimony| is_heard(it) && it.seat == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 

@@ -40,8 +40,7 @@ pub struct Testimony {
     /// Why the session is over, if it is known to be.
     pub closed: Option<CloseReason>,
     /// The session's membership in the topic when the message was published.
-    #[serde(rename = "seat")]
-    pub in_topic: InTopic,
+    pub seat: InTopic,
     /// True if the session is in the topic and past the message. Then its client has the message,
     /// it was notified of a gap, or the session joined after the message.
     pub is_past: bool,

@@ -3,7 +3,7 @@
 use exosphere::{
     id::Seq,
     proto::{
-        Announcement, Departure, InvalidToken, Kept, Position, Testimony,
+        Announcement, Departure, InvalidToken, Kept, Position, Seat, Testimony,
         wire::{self, ProtocolRange},
     },
 };
@@ -29,11 +29,12 @@ fields! {
         stored_ms: Option<u64>, origin_lives: bool, stored_on: Vec<NodeId>, is_for: Option<bool>, knows_origin: bool,
         is_withdrawn: bool, owner: Option<NodeId>, away: Option<Detachment>, closed: Option<CloseReason>,
         is_past: bool, is_given: bool, is_lost: bool, is_complete: bool, complete_ms: Option<u64>,
-        remembers_given: bool, remembers_withheld: bool, steps: Vec<Step> };
+        remembers_given: bool, remembers_withheld: bool, steps: Vec<Step>, seat: Seat };
 }
 
 variants! {
     Departure { Left, Died, Replaced };
+    Seat { In, Behind, Left, Never, Unknown };
     Kept { Still, Ended(_), Unheard, Forgotten };
 }
 

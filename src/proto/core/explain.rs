@@ -69,7 +69,7 @@ impl Core {
                 Presence::Attached => None,
             }),
             closed: self.replica.closed(session).map(|closed| closed.reason),
-            in_topic: self.in_topic(query),
+            seat: self.in_topic(query),
             is_past: member.is_some_and(|member| member.acknowledged.covers(message)),
             is_given: self.is_given(query),
             is_lost: kept == Kept::Forgotten && lost.is_some_and(|lost| lost.covers(message)),
