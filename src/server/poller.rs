@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_series_is_read_as_a_name_and_a_count() {
+    fn a_series_of_polls_is_parsed_as_an_id_and_a_count() {
         let read = Series::read;
         assert_eq!(read("00000000000000aB.7"), Some(Series { name: 0xab, had: 7 }));
         for text in ["", "ab.7", "00000000000000ab", "00000000000000ab.", "+0000000000000ab.7"] {

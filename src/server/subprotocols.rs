@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_preferred_to_a_credential() {
+    fn a_real_subprotocol_is_chosen_before_one_that_carries_a_credential() {
         const JWT: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl";
         assert_eq!(select(&[], &["chat, token"]).as_deref(), Some("chat"));
         assert_eq!(select(&[], &[JWT, "chat"]).as_deref(), Some("chat"));

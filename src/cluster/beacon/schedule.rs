@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_node_is_answered_again_later() {
+    fn a_beacon_of_the_same_node_is_answered_again_after_a_pause() {
         let (mut answers, now) = (Answers::default(), clock::now());
         for ask in [now, now + AGAIN_AFTER] {
             answers.handle_query(NodeId::from_bits(1), from(1), Duration::ZERO, ask);

@@ -274,7 +274,7 @@ impl Scenario {
         let (epoch, before) = (state.nodes[place].epoch, state.nodes[from].takeover);
         learn_owner(state, from, place, epoch);
         match before {
-            // This owner does not know yet what the one before it did, so that one is asked instead.
+            // The last owner still waits for its predecessor's answer, so ask that predecessor.
             Takeover::Asking(earlier) if earlier != place => {
                 state.nodes[place].takeover = Takeover::Asking(earlier);
                 return;

@@ -226,7 +226,7 @@ fn a_client_whose_node_died_gets_its_messages_on_another() {
     nodes.pass(Duration::from_secs(1), Duration::from_millis(50));
     let owed = nodes.publish_one(2);
     nodes.kill(1);
-    // The dead node would have reported the same position after a gap.
+    // A reported position does not tell a delivery from a gap. Only the dead node knew which it was.
     let explanation = nodes.explain(had);
     assert_eq!(explanation.outcome, Outcome::Unknown);
     assert!(explanation.sentence.contains("has the message, or was notified"));
