@@ -10,7 +10,6 @@ use std::{
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
-#[cfg(feature = "control")]
 #[cfg(feature = "grpc")]
 use super::grpc::Answer;
 use super::{long_poll::LongPoll, stream::Stream};
