@@ -249,6 +249,7 @@ fn reports(criterion: &mut Criterion) {
                 world.core.read(key, ALL);
                 let mark = world.core.mark(key).expect("there was a message");
                 world.core.acknowledge(key, mark);
+                world.now += Duration::from_secs(1); // Reports are sent at intervals.
                 let start = now();
                 let sent = world.core.poll_transmit(peer, Lane::Progress, usize::MAX, world.now);
                 spent += start.elapsed();
