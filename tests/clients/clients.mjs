@@ -330,7 +330,7 @@ export function readArguments(usage, least) {
 export async function run(ms, driver) {
   const fail = (error) => {
     const message = error instanceof Error ? error.message : String(error);
-    process.stderr.write(`FAILED: ${message}\n`);
+    process.stderr.write(`FAILED: ${error instanceof Error ? error.stack : message}\n`);
     finish({ ok: false, error: message, ...error?.detail }, 1);
   };
   process.on("uncaughtException", fail);

@@ -25,6 +25,7 @@ const note = (kind, text) => {
 };
 const load = Math.random().toString(36).slice(2);
 let pushed = 0;
+window.states = [];
 const client = window.client = connect(${JSON.stringify(PATH)}, {
   persist: "cycles",
   transports: [${JSON.stringify(named.by ?? "websocket")}],
@@ -35,6 +36,7 @@ const client = window.client = connect(${JSON.stringify(PATH)}, {
     window.last = Number(text.slice(1));
   },
   onState: (state, why) => {
+    states.push(state);
     if (state === "expired" || state === "superseded" || state === "closed") note("trouble", state + " " + why);
   },
   onGap: () => note("trouble", "gap"),
@@ -126,11 +128,12 @@ async function drive(browser) {
     check(sessions[0] !== sessions[1], `two tabs have one session in cycle ${cycle}`);
     await twin.close();
 
-    const node = await page.evaluate(() => client.node);
+    const { node, changes } = await page.evaluate(() => ({ node: client.node, changes: window.states.length }));
     await context.setOffline(true);
     door.target(Number(new URL(urls[(cycle + 1) % 2]).port));
     door.cut();
-    await page.waitForFunction(() => client.state !== "connected");
+    // The current state does not show the cut reliably: the client may be connected again before the next look.
+    await waitFor(page, (changes) => window.states.length > changes, changes);
     await sleep(100);
     await context.setOffline(false);
     await connected(page);
@@ -142,12 +145,12 @@ async function drive(browser) {
   const seconds = (performance.now() - began) / 1000;
   const published = await publisher.stop();
   await page.evaluate(() => void (window.quiet = true));
-  await page.waitForFunction(() => client.pending === 0);
+  await waitFor(page, () => client.pending === 0);
   // The last twin may have gone with something unsaid, which the next has to say.
   const [twin] = await Promise.all([context.waitForEvent("page"), page.evaluate(() => void window.open(location.href))]);
   await connected(twin);
   await twin.evaluate(() => void (window.quiet = true));
-  await twin.waitForFunction(() => client.pending === 0);
+  await waitFor(twin, () => client.pending === 0);
   await until(() => heard.has(`p${published - 1}`), PATIENCE, "all that was published is heard");
   await sleep(1000);
   log.add(await drain(page));
@@ -215,13 +218,21 @@ function publish() {
   };
 }
 
+/** Waits until `condition` holds in a page. If it never does, the error describes the page's client. */
+async function waitFor(page, condition, argument) {
+  await page.waitForFunction(condition, argument).catch(async (error) => {
+    const found = await page.evaluate(() => ({ states: window.states, last: window.last, pending: window.client?.pending, online: navigator.onLine }));
+    throw new Error(`timed out waiting for ${condition} (${argument}): ${JSON.stringify(found)}; ${error.message}`);
+  });
+}
+
 async function connected(page) {
-  await page.waitForFunction(() => window.client?.state === "connected");
+  await waitFor(page, () => window.client?.state === "connected");
 }
 
 /** Waits until the page was told of something that was published from now on. */
 async function hearsNext(page, heard) {
   await connected(page);
   const last = Math.max(-1, ...[...heard.keys()].slice(-200).filter((text) => text.startsWith("p")).map((text) => Number(text.slice(1))));
-  await page.waitForFunction((last) => window.last > last, last);
+  await waitFor(page, (last) => window.last > last, last);
 }
