@@ -65,7 +65,12 @@ impl Filters {
         let filters = self.current();
         let mut asked = filters.iter().filter(|it| it.pattern.matches(topic));
         asked.try_fold(message, |message, it| {
-            let passed = it.filter.publish(topic, message);
+            let publish = || it.filter.publish(topic, message);
+            // A bridge whose task panicked would read the same message again and again.
+            let passed = catch_unwind(AssertUnwindSafe(publish)).unwrap_or_else(|_| {
+                error!(filter = it.info.name, %topic, "filter panicked, message refused");
+                Err(Refusal::new("the filter panicked"))
+            });
             passed.map_err(|refusal| (it.info.name.clone(), refusal))
         })
     }
@@ -180,7 +185,8 @@ pub trait Filter: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns a [`Refusal`] with the reason if the message must not be published.
+    /// Returns a [`Refusal`] with the reason if the message must not be published. A panic counts as a
+    /// refusal.
     fn publish(&self, topic: &TopicName, message: Message) -> Result<Message, Refusal> {
         let _ = topic;
         Ok(message)
@@ -244,10 +250,11 @@ mod tests {
     impl Filter for Stamp {
         fn publish(&self, _: &TopicName, message: Message) -> Result<Message, Refusal> {
             let text = message.as_text().unwrap();
-            match text == format!("no {}", self.0) {
-                true => Err(Refusal::new("as it was asked to")),
-                false => Ok(format!("{text}{}", self.0).into()),
+            assert_ne!(text, "panic");
+            if text == format!("no {}", self.0) {
+                return Err(Refusal::new("as it was asked to"));
             }
+            Ok(format!("{text}{}", self.0).into())
         }
 
         fn filters_deliveries(&self) -> bool {
@@ -296,6 +303,12 @@ mod tests {
         assert_eq!(published(&filters, "/a/x", "m").unwrap(), "ma".into());
         assert_eq!(filters.remove("b"), Err(FilterError::NoFilter));
         assert_eq!(filters.list().len(), 1);
+    }
+
+    #[test]
+    fn a_filter_that_panics_refuses_the_message() {
+        let (name, refusal) = published(&stamps(&["a", "b"]), "/a/x", "panic").unwrap_err();
+        assert_eq!((&*name, refusal.reason()), ("a", "the filter panicked"));
     }
 
     #[test]
