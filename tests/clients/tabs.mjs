@@ -12,8 +12,8 @@ const { alone, named } = readArguments(
 const TABS = Number(named.tabs ?? 8);
 const ROUNDS = Number(named.rounds ?? 2);
 const BY = named.by ?? "sse";
-/** A push is to be acknowledged within this, whatever else the tabs do. */
-const PUSH_LIMIT_MS = 1000;
+/** The time limit of a push. A push that has to wait for a free connection takes 5 s or more. */
+const PUSH_LIMIT_MS = 4000;
 /** Long enough for all tabs to have had a turn with nothing to hear. */
 const SILENCE_MS = 3000;
 

@@ -251,14 +251,23 @@ async fn crowd(http: SocketAddr, clients: usize) -> Vec<RawSocket> {
 /// Goal: a node that a service manager has started accepts as many clients as the system allows.
 #[tokio::test]
 async fn a_node_raises_its_limit_of_open_files() {
+    const CLIENTS: usize = 10_000;
     let _alone = alone().await;
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let place = Place::new("files");
     let chat = limited(&place, 1_024, 20_000).await;
-    let clients = rounds(10_000);
-    let crowd = crowd(chat.http(), clients).await;
-    assert_eq!(crowd.len(), clients);
+    let _crowd = crowd(chat.http(), CLIENTS).await;
+    #[cfg(target_os = "linux")]
+    {
+        let open = fs::read_dir(format!("/proc/{}/fd", chat.pid())).unwrap().count();
+        assert!(open > CLIENTS, "the node has only {open} open files");
+    }
+    let mut last = Client::bare(chat.http(), "/chat/last").await;
+    last.send("still served").await;
+    assert_eq!(last.text().await, "still served");
+    let log = chat.since(support::Mark::default());
+    assert_eq!(log.into_iter().find(|line| line.contains("the store has failed")), None);
 }
 
 /// Goal: clients that use up the open files of a process do not stop its store.

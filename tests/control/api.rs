@@ -454,6 +454,27 @@ async fn a_flood_of_requests_does_not_delay_other_operators() {
     tokio::join!(flood, honest);
 }
 
+#[tokio::test]
+async fn tower_control_closes_idle_connections_after_the_configured_time() {
+    let place = Place::new("idle");
+    let mut limits = exosphere::Limits::default();
+    limits.idle_connection = std::time::Duration::from_secs(1);
+    let tower = Tower::start(place.node().limits(limits)).await;
+    let mut stream = TcpStream::connect(tower.control).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    let mut answer = Vec::new();
+    // The default timeout is longer than this wait.
+    within(PATIENCE, "the connection closes", stream.read_to_end(&mut answer)).await.unwrap();
+    assert!(answer.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&answer));
+}
+
+#[tokio::test]
+async fn the_chat_logs_the_address_of_tower_control() {
+    let place = Place::new("logged");
+    let chat = Chat::join_with(&place, &["--control", "127.0.0.1:0"]).await;
+    chat.logs("serving operators on http://127.0.0.1:", Mark::default()).await;
+}
+
 /// Goal: a connection to Tower Control carries one request at a time, so that a client has no more requests
 /// under way than connections. For this reason HTTP/2 is not supported.
 #[tokio::test]

@@ -497,7 +497,7 @@ async fn other_nodes_show_the_request_of_a_client_without_its_secrets() {
     let node = towers[1].node.id();
     let mut found = Value::Null;
     within(PATIENCE, "the session is listed", async {
-        while found.is_null() {
+        while found["connection"].is_null() {
             let page = towers[0].get(&format!("{path}{node}")).await;
             found = page["items"][0].clone();
         }

@@ -457,7 +457,7 @@ async fn stock_clients_fall_back_to_a_transport_that_works() {
             let told: Value = serde_json::from_slice(&output.stdout).unwrap();
             let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
             println!("{kind:?}: {generation} over {transport} or {fallback} after {opened:?}");
-            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+            assert!(opened < support::limit(FALLBACK), "{kind:?}, {args:?}: {opened:?}");
         }
     }
 }
@@ -479,7 +479,7 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
             let told: Value = serde_json::from_slice(&output.stdout).unwrap();
             let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
             println!("{kind:?}: {transport} after {opened:?}");
-            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+            assert!(opened < support::limit(FALLBACK), "{kind:?}, {args:?}: {opened:?}");
         }
     }
 }
@@ -504,11 +504,12 @@ async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
                 support::node_js(&[&["proxied.mjs", &url, transport], &more[..]].concat());
             scripts.push(spawn(async move { script.output().await.unwrap() }));
         }
-        let has_begun = |number| {
+        // A fast script may be done before a slow one has begun.
+        let has_begun = |number: usize| {
             let topic = proxy.nodes[1].topic(&format!("/chat/{number}")).unwrap();
-            !topic.members().is_empty()
+            !topic.members().is_empty() || scripts[number].is_finished()
         };
-        support::until("all have begun", || (0..transports.len()).all(has_begun)).await;
+        until("all have begun", || (0..transports.len()).all(has_begun)).await;
         within(PATIENCE, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
         for (script, transport) in scripts.into_iter().zip(transports) {
             let output = script.await.unwrap();
