@@ -176,7 +176,8 @@ where
 
 /// A [`Handler`] as a trait object.
 pub(crate) trait AnyHandler: Send + Sync {
-    /// Returns whether the handler accepts Socket.IO events. Otherwise it gets only the messages in them.
+    /// Returns whether the handler accepts Socket.IO events. If not, it receives only the payloads of
+    /// `message` events.
     #[cfg(feature = "socketio")]
     fn knows_events(&self) -> bool {
         false
@@ -228,7 +229,7 @@ impl<H: Handler> AnyHandler for H {
                 Call::Connected { .. } => {}
                 #[cfg(feature = "socketio")]
                 Call::Event(event) => {
-                    // This handler knows only the event that carries a message.
+                    // A plain handler receives only Socket.IO `message` events. Other events are ignored.
                     if let Some((message, acknowledge)) = event.into_message() {
                         self.message(session, message).await?;
                         if let Some(acknowledge) = acknowledge {
@@ -410,7 +411,7 @@ impl Handler for BoxHandler {
         self.0.request(session, request).await
     }
 
-    // The calls below return no errors.
+    // The calls below never fail, so their results are ignored.
 
     async fn detached(&self, session: &Session, why: Detachment) {
         let _ = self.0.call(session, Call::Detached(why)).await;
@@ -506,7 +507,8 @@ impl From<Close> for HandlerError {
 
 impl<E: StdError + Send + Sync + 'static> From<E> for HandlerError {
     fn from(error: E) -> Self {
-        // These errors already separate what the client may read from what only the log may have.
+        // These error types have their own conversion to `Close`, which keeps internal details out of the
+        // client's answer.
         let any: &dyn Any = &error;
         if let Some(refused) = any.downcast_ref::<PublishError>() {
             return Self(Close::from(refused.clone()));

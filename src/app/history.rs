@@ -103,7 +103,8 @@ impl Retention {
         let pattern = pattern.parse::<Pattern>().map_err(|error| error.to_string())?;
         let bytes = LAST_VALUES * (MAX_MESSAGE_BYTES + 4_096);
         let history = History { messages: LAST_VALUES, bytes, kept_for: Duration::MAX };
-        // The first match wins, and a broader pattern may keep its messages for a shorter time.
+        // Insert before the history rules: the first match wins, and a broader history pattern may keep
+        // messages for a shorter time.
         self.history.insert(self.latest.len(), (pattern.clone(), history));
         self.latest.push(pattern);
         Ok(())

@@ -170,7 +170,7 @@ impl Front for Routes {
             let admitted = AssertUnwindSafe(async { handler.admit(handshake).await });
             admitted.catch_unwind().await.unwrap_or_else(|panic| {
                 let panic = message_of(&*panic);
-                error!(panic, "handler panicked, client of Socket.IO refused");
+                error!(panic, "handler panicked, Socket.IO client refused");
                 Err(Rejection::new("the handler failed"))
             })
         })
@@ -261,7 +261,8 @@ impl fmt::Debug for Routes {
 struct BoundSession {
     session: Session,
     route: Arc<SessionRoute>,
-    /// True once the handler's `ready` is known to be done, so that messages need not look at the core.
+    /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
+    /// to check.
     was_ready: AtomicBool,
 }
 
@@ -278,7 +279,8 @@ impl BoundSession {
         let known = hub.look(|core| core.replica().session(id).map(|known| known.ready));
         if known == Some(false) {
             let ready = self.route.handler().call(&self.session, Call::Ready).await;
-            // Any error ends the session here: without its topics it is of no use to its client.
+            // Any error of `ready` ends the session, because a session that has not joined its topics is
+            // useless.
             ready.map_err(|close| Close { failure: None, ..close })?;
             let has_topics = hub.with(|core, now| {
                 core.set_ready(id, now);

@@ -28,7 +28,8 @@ pub use {crate::hub::WebSocketEnd, handler::WebSocketHandler};
 /// The longest payload of a ping, in bytes.
 const MAX_PING_BYTES: usize = 125;
 
-/// A WebSocket that a [`WebSocketHandler`] has to itself. Cheap to clone: a clone is the same socket.
+/// A bare WebSocket: it has no session, and a [`WebSocketHandler`] serves it. Cheap to clone: a clone is
+/// the same socket.
 ///
 /// The socket belongs to this node and ends with its connection. No other node knows of it, and messages
 /// that were sent are not kept. A client that comes back gets a new socket.

@@ -107,8 +107,8 @@ impl Topic {
     /// the node that knew of the other's decision wins. If neither knew, all nodes agree on one of the two
     /// decisions.
     ///
-    /// The topic stays closed for as long as the cluster lives, or a [store](crate::Builder::store) of it.
-    /// At most 1,024 topics can be closed.
+    /// The topic stays closed for as long as the cluster runs, or a node's [store](crate::Builder::store)
+    /// survives. At most 1,024 topics can be closed.
     ///
     /// # Errors
     ///
