@@ -96,7 +96,7 @@ impl Default for Payload {
     }
 }
 
-/// An event as a client reads it.
+/// A Socket.IO event, decoded from a topic message and ready to be sent to a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Outline<'a> {
     /// The array with the name and the arguments, without its last bracket.

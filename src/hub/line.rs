@@ -44,7 +44,7 @@ impl Saying {
     }
 }
 
-/// The error of a line that has ended. Nothing was queued, and nothing more can be.
+/// The error of a [`Line`] that has ended: the item was not queued, and no later one will be.
 #[derive(Debug)]
 pub(crate) struct Over;
 
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_writer_is_woken() {
+    async fn the_waiting_writer_task_is_woken_when_there_is_something_to_write() {
         let line = Line::new();
         let (said, ()) = tokio::join!(poll_fn(|cx| line.poll_next(cx)), async {
             tokio::task::yield_now().await;

@@ -357,8 +357,8 @@ impl Hub {
         self.asked.notified().await;
     }
 
-    /// Waits until `is_so` returns true for the core. It is called again only when there is news of
-    /// peers or of the disk, so its answer may depend on nothing else.
+    /// Waits until `is_so` returns true for the core. `is_so` is called again only after peers or the disk
+    /// have reported something, so its result must not depend on anything else.
     ///
     /// # Cancel safety
     ///
@@ -367,7 +367,7 @@ impl Hub {
         self.until_state(&self.news, move |state| is_so(&state.core)).await;
     }
 
-    /// Waits until `is_so` returns true. It is called again each time that `changed` is notified.
+    /// Waits until `is_so` returns true. `is_so` is called again each time that `changed` is notified.
     async fn until_state(&self, changed: &Notify, is_so: impl Fn(&State) -> bool) {
         loop {
             let mut changed = std::pin::pin!(changed.notified());

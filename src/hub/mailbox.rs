@@ -225,7 +225,8 @@ impl<W: Word> Mailbox<W> {
         Poll::Pending
     }
 
-    /// Queues a letter. If the mailbox is idle, it runs in `span` until it is idle again.
+    /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is
+    /// empty.
     fn put(self: &Arc<Self>, letter: Letter<W>, span: &Span) {
         let mut queue = self.queue.lock();
         if letter.call.join(queue.letters.iter_mut().map(|waiting| &mut waiting.call)) {
@@ -288,7 +289,7 @@ impl<W: Word> Mailbox<W> {
         said
     }
 
-    /// Removes and returns the next letter. If there is none, the queue counts as not running.
+    /// Dequeues the next call. If the queue is empty, marks the mailbox as idle.
     fn take(&self) -> Option<Letter<W>> {
         let mut queue = self.queue.lock();
         let letter = queue.letters.pop_front();
@@ -345,7 +346,8 @@ struct Push {
     is_answered: AtomicBool,
 }
 
-/// Runs a handler with a push as the cause of what it does.
+/// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
+/// if the push is handled again.
 pub(crate) async fn because<F: Future>(session: SessionId, key: PushKey, handler: F) -> F::Output {
     let is_answered = AtomicBool::new(!key.is_question());
     let push = Push { session, key, effects: AtomicU32::new(0), is_answered };

@@ -142,7 +142,7 @@ fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duratio
     let before = status.state();
     match before {
         StoreState::Failed { reason: before } if before == reason => {
-            debug!(%error, ?pause, "the store still fails");
+            debug!(%error, ?pause, "store retry failed with the same error");
         }
         _ => warn!(
             %error,

@@ -334,7 +334,8 @@ impl Browser {
 
     /// Returns the browser that sends this `User-Agent`.
     pub fn of(user_agent: Option<&str>) -> Self {
-        // A `User-Agent` also names older browsers, so the newest browser is matched first.
+        // Order matters: a `User-Agent` also names other browsers (Edge's names Chrome and Safari), so the
+        // most specific name comes first.
         let names = [
             ("Edg", Self::Edge),
             ("OPR/", Self::Opera),

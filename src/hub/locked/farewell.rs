@@ -22,7 +22,7 @@ impl Hub {
         self.locked(|state| state.closing.clone())
     }
 
-    /// Returns the attachments that are not over.
+    /// Returns the attachments that this node has not ended.
     pub(crate) fn attachments(&self) -> Vec<AttachmentKey> {
         self.locked(|state| {
             let lasting = state.slots.iter().filter(|(_, slot)| slot.ended.is_none());
@@ -40,8 +40,8 @@ impl Hub {
         self.change_slot(key, |slot| _ = slot.ended.get_or_insert(close));
     }
 
-    /// Removes the runtime's part of an attachment. Returns its session, unless the part was removed
-    /// before, and whether this node sent its client away.
+    /// Removes an attachment's slot. Returns its session (`None` if the slot was already removed), and
+    /// whether this node sent the client to another node.
     pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, bool) {
         self.locked(|state| {
             let Some(slot) = state.slots.remove(&key) else { return (None, false) };
@@ -98,7 +98,8 @@ impl State {
             slot.ended.get_or_insert_with(|| close.clone());
             wakers.extend(slot.waker.take());
         }
-        // A new core does not know the subscriptions, and would never wake them.
+        // Wake the subscribers too: after a panic, the replacement core does not know them and would
+        // never wake them.
         wakers.extend(std::mem::take(&mut self.subscribers).into_values());
         wakers
     }

@@ -122,7 +122,7 @@ impl Drop for Question<'_> {
         let _ = self.hub.try_change(|state, now| {
             let is_open = state.questions.close(self.session, &self.id).is_some();
             if let Some(id) = self.message.filter(|_| is_open) {
-                // Fails if the client has the question already.
+                // The withdrawal fails if the client already has the question, which is harmless.
                 let _ = state.core.withdraw(&self.topic, id, Recipients::Everyone, now);
             }
         });

@@ -75,7 +75,8 @@ impl Hub {
             }
             core.read_into(key, budget, batch);
             batch.presence = slot.view.as_mut().and_then(|view| view.news.take());
-            // Register even if there is more: the attachment may end while its task awaits the socket.
+            // Register the waker even if more messages are ready: the attachment may end while its task
+            // awaits the socket.
             match &mut slot.waker {
                 Some(waker) => waker.clone_from(cx.waker()),
                 none => *none = Some(cx.waker().clone()),
