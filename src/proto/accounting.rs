@@ -105,7 +105,8 @@ impl Tally {
         *count += 1;
     }
 
-    /// Moves a message from acknowledged to dropped, if one was counted here.
+    /// Recounts one acknowledged message as dropped ([`DropCause::Unheard`]). Does nothing if the
+    /// acknowledged count is zero.
     pub(super) fn revoke(&mut self) {
         if self.acknowledged > 0 {
             self.acknowledged -= 1;
@@ -186,6 +187,7 @@ pub enum DropCause {
     /// been a recipient, too. That session joined on a node from which this one was cut off.
     Unheard,
     /// The message was taken back before all recipients had it: see
-    /// [`Topic::withdraw`](crate::Topic::withdraw). The others are not notified of a gap.
+    /// [`Topic::withdraw`](crate::Topic::withdraw). The recipients that lack it are not notified of
+    /// a gap.
     Withdrawn,
 }

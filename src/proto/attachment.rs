@@ -198,7 +198,7 @@ pub(super) struct Attachment {
     pub(super) away: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(super) parting: Option<Parting>,
-    /// The client's series of requests to which the marks belong, if it confirms them in posts.
+    /// The id of the client's series of requests, if the client confirms marks in separate posts.
     pub(super) series: Option<u64>,
     /// The position at which the session begins to read a topic that it has not joined yet, as its
     /// client requested.

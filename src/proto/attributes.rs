@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_keep_the_same_value_in_whatever_order_they_hear_of_it() {
+    fn nodes_keep_the_same_attribute_value_in_any_order_of_arrival() {
         let sets = [
             set("a", 1, 1, Some("1")),
             set("a", 2, 1, Some("2")),

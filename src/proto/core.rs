@@ -250,7 +250,8 @@ impl Core {
         check_message(&message, &to)?;
         self.check_topic(topic)?;
         let effect = cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
-        // A duplicate that is known only from a snapshot counts once the whole snapshot is restored.
+        // During a restore, an earlier message that only the snapshot contains does not count as a duplicate
+        // yet.
         let is_known = |id: &MessageId| self.replica.known().covers(*id);
         if let Some(id) = effect.filter(|id| self.restoring.is_none() || is_known(id)) {
             // Every node must apply the handler's next operations, and `Handled`, after this message.
@@ -508,7 +509,7 @@ impl Core {
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
     }
 
-    /// Acts on a record that has changed.
+    /// Updates the scheduled message or the exclusive subscription whose replicated record has changed.
     fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
         if name.starts_with(SCHEDULE) {
             self.look_at_schedule(name);
@@ -517,7 +518,8 @@ impl Core {
         }
     }
 
-    /// Returns how many live nodes rank before this one for the duty `name`. Each duty has its own ranking.
+    /// Returns how many live nodes rank before this one for the job `name`: a scheduled message or an
+    /// exclusive subscription. Each job has its own ranking.
     fn rank(&self, name: &str) -> u32 {
         let place = SessionId::from_bits(hash(name).into());
         let own = weight(place, self.id);

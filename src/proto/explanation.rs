@@ -137,7 +137,8 @@ impl Evidence<'_> {
         if !self.all.iter().any(is_heard) {
             return self.unheard();
         }
-        // A delivery proves membership: that node knew of a join that others may lack, or of no leave.
+        // A delivery proves that the session was in the topic: the delivering node knew of the join and
+        // of no leave, whatever other nodes know.
         let is_given = self.has_step(What::Given);
         let in_topic = if is_given { InTopic::In } else { self.in_topic() };
         let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
@@ -145,7 +146,7 @@ impl Evidence<'_> {
         let is_taken_back =
             self.all.iter().any(|it| it.is_withdrawn || it.kept == Kept::Ended(WITHDRAWN));
         match in_topic {
-            // A message that was given to the session was for it at that time.
+            // A delivered message was addressed to the session. If it no longer is, it was withdrawn.
             _ if is_given && (is_taken_back || is_not_for_it) => self.withdrawn(is_given),
             _ if is_taken_back && !was_elsewhere => self.withdrawn(is_given),
             _ if is_not_for_it && !is_taken_back => self.certain(Outcome::NotAddressed),

@@ -75,14 +75,15 @@ pub struct Deliveries {
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     limits: FlightLimits,
-    /// The time of the current event, and that of the first one.
+    /// The time of the event that is being recorded. `began` is the time of the first event.
     now: Option<Instant>,
     began: Option<Instant>,
     sessions: VecDeque<TimedEvent>,
     deliveries: VecDeque<Delivery>,
     /// The time since which the record of joins, leaves and gaps is complete. `None` if it always was.
     since: Option<Instant>,
-    /// The time of the newest forgotten delivery, and of the newest forgotten one that a filter withheld.
+    /// The time of the newest evicted delivery. `forgotten_withheld` is the same for messages that a
+    /// filter withheld.
     forgotten: Option<Instant>,
     forgotten_withheld: Option<Instant>,
     /// The counters. They do not change while `is_counting` is false.

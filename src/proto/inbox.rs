@@ -256,8 +256,8 @@ impl Inbox {
     }
 
     fn count(&mut self, epoch: u64, number: u64) {
-        // If another node has acknowledged earlier pushes, the client begins with the first that is
-        // not acknowledged.
+        // A new run may start at any number: the client does not resend pushes that another node has
+        // acknowledged.
         let run = self.runs.entry(epoch).or_insert_with(|| Run::new(number));
         run.take(number);
         self.forget_runs();
@@ -434,7 +434,7 @@ mod tests {
         let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
         assert_eq!(left, [2, 3, 4, 5].map(key));
         assert_eq!(one.runs[&7], Run { next: 6, missing: BTreeSet::new() });
-        // A node that knew of 2 and no longer has it open reports it as done.
+        // Push 2 is done once a node that knew its acceptance no longer lists it as open.
         one.merge(InboxMemory::default(), Vec::new(), |id| id.seq.get() == 2, |_| true, now);
         assert_eq!(one.open.len(), 3);
     }

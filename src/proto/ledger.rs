@@ -127,8 +127,7 @@ impl Ledger {
         while self.ended.len() > MAX_ENDED
             && let Some(oldest) = self.ended.pop_front()
         {
-            // The message may have been stored again when its retired origin came back. Then its
-            // line has no ending.
+            // Keep a message that has no ending: it was stored again after its retired origin came back.
             if self.lines.get(&oldest).is_some_and(|line| line.ending.is_some()) {
                 self.lines.remove(&oldest);
             }

@@ -205,7 +205,8 @@ mod tests {
     fn a_client_that_is_ahead_of_its_new_node_gets_nothing_twice() {
         let upto = |seq| [(NodeId::from_bits(1), Seq::new(seq))].into_iter().collect::<Position>();
         let mut offsets = Offsets::resumed(upto(4), &upto(2));
-        // The first one is the last value of a topic that the client joins later.
+        // Message 1 is delivered although the client is past it: it is the last value of a topic that the
+        // client joins later.
         let mut entries = (1..6).map(|seq| entry("/a", 1, seq)).collect();
         let mut given = Vec::new();
         offsets.number(&mut entries, &[], |entry, _| given.push(entry.id().seq.get()));

@@ -181,7 +181,8 @@ impl Recorder {
         let records = std::mem::take(&mut self.waiting);
         self.waiting_bytes = 0;
         self.recorded_bytes += records.iter().map(|record| record.len() as u64).sum::<u64>();
-        // While the recorder is broken, the records end before the gap, and nobody waits for them.
+        // If later records were dropped (`is_broken`), storing these makes nothing durable. Only the next
+        // checkpoint does.
         let now = Recorded { journal, count: self.count };
         let up_to = if self.is_broken { Recorded::default() } else { now };
         let checkpoint = is_checkpoint_due.then(|| {

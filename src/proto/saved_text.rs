@@ -99,7 +99,8 @@ impl Contents {
     /// Returns the contents of a file, if they are of a known kind.
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
         let binary = match bytes {
-            // In DER, a number or an object identifier follows here. In PKCS#12, it is the number 3.
+            // Both formats begin with an ASN.1 SEQUENCE (0x30). In PKCS#12, its first element is the
+            // version number 3.
             [0x30, 0x82, _, _, 0x02, 0x01, 0x03, ..] => Some(Self::Pkcs12),
             [0x30, 0x80..=0x83, ..] | [0x30, _, 0x02, 0x01, ..] => Some(Self::Der),
             _ => BINARY_DOCUMENTS.iter().any(|it| bytes.starts_with(it)).then_some(Self::Document),
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn other_contents_are_recognized() {
+    fn the_kind_of_a_file_with_unexpected_contents_is_recognized() {
         for (bytes, contents) in [
             (&b""[..], Contents::Empty),
             (b"\xef\xbb\xbf \r\n", Contents::Empty),

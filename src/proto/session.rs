@@ -443,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_reads_back_as_written() {
+    fn every_close_and_detachment_reason_round_trips() {
         for code in 0..=u8::MAX {
             let reason = CloseReason::from(code);
             assert_eq!(CloseReason::from(u8::from(reason)), reason, "{code}");

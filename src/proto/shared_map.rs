@@ -19,7 +19,7 @@ pub struct SharedMap<K, V> {
 
 #[derive(Clone, Debug)]
 struct Chunk<K, V> {
-    /// Smaller keys belong to earlier chunks. Has no meaning in the first chunk.
+    /// The lower bound of this chunk's keys. It is ignored in the first chunk.
     from: K,
     /// Sorted by key, and never empty.
     entries: Arc<Vec<(K, V)>>,

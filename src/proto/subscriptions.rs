@@ -256,7 +256,8 @@ impl Subscription {
         left: &mut Budget,
         read: &mut Vec<Reading>,
     ) {
-        // All other topics of this round were read before. So whatever is read now moves the position.
+        // The subscription's position advances only in the round's last topic, once all others have been
+        // read.
         let is_last = self.round.is_empty();
         if topic.log.gone.lacks_after(&reader.given) {
             let from = reader.given.clone();
@@ -286,7 +287,7 @@ impl Subscription {
                 continue;
             }
             let is_due = is_new && entry.to().include_application();
-            // Each node delivers only one of the messages that were published with one key.
+            // Publish keys need no check here: the node has already deduplicated those messages.
             let cause = entry.cause().filter(|cause| cause.published_key().is_none());
             if is_due && self.causes.remember(cause) {
                 left.spend(entry);

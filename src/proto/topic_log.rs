@@ -57,7 +57,8 @@ pub struct TopicLog {
     start: Cursor,
     bytes: usize,
     pub(super) gone: Gone,
-    /// `gone.settled` when a late reader was last found behind it, and the minimum position of such readers.
+    /// Set when a session turns up that lacks messages already dropped as settled: `gone.settled` at that
+    /// time, and the lowest position of such sessions.
     late: Option<(Position, Position)>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.
@@ -248,9 +249,9 @@ impl TopicLog {
         }
     }
 
-    /// Drops messages that `settled` and `stable` cover and that are older than the floor, because
-    /// everybody has them and they are not kept for later readers. Also drops messages that have waited too
-    /// long. Returns whether any were dropped.
+    /// Drops messages that `settled` and `stable` cover and that are older than [`LogLimits::floor`],
+    /// because everybody has them and they are not kept for later readers. Also drops messages that have
+    /// waited too long. Returns whether any were dropped.
     pub(super) fn trim(
         &mut self,
         settled: Option<&Position>,

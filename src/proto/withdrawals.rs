@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten_beyond_each_limit() {
+    fn the_oldest_withdrawals_are_forgotten_beyond_each_limit() {
         let mut withdrawals = Withdrawals::default();
         for seq in 0..Withdrawals::MAX as u64 + 1 {
             withdrawals.learn(&topic("/a"), id(seq), &Recipients::Everyone);

@@ -402,7 +402,7 @@ mod tests {
     /// Goal: after all nodes died and came back, a client's node knows what was acknowledged before, even if
     /// another node's disk comes back later.
     #[test]
-    fn a_push_on_the_disk_is_acknowledged_once_a_peer_has_it_or_stays_away() {
+    fn a_push_on_disk_is_acknowledged_once_a_peer_has_it_or_the_wait_for_peers_times_out() {
         let (now, mut disk) = (start(), Disk::default());
         let mut core = node(&mut disk, now);
         core.limits.durability = Durability::Disk;
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_published_in_time_although_its_node_was_stopped_meanwhile() {
+    fn a_scheduled_message_is_published_on_time_after_its_node_restarts() {
         const MINUTE: Duration = Duration::from_secs(60);
         for is_in_checkpoint in [false, true] {
             let (now, mut disk) = (start(), Disk::default());

@@ -72,7 +72,8 @@ impl Core {
         settled.into_iter().for_each(|node| self.end_doubt(node, now));
     }
 
-    /// Ends the doubts about nodes that are alive and lack the missing operations themselves.
+    /// Applies the suspended operations of live nodes that also lack the operations which this node gave up
+    /// waiting for.
     pub(super) fn trust_the_living(&mut self, now: Instant) {
         let lacks = |(node, doubt): &(&NodeId, &Doubt)| {
             let peer = self.peers.get(node).filter(|peer| peer.linked && self.live.contains(node));

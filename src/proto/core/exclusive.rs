@@ -208,7 +208,8 @@ impl Core {
                     && known.is_none()
                     && let Some(start) = self.subscriptions.handled(key).cloned()
                 {
-                    // The first reader, on any node, must not begin later than this subscription.
+                    // Record this subscription's start position, so that the first reader, on any node, does
+                    // not begin after it.
                     self.set_handled(name, start, false, now);
                 }
             }

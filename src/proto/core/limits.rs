@@ -190,8 +190,8 @@ impl Core {
         self.handle_changes(now);
     }
 
-    /// Makes this node refuse everything new, because it is about to leave and peers might not receive it.
-    /// Peers have everything that it accepted before once it [is handed over](Self::has_handed_over).
+    /// Makes this node refuse new work, because it is about to leave and peers might not receive that work.
+    /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
         self.leaving = true;
         // Sweep at once, so that other nodes can take over this node's duties.

@@ -66,7 +66,8 @@ impl Core {
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.news = true;
         if let Some(peer) = self.peers.get_mut(&peer) {
-            // Only `have` outlives a link. Clients must repeat the posts that were forwarded on it.
+            // Keep only the peer's stored position. Clients must repeat the posts that were forwarded on the
+            // lost link.
             let Peer { have, handed_on, .. } = std::mem::take(peer);
             peer.have = have;
             self.posts.posted.extend(handed_on.into_unanswered().map(|key| (key, Posted::Later)));
@@ -103,7 +104,8 @@ impl Core {
             self.dead.insert(node, now);
             self.tell_for(node, now);
             self.adopt_orphans(now);
-            // Compare positions now: clients may wait for its operations, which only one survivor may have.
+            // Exchange positions now: clients may wait for operations of the lost node that only one survivor
+            // has.
             self.peers.values_mut().filter(|peer| peer.linked).for_each(|it| it.have_due = true);
             self.lanes_due.insert((Lane::Progress, None));
             self.pull_missing(now);
@@ -311,7 +313,7 @@ impl Core {
         let mut merged = state.have.clone();
         merged.merge(have);
         if merged.iter().count() <= Position::MAX_ORIGINS {
-            // Only a peer that invents origins can exceed this limit.
+            // Only a peer that reports fake origins can exceed `MAX_ORIGINS`. Its position is then ignored.
             let before = std::mem::replace(&mut state.have, merged);
             state.cancel_snapshot(&self.replica);
             self.look_at_stored(&before, have);

@@ -113,7 +113,8 @@ impl Core {
         now: Instant,
     ) -> Push {
         let Some(session) = self.session_of(attachment) else {
-            // A node that has failed has no attachments any more, but another node will accept the push.
+            // A failed node has no attachments left. The client may retry, as another node will accept the
+            // push.
             let later = self.leaving.then_some(Push::Later);
             return later.unwrap_or(Push::Refused(Refused::NoSession));
         };

@@ -143,7 +143,7 @@ impl Core {
         }
         let held = &mut self.peers.entry(peer).or_default().held_reports;
         let is_newest = match held.get(&report.topic) {
-            // If both are based on the same state, the last one to arrive is the newer one.
+            // Of two reports with the same `as_of`, the one that arrived last is the newer one.
             Some(held) => report.as_of == held.as_of || !held.as_of.includes(&report.as_of),
             None => held.len() < MAX_HELD_REPORTS,
         };

@@ -88,8 +88,8 @@ impl Core {
         part: SnapshotPart,
         now: Instant,
     ) {
-        // All incoming snapshots share one limit. If one does not fit, most of its content is in the others,
-        // and the rest is sent again.
+        // All incoming snapshots share one memory limit. Refusing one costs little: the other snapshots hold
+        // most of its content, and the rest is sent again.
         let others = self.peers.iter().filter(|&(&other, _)| other != peer);
         let others = others.filter_map(|(_, state)| Some(state.arriving.as_ref()?.kept_bytes()));
         let others = others.chain(self.restoring.as_ref().map(|it| it.bytes));

@@ -81,7 +81,7 @@ impl Core {
         }
     }
 
-    /// Schedules a sweep that something waits for.
+    /// Schedules a sweep within `SWEEP_SOON`, because pending work waits for it.
     pub(super) fn schedule_sweep(&mut self, now: Instant) {
         self.sweep_within(SWEEP_SOON, now);
     }
@@ -176,7 +176,7 @@ impl Core {
         self.events.extend(told);
     }
 
-    /// Returns whether this node, of all live ones, is assigned a session of a dead node.
+    /// Returns whether rendezvous hashing over the live nodes assigns a dead node's session to this node.
     fn falls_to_us(&self, session: SessionId) -> bool {
         let others = self.live.iter().map(|&node| weight(session, node));
         others.max().is_none_or(|most| weight(session, self.id) > most)

@@ -144,8 +144,8 @@ impl Takeovers {
         }
     }
 
-    /// Returns two sessions that `owner` had: one without an answer, and of the others the one that waits for
-    /// the earliest operation. The rest cannot be done before these.
+    /// Returns the two takeovers from `owner` to check first: one that `owner` has not answered, and the
+    /// answered one that waits for the earliest operation. No other can finish before these.
     fn first_of(&self, owner: NodeId) -> [Option<SessionId>; 2] {
         let Some(sessions) = self.by_owner.get(&owner) else {
             return [None; 2];
@@ -422,7 +422,7 @@ impl Core {
         let is_dead_for = |long| since.is_some_and(|&it| now.saturating_duration_since(it) >= long);
         let live = self.live.iter().filter_map(|node| self.peers.get(node));
         let is_coming = live.filter(|peer| peer.linked).any(|peer| peer.have.covers(id));
-        // By then, every node that had the operation has forgotten it together with its origin.
+        // After `dead_kept`, every node that had the operation has forgotten it together with its origin.
         let is_forgotten = is_dead_for(self.limits.dead_kept.max(GIVE_UP_AFTER));
         let is_lost = is_dead_for(GIVE_UP_AFTER) && !is_coming;
         self.replica.is_retired(id.origin) || is_forgotten || is_lost

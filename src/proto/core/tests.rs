@@ -387,7 +387,7 @@ fn a_false_position_of_a_linked_node_is_ignored() {
 ///
 /// Method: node 2 takes node 1 for dead and adopts its session. Then the two meet again.
 #[test]
-fn a_node_that_was_taken_for_dead_keeps_its_clients() {
+fn a_node_that_was_wrongly_declared_dead_keeps_its_clients() {
     let mut nodes = Nodes::new([1, 2]);
     let key = nodes.attach(1);
     let (now, [one, two]) = (nodes.now, [1, 2].map(NodeId::from_bits));
@@ -406,7 +406,7 @@ fn a_node_that_was_taken_for_dead_keeps_its_clients() {
     for core in nodes.cores.values_mut() {
         assert_eq!(owner(core), one);
     }
-    // The handler on each side learns what that side believes, and the client notices nothing.
+    // Node 2 reports the death, and node 1 that the client never left. The client notices nothing.
     assert!(matches!(nodes.get(2).outputs().events.pop_front(), Some(CoreEvent::NodeDied { .. })));
     assert!(matches!(nodes.get(1).outputs().events.pop_front(), Some(CoreEvent::NeverGone { .. })));
     for core in nodes.cores.values_mut() {
@@ -466,7 +466,7 @@ fn a_storage_watch_waits_for_no_more_nodes_than_are_alive() {
 /// Method: many sessions get a message, and acknowledge it from the last to the first. The first session is
 /// the one that is waited for.
 #[test]
-fn only_the_laggard_of_a_message_triggers_a_new_search() {
+fn a_settle_watch_rescans_sessions_only_when_the_awaited_one_acknowledges() {
     const SESSIONS: u64 = 100;
     let mut nodes = Nodes::new([1]);
     let now = nodes.now;

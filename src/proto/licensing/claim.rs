@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn papers_read_back_as_written_and_invalid_ones_are_ignored() {
+    fn a_claim_and_token_round_trip_through_gossip_and_invalid_ones_are_ignored() {
         for token in [None, Some("EXO1.x.y".into())] {
             let told = Papers::new(Claim::new(5), token);
             let entries = told.entries();

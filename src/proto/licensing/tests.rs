@@ -256,7 +256,7 @@ fn only_one_standby_node_takes_a_place_that_becomes_free() {
 }
 
 #[test]
-fn an_active_node_may_stay_in_the_place_of_one_that_died() {
+fn a_node_over_the_limit_stays_active_if_an_older_one_dies() {
     let mut world = World::new(6, 2);
     let join_on = |world: &mut World, side| {
         let at = world.join();

@@ -102,7 +102,8 @@ impl Replica {
             SnapshotPart::Closed { session, closed } => self.fold_close(session, closed, now),
             SnapshotPart::Lost { topic, before } => self.restore_lost(&topic, before),
             SnapshotPart::Message { topic, entry } => {
-                // If an origin was retired and is back since, its messages come from its journal.
+                // Skip the messages of an origin that was retired when the merge began. If it has come
+                // back since, they arrive from its journal.
                 if !self.applied.covers(entry.id()) && restoring.news.covers(entry.id()) {
                     self.store(&topic, entry, now);
                 }

@@ -105,7 +105,7 @@ fn a_history_above_the_limits_of_a_topic_loses_nothing_that_is_read_in_time() {
 }
 
 #[test]
-fn unread_messages_are_lost_in_the_end() {
+fn unread_messages_expire_and_count_as_lost() {
     let begin = start();
     let mut kept = Kept::new(10, 4, begin);
     assert!(kept.trim(Some(1), 4, begin + LogLimits::default().unread_for));

@@ -111,7 +111,8 @@ fn messages_in_quick_succession_are_gathered_for_nodes_without_readers() {
         due.map(|(_, peer)| peer.map(NodeId::to_bits)).collect::<Vec<_>>()
     };
     sent_to(core);
-    // The first goes to all, the second to its reader, and the third to the node that keeps a copy.
+    // The first message is sent at once to all peers, the second only to its reader's node, and the third
+    // only to the node that keeps a copy.
     for (name, expected) in [("/a", None), ("/a", Some(3)), ("/unread", Some(2))] {
         let topic = TopicName::parse(name).unwrap();
         core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();

@@ -33,7 +33,7 @@ fn read(nodes: &mut Nodes, id: u64, key: SubscriptionKey) -> Vec<String> {
 }
 
 #[test]
-fn a_node_that_leaves_hands_over_exactly_what_was_not_handled() {
+fn a_leaving_exclusive_reader_hands_over_exactly_the_unhandled_messages() {
     let mut nodes = Nodes::new([1, 2]);
     let keys = [1, 2].map(|id| {
         let (selection, now) = (Selection::Topic(topic()), nodes.now);
@@ -171,7 +171,7 @@ fn a_snapshot_neither_revives_nor_keeps_a_deleted_record() {
 }
 
 #[test]
-fn a_node_that_joins_later_publishes_in_time() {
+fn a_node_that_joins_later_publishes_a_scheduled_message_on_time() {
     let (mut nodes, minute) = (Nodes::new([1]), Duration::from_secs(60));
     let now = nodes.now;
     nodes.get(1).publish_later((&topic(), "end"), &"m".into(), 2 * minute, None, now).unwrap();
@@ -204,7 +204,7 @@ fn messages_that_are_due_together_are_published_some_at_a_time() {
 }
 
 #[test]
-fn periods_that_have_passed_are_skipped_and_an_unknown_plan_is_ignored() {
+fn missed_periods_are_skipped_and_an_unreadable_schedule_is_ignored() {
     let mut nodes = Nodes::new([1, 2]);
     let (now, period) = (nodes.now, Duration::from_secs(10));
     let later = (&topic(), "tick");

@@ -167,7 +167,7 @@ fn a_full_node_has_room_only_for_the_holders_of_existing_sessions() {
 
 /// Goal: the session that has been detached longest is evicted first, and an attached one never is.
 #[test]
-fn the_client_that_is_away_for_the_longest_is_given_up_first() {
+fn the_session_that_has_been_detached_longest_is_evicted_first() {
     let mut core = Core::new(NodeId::from_bits(1), CoreLimits::default());
     let (alice, mut now) = (holder("alice", None), Nodes::new([]).now);
     let keys = (1..=3)

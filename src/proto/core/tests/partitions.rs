@@ -81,7 +81,7 @@ fn a_forgotten_topic_still_causes_a_gap() {
 /// Goal: a message that was dropped because all sessions had it, in a topic that was then forgotten, is
 /// counted as lost once a session is heard of that did not have it.
 #[test]
-fn a_message_of_a_forgotten_topic_is_counted_again_for_a_late_member() {
+fn a_message_of_a_forgotten_topic_is_recounted_as_lost_for_a_late_member() {
     let mut nodes = Nodes::new([1]);
     let now = nodes.now;
     nodes.attach(1);

@@ -461,7 +461,7 @@ fn a_late_node_knows_which_pushes_are_open_and_handled() {
 /// Method: node 3 hears what node 2 recorded, but not what node 1 had published. In the end that comes from
 /// another node, or never.
 #[test]
-fn a_push_stays_open_after_an_operation_that_was_given_up() {
+fn a_push_stays_unhandled_if_the_message_of_its_handler_was_lost() {
     for comes_late in [false, true] {
         let mut nodes = Nodes::new([1, 2, 3]);
         let attachment = nodes.attach(1);

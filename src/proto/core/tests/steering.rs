@@ -253,7 +253,7 @@ fn a_session_that_joins_before_a_closure_is_known_leaves_the_topic() {
         nodes.get(2).set_closed(&topic(), true, now).unwrap();
         nodes.get(1).join(session(), &topic(), now).unwrap();
         match dies {
-            // Its last operations arrive, but not its reaction to the closure.
+            // Node 2 receives node 1's join, but node 1 dies before it reacts to the closure.
             true => {
                 let one = nodes.get(1);
                 let frames = one.poll_transmit(NodeId::from_bits(2), Lane::Journal, 1 << 20, now);

@@ -104,7 +104,7 @@ fn nobody_waits_for_a_node_whose_process_is_gone() {
 }
 
 #[test]
-fn each_of_many_sessions_that_move_at_once_gets_its_answer() {
+fn the_last_owner_answers_each_of_many_simultaneous_takeovers() {
     let mut nodes = Nodes::new([1, 2]);
     let now = nodes.now;
     for node in [1, 2] {
