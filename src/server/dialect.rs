@@ -296,7 +296,7 @@ pub(super) mod form {
     pub(super) const POSTMAN_FRAME: usize = 1;
     pub(super) const EVENT: usize = 2;
     pub(super) const CHUNK: usize = 3;
-    /// Never framed, so it takes only one index.
+    /// A postman event never has a length prefix, so it takes only one index.
     pub(super) const POSTMAN_EVENT: usize = 4;
     /// The index of the one form of gRPC, after the others.
     #[cfg(feature = "grpc")]
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_cause_hides_its_session() {
+    fn the_hash_of_a_cause_hides_the_session_id() {
         let session = SessionId::from_bits(7);
         let [topic, other] = ["/a", "/b"].map(|name| TopicName::parse(name).unwrap());
         let name =

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_callback_must_be_an_identifier() {
+    fn a_jsonp_callback_must_be_an_identifier() {
         for name in ["atmosphere0", "$", "_a.b9", &"x".repeat(64)] {
             assert!(Callback::read(name).is_some(), "{name}");
         }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_cannot_break_out_of_its_string() {
+    fn a_text_cannot_break_out_of_its_jsonp_string_literal() {
         let script = Callback::read("cb").unwrap().call("a\"\n</script>\u{2028}".as_bytes());
         let expected = "/**/cb({\"message\" : \"a\\\"\\n\\u003c/script>\\u2028\"});";
         assert_eq!(script, expected);

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
+    fn a_long_close_reason_is_cut_at_a_character_boundary() {
         // 61 characters of two bytes each are 122 bytes. The next would be bytes 123 and 124.
         let reason = "\u{e9}".repeat(80);
         let Message::Close(Some(close)) = read(&close(4000, &reason)) else { panic!("no close") };

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_belongs_to_a_generation() {
+    fn client_versions_are_classified_as_ancient_legacy_or_modern() {
         use ClientVersion::{Ancient, Legacy, Modern, Unknown};
         let versions = [
             ("2.3.8-javascript", Legacy),

@@ -58,7 +58,8 @@ pub(super) async fn answer(
     let page = async {
         let session = session?;
         let has = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
-        // Otherwise messages could be missing between the page and what the client has.
+        // Catch up with the client's position first, or messages between the page and that position
+        // could be missing.
         opening::catch_up_with(hub, tasks, &has).await;
         page_for(hub, session, topic, |_| before.cloned(), at_most)
     };

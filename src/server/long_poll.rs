@@ -110,7 +110,8 @@ impl LongPoll {
         let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
         let patience = match negotiation.heartbeat {
             _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
-            // Browser tabs that share too few connections take turns to poll, each for a moment.
+            // A postman client may ask for a shorter wait, so that browser tabs that share too few
+            // connections can take turns to poll.
             AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
             _ => heartbeat,
         };
@@ -209,7 +210,8 @@ impl LongPoll {
     /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held.is_none() {
-            // An error is an answer too. Otherwise a JSONP answer would be repeated for ever.
+            // An error also marks the poll as answered. Otherwise a JSONP answer would be repeated for
+            // ever.
             let answer = ready!(self.poll_content(cx))
                 .inspect_err(|_| self.progress = Progress::Answered)?;
             self.held = Some((answer, round()));

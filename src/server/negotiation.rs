@@ -32,7 +32,7 @@ pub(crate) struct Negotiation {
     pub(crate) position: Option<Position>,
     /// True if the client speaks postman.
     pub(crate) postman: bool,
-    /// Whose presence the client asks for, in the topic of its path.
+    /// The people for whom the client requests presence updates, in the topic of its path.
     pub(crate) presence: Viewed,
     /// The series of requests that this one continues, for a postman client without a WebSocket.
     pub(crate) series: Option<Series>,
@@ -173,8 +173,8 @@ impl Negotiation {
     fn check_transport(&self) -> Result<(), NegotiationError> {
         let is_spoken = match self.purpose {
             Purpose::Connect(Transport::WebSocket) => true,
-            // A stock client that carries postman does not count the answers that it gets, so it
-            // would get them again and again.
+            // Refuse a stock Atmosphere client here: it does not count the answers that it receives, so
+            // the node would resend them endlessly.
             Purpose::Connect(Transport::EventStream | Transport::LongPolling) => !self.is_stock(),
             // These requests only send, so the node has nothing to deliver in their answers.
             Purpose::Close | Purpose::Undefined => true,
@@ -215,8 +215,8 @@ pub(crate) enum TrackingId {
     New,
     /// The session that the client had.
     Resume(SessionId),
-    /// An id that no node ever gave out. The client gets a new session, as if its own had expired.
-    /// But an old client then believes that it has had its handshake.
+    /// An id that no node ever issued. The client gets a new session, as if its own had expired. But an
+    /// old client then believes that it has had its handshake.
     Foreign,
 }
 
@@ -291,7 +291,7 @@ pub(crate) enum NegotiationError {
     #[error("the session is over")]
     Over,
     /// The position is invalid: no node issued it. Retry without it.
-    #[error("invalid position: no node gave it out; ask again without it")]
+    #[error("invalid position: no node issued it; retry without it")]
     Position,
     /// A JSONP request lacks a valid callback. A retry with one helps.
     #[error("`jsonpTransport` must be an identifier of at most 64 characters")]
@@ -300,7 +300,7 @@ pub(crate) enum NegotiationError {
     #[error("postman needs a WebSocket, an event stream or long polls")]
     PostmanTransport,
     /// The series is invalid: no node issued it. Retry without it.
-    #[error("invalid series: no node gave it out; ask again without it")]
+    #[error("invalid series: no node issued it; retry without it")]
     Series,
     /// This node does not support the client's version of postman. Only another version helps.
     #[error("unsupported version of postman: this node speaks version {}", postman::VERSION)]
@@ -363,7 +363,7 @@ impl Purpose {
         match (place, self) {
             (ResumePoint::Missing, _) => Ok(None),
             (ResumePoint::At(position), _) => Ok(Some(position)),
-            // The entity tag may be one of the application's own.
+            // Ignore the value: these requests read no topic, and the ETag may be the application's own.
             (_, Self::Close | Self::Undefined) => Ok(None),
             (ResumePoint::Over, Self::Connect(Transport::EventStream)) => {
                 Err(NegotiationError::Over)
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_first_handshake_depends_on_the_version() {
+    fn the_client_version_is_checked_only_for_a_first_handshake() {
         let first = "/?X-atmo-protocol=true&X-Atmosphere-tracking-id=0&X-Atmosphere-Framework=";
         for refused in ["", "2.2.0-javascript", "1.0", "nonsense"] {
             assert_eq!(read(&format!("{first}{refused}")), Err(NegotiationError::Version));
@@ -524,10 +524,10 @@ mod tests {
         assert_eq!(ask("last-event-id", "closed"), Err(NegotiationError::Over));
     }
 
-    /// Goal: a polling client learns that its position is invalid, and the application's own tags
-    /// are left alone.
+    /// Goal: a polling client learns that its position is invalid, and the application's own ETags are
+    /// ignored.
     #[test]
-    fn a_poll_with_a_tag_that_no_node_gave_out_is_refused() {
+    fn a_poll_with_an_etag_that_no_node_issued_is_refused() {
         let position: Position =
             [(crate::id::NodeId::from_bits(1), crate::id::Seq::new(7))].into_iter().collect();
         let ask = |target: &str, tag: &str| {

@@ -63,7 +63,7 @@ impl Feed {
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
-        // Each poll has a credential of its own.
+        // A polling client needs no expiry timer, because each poll is authenticated separately.
         if !negotiation.purpose.is_polled() {
             expire(hub, attached.key, holder);
         }
@@ -81,7 +81,7 @@ impl Feed {
         if attached.ready_due {
             let ready = feed.mailbox().ask(Call::Ready);
             if tokio::time::timeout(READY_PATIENCE, ready).await.is_err() {
-                debug!("client answered before its handler was ready");
+                debug!("the handler's `ready` timed out, answering the client anyway");
             }
         }
         presence::show(&feed, front, negotiation, path);

@@ -300,7 +300,8 @@ impl Poller {
                 state.is_dropped = true;
                 self.feed.detach(Detachment::Lost);
             } else {
-                // In a series, each node greets its client again, and the client knows what it has.
+                // A client in a series is not marked as away: each node greets it again, and the client
+                // knows what it has received.
                 let is_away = self.feed.series.is_none();
                 self.feed.hub().with(|core, _| {
                     core.set_away(self.feed.key(), is_away);

@@ -34,7 +34,7 @@ const NOT_SHARED: &str = "this route does not share presence: see `Builder::shar
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
 
-/// Whose presence a client asks for, in the topic of its path.
+/// The people for whom a client requests presence updates, in the topic of its path.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Viewed {
     #[default]

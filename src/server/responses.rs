@@ -327,7 +327,7 @@ pub(crate) fn common(headers: &mut HeaderMap) {
     headers.insert(header::EXPIRES, HeaderValue::from_static("-1"));
     headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Otherwise nginx collects a response before it passes it on.
+    // Without this header, nginx buffers the response instead of streaming it.
     headers.insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
 }
 
@@ -343,7 +343,7 @@ impl From<NegotiationError> for Response<Body> {
 impl From<AmbiguousHead> for Response<Body> {
     fn from(refused: AmbiguousHead) -> Self {
         let mut response = error(refused.status(), &refused.to_string());
-        // Nobody can tell where the next request on this connection begins.
+        // Close the connection: after an ambiguous request, the start of the next one is unknown.
         end_connection(&mut response);
         response
     }
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_recognized_after_a_proxy_changed_it() {
+    fn an_etag_is_recognized_after_a_proxy_changed_it() {
         let tag = HeaderValue::from_static("\"12ab\"");
         let is_known = |known: &'static str| {
             let known = [(header::IF_NONE_MATCH, HeaderValue::from_static(known))];

@@ -24,7 +24,7 @@ pub(super) enum ResumePoint {
     At(Position),
     /// The client's session was closed for good.
     Over,
-    /// The client reported something that no node gave out.
+    /// The client reported a value that no node issued.
     Unreadable,
 }
 
@@ -54,8 +54,8 @@ impl ResumePoint {
         }
     }
 
-    /// Merges the positions of several tags, because a client that names several answers has all of
-    /// them.
+    /// Merges the positions of several ETags, because a client that names several answers has all
+    /// of them.
     fn of_tags<'a>(tags: impl Iterator<Item = &'a str>) -> Self {
         let known = tags.filter_map(read_tag).reduce(|mut all, position| {
             all.merge(&position);
@@ -65,7 +65,7 @@ impl ResumePoint {
     }
 }
 
-/// Reads a tag that may be weak, quoted, or changed by a proxy that compresses.
+/// Reads an ETag that may be weak, quoted, or changed by a proxy that compresses.
 fn read_tag(tag: &str) -> Option<Position> {
     let tag = tag.trim();
     let tag = tag.strip_prefix("W/").or_else(|| tag.strip_prefix("w/")).unwrap_or(tag);
@@ -73,8 +73,8 @@ fn read_tag(tag: &str) -> Option<Position> {
     if let Ok(position) = Position::parse_token(&tag) {
         return Some(position);
     }
-    // A token may end in a dash itself, and is invalid with a suffix. So one dash is removed first,
-    // then two.
+    // The separator before the proxy's suffix may be one dash or two, and a token may itself end in
+    // a dash. So try removing one dash first, then two.
     let token = CODINGS.iter().find_map(|coding| tag.strip_suffix(coding))?;
     let token = token.strip_suffix(['-', ';', ':', '.', '+'])?;
     let again = || Position::parse_token(token.strip_suffix('-')?).ok();
@@ -84,10 +84,10 @@ fn read_tag(tag: &str) -> Option<Position> {
 /// The names that browsers and polyfills use for the id of the last event.
 const EVENT_IDS: [&str; 4] = ["last-event-id", "lasteventid", "last_event_id", "evs_last_event_id"];
 
-/// The maximum length of an id, including what a proxy adds. No node gives out a longer one.
+/// The maximum length of an id, including what a proxy adds. No node issues a longer one.
 const MAX_ID_BYTES: usize = Position::MAX_TOKEN_CHARS + 16;
 
-/// The suffixes that proxies append to the tag of an answer that they compress.
+/// The suffixes that proxies append to the ETag of an answer that they compress.
 const CODINGS: [&str; 6] = ["gzip", "br", "zstd", "deflate", "gz", "df"];
 
 #[cfg(test)]
@@ -109,9 +109,9 @@ mod tests {
         ResumePoint::read(&Parameters::new(&uri, &headers), &headers, true)
     }
 
-    /// Goal: a tag is read whatever a proxy appended to it, and whatever its token ends in.
+    /// Goal: an ETag is read whatever a proxy appended to it, and whatever its token ends in.
     #[test]
-    fn a_tag_that_a_proxy_changed_is_read() {
+    fn an_etag_that_a_proxy_changed_is_read() {
         for node in 0..200_u64 {
             for next in [1, 62, 63, 127, 128, 1 << 20, u64::MAX] {
                 let position = position(&[(node * 0x0123_4567_89ab_cdef, next), (u64::MAX, next)]);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn several_tags_are_merged_into_one_position() {
+    fn several_etags_are_merged_into_one_position() {
         let (a, b) = (position(&[(1, 5)]), position(&[(1, 3), (2, 7)]));
         let tags = format!("\"{}\", \"{}\"", a.token(), b.token());
         let both = ResumePoint::At(position(&[(1, 5), (2, 7)]));

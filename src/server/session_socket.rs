@@ -354,7 +354,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             return;
         }
         if self.beaten.take_if(|ping| *ping <= number).is_some() {
-            // A handler that does not keep up may miss a heartbeat.
+            // The heartbeat call is dropped if the handler's mailbox is full.
             let _ = self.feed.mailbox().try_post(Call::Heartbeat);
         }
         if !self.dialect.is_postman()

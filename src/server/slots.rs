@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_room_obeys_the_limit_that_was_set_last() {
+    fn a_resized_limit_applies_to_new_permits_and_keeps_those_already_taken() {
         let room = Room::new(3);
         let two = room.take(2).unwrap();
         assert!(room.take(2).is_none());

@@ -45,7 +45,8 @@ const COMMENT: &[u8] = b":\r\n\r\n";
 /// copied, because all of its readers share it.
 const MAX_COPIED_BYTES: usize = 4 << 10;
 
-/// How many spaces an old client is sent first, because it does not notice fewer.
+/// How many spaces of padding an old client is sent first. It does not notice a response with
+/// fewer.
 pub(super) const PADDING_SPACES: usize = 2048;
 
 /// The body of an event stream or a streamed response.

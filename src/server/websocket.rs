@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_in_the_rfc_is_accepted() {
+    fn the_example_handshake_of_rfc_6455_is_accepted() {
         let response = accept(&request()).unwrap();
         assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
         let accept = &response.headers()[header::SEC_WEBSOCKET_ACCEPT];

@@ -190,7 +190,8 @@ impl WriteQueue {
             self.pieces.pop_front();
         }
         if self.pieces.is_empty() {
-            // The next connection that is written to can reuse this memory at once.
+            // Free the empty queue's buffer, so that the next connection that is written to can
+            // reuse the memory.
             drop(mem::take(&mut self.pieces));
         }
         self.check();

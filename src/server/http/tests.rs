@@ -41,7 +41,7 @@ async fn answer(
         if ["/going-on", "/collected", "/last"].contains(&request.uri().path()) {
             response.extensions_mut().insert(GoesOn);
         }
-        // The application's middleware may do this if it reads the response first.
+        // Set the headers that an application's middleware may add if it buffers the response.
         match request.uri().path() {
             "/collected" => drop(response.headers_mut().insert("content-length", 8.into())),
             "/last" => drop(response.headers_mut().insert("connection", "close".parse().unwrap())),

@@ -74,7 +74,7 @@ fn close(code: u16, reason: &str) -> Frame {
 /// Method: send 2,000 texts one way and 200 pings the other way at the same time, over a pipe of 64
 /// bytes.
 #[tokio::test]
-async fn frames_are_never_torn() {
+async fn frames_and_pongs_are_never_interleaved() {
     let (mut near, far) = pair(64).await;
     let (mut sink, mut stream) = far.split();
     let server = async {
@@ -180,7 +180,7 @@ async fn a_pong_carries_the_number_of_the_ping() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_gets_its_code_back() {
+async fn a_close_frame_from_the_client_is_echoed_with_its_code() {
     for (sent, code, reason) in [
         (close(4001, "bye"), 4001, "bye"),
         (Frame::Close(None), 1005, ""),
