@@ -77,9 +77,9 @@ pub enum Transport {
     Jsonp,
     /// A gRPC call.
     Grpc,
-    /// A WebSocket of a client of Socket.IO.
+    /// A Socket.IO client's WebSocket.
     SocketIoWebSocket,
-    /// The polls of a client of Socket.IO.
+    /// A Socket.IO client's HTTP long polling.
     SocketIoPolling,
 }
 

@@ -174,7 +174,8 @@ pub enum AnswerError {
     /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs another session.
     #[error("the session ended before an answer came; the question may have been handled")]
     SessionOver,
-    /// The node of the client is shutting down, or of a version that does not answer questions. Another node helps.
+    /// The client's node is shutting down, or runs a version that does not answer questions. Connecting to
+    /// another node helps.
     #[error("this node answers no questions: it is shutting down, or of an earlier version")]
     NoNode,
     /// No answer came in time. The question may have been handled. Trying again may help.
@@ -297,7 +298,7 @@ mod tests {
     const SOME: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_header_is_read_and_written() {
+    fn a_traceparent_header_round_trips() {
         let trace: TraceContext = SOME.parse().unwrap();
         assert_eq!(trace.trace(), 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736);
         assert_eq!((trace.span(), trace.flags()), (0x00f0_67aa_0ba9_02b7, 1));
@@ -305,13 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_later_version_are_ignored() {
+    fn extra_fields_of_a_later_traceparent_version_are_ignored() {
         let later = format!("cc{}-what", &SOME[2..]);
         assert_eq!(later.parse::<TraceContext>().unwrap().to_string(), SOME);
     }
 
     #[test]
-    fn invalid_headers_are_refused() {
+    fn invalid_traceparent_headers_are_refused() {
         let longer = format!("{SOME}-what");
         let (upper, no_version) = (SOME.to_uppercase(), format!("ff{}", &SOME[2..]));
         let no_trace = SOME.replace("4bf92f3577b34da6a3ce929d0e0e4736", &"0".repeat(32));

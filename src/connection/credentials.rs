@@ -111,7 +111,8 @@ pub(super) fn names_credential(name: &str) -> bool {
 
 /// Returns whether a word means a credential, alone or written together with other words.
 fn is_credential(word: &str) -> bool {
-    /// Returns whether `rest` splits into known words, and `has_credential` is set or one means a credential.
+    /// Returns whether `rest` is a concatenation of known words, at least one of which means a credential.
+    /// `has_credential` is true if an earlier word already did.
     fn consists(rest: &str, has_credential: bool) -> bool {
         let goes_on = |words: &[&str], has_credential| {
             let mut rests = words.iter().filter_map(|word| rest.strip_prefix(word));
@@ -133,7 +134,7 @@ fn split_at_capitals(text: &str) -> Vec<String> {
     for (at, letter) in letters.iter().enumerate() {
         let is_first = at == 0;
         let is_after_small = !is_first && letters[at - 1].is_lowercase();
-        // Such as the K of `APIKey`.
+        // A capital before a lower-case letter begins a word, such as the K of `APIKey`.
         let is_before_small = letters.get(at + 1).is_some_and(|next| next.is_lowercase());
         if letter.is_uppercase() && !is_first && (is_after_small || is_before_small) {
             words.push(String::new());
