@@ -1,10 +1,10 @@
-// A load balancer in front of several nodes, as simple as one can be. And a proxy that breaks WebSockets.
+// A minimal load balancer in front of several nodes, and a proxy that breaks WebSockets.
 
 import http from "node:http";
 import net from "node:net";
 import { listen } from "./clients.mjs";
 
-/** Starts a load balancer without stickiness: each request goes to the next node that is there. Returns its port. */
+/** Starts a round-robin load balancer without sticky sessions. Plain requests skip dead nodes. Returns its port. */
 export async function balancer(nodes) {
   let turn = 0;
   const server = http.createServer(async (request, response) => {
@@ -46,7 +46,7 @@ function pass(nodes, request, body, response, turn, tried = 1) {
   far.end(body);
 }
 
-/** The bytes in the first request of a WebSocket that upgrades a connection of Engine.IO. */
+/** Matches the request that upgrades an Engine.IO connection to a WebSocket. */
 const UPGRADE = /^GET \S*[?&]sid=\S* HTTP[^]*\r\nupgrade: websocket/i;
 
 /**
@@ -77,7 +77,8 @@ export async function breaker(port, stages = 8) {
       from.on("data", (bytes) => {
         if (left === Infinity && from === near && UPGRADE.test(bytes.toString("latin1"))) {
           left = state.broken++ % stages;
-          // If it broke between two packets, the client could wait for its next ping, for 45 s.
+          // Keep `reset` away from this WebSocket. After a break between two packets, the client could wait 45 s for a
+          // ping.
           pairs.delete(reset);
         }
         if (left-- > 0) to.write(bytes);

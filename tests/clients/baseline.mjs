@@ -12,7 +12,7 @@ export const OLDEST = { chrome: 92, edge: 92, firefox: 90, safari: 15.4, safari_
 
 const INTERFACE_OF = { crypto: "Crypto", document: "Document", navigator: "Navigator", performance: "Performance" };
 
-/** What is global, and what objects have: by name, what MDN says of it. */
+/** MDN's compatibility data by name, for globals and for members of objects. */
 const globals = new Map();
 const members = new Map();
 
@@ -27,7 +27,7 @@ for (const [owner, parts] of [api, builtins, builtins.Intl].flatMap(Object.entri
   }
 }
 
-/** Which of the browsers lack something. */
+/** Returns the browsers in `oldest` that lack a feature. */
 function lacking({ support }, oldest) {
   const has = (version) => ({ version_added: added, version_removed: removed, flags, prefix }) => {
     const isThere = typeof added === "string" && Number.parseFloat(added.replace("\u2264", "")) <= version;
@@ -37,7 +37,7 @@ function lacking({ support }, oldest) {
   return browsers.filter(([browser, version]) => ![support[browser] ?? []].flat().some(has(version)));
 }
 
-/** All that at least one of the oldest browsers lacks, each with the name of its owner and its own. */
+/** Returns the owner and name of each feature that at least one of the oldest browsers lacks. */
 export function missing() {
   const isMissing = ([, compat]) => lacking(compat, OLDEST).length > 0;
   const globally = [...globals].filter(isMissing).map(([name]) => ({ owner: "globalThis", name }));
@@ -51,7 +51,7 @@ const functions = {
       type: "object",
       properties: {
         oldest: { type: "object" },
-        // What the page does without in browsers that lack it.
+        // Features that the page uses only if the browser has them.
         optional: { type: "array", items: { type: "string" } },
       },
     }],

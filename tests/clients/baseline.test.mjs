@@ -1,4 +1,4 @@
-// The rule of `baseline.mjs` finds what it is for, and nothing else.
+// The ESLint rule in `baseline.mjs` reports functions that old browsers lack, and nothing else.
 
 import { RuleTester } from "eslint";
 import baseline, { OLDEST } from "./baseline.mjs";

@@ -1,8 +1,8 @@
 // Four windows of the example `buddies` in Chromium, on three nodes. Two people talk in the lobby, and both windows of
-// a third one count what is unread.
+// a third person count the unread messages.
 //
-// For each line of stdin they say 20 messages. "talking" is printed in the middle of those, so that the test can kill
-// a node while messages are on their way.
+// For each line of stdin, the two send 20 messages. The driver prints "talking" halfway, so that the test can kill a
+// node while messages are in flight.
 
 import readline from "node:readline";
 import { check, PATIENCE, readArguments, run } from "./clients.mjs";

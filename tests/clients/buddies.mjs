@@ -1,5 +1,5 @@
-// The page of the example `buddies` in Chromium: two windows of one person and one of another. They talk, count
-// what is unread, learn why a message is refused, and scroll back. Keeps screenshots.
+// The page of the example `buddies` in Chromium: two windows of one person and one of another. They talk, count unread
+// messages, learn why a message is refused, and scroll back. Saves screenshots.
 
 import fs from "node:fs/promises";
 import { createRequire } from "node:module";
@@ -56,7 +56,7 @@ async function drive(browser) {
   const harm = await bob.evaluate(() => [window["harmed"], document.querySelectorAll("#lines img, #harm").length]);
   check(harm[0] === undefined && harm[1] === 0, `a text became part of the page: ${harm}`);
 
-  // The node removes what is no text. The page shows the message once all the same.
+  // The node removes control characters. The page still shows the changed message only once.
   await say(bob, "A tab:\tgone");
   await hears(ana, "A tab:gone");
   await bob.waitForSelector("[data-pending]", { state: "detached" });
@@ -68,7 +68,7 @@ async function drive(browser) {
   check((await ana.inputValue("#text")) === "What the heck is an outbox?", "the refused text is not in the field");
   await ana.fill("#text", "");
 
-  // Ana's windows look at the lobby, and count what Bob says. One window looks, and both know it.
+  // Ana's windows show the lobby, so Bob's messages count as unread. Reading them in one window clears both counts.
   for (const page of [ana, too]) await page.click("#rooms a:has-text(\"#lobby\")");
   await talk(bob, "ana bob", 120);
   for (const page of [ana, too]) await page.waitForSelector("#buddies .badge:has-text(\"99+\")");
@@ -94,7 +94,7 @@ async function drive(browser) {
   return { lines: numbers.length, screenshots: (await fs.readdir(shots)).sort() };
 }
 
-/** Light and dark, wide and narrow, each without a complaint of axe's. */
+/** Takes screenshots in both themes, wide and narrow, and checks each with the accessibility checker axe. */
 async function pictures(ana, bob, too) {
   await ana.click("#buddies a:has-text(\"bob\")");
   for (const [page, text] of [[bob, "Shall we meet at the lake?"], [ana, "Yes! At six?\nI bring tea."], [bob, "Perfect."]]) {
@@ -118,7 +118,7 @@ async function open(context, name, where) {
   await page.setViewportSize({ width: 1180, height: 760 });
   page.setDefaultTimeout(PATIENCE);
   page.on("console", (message) => {
-    // Chromium writes down what is part of the game: a name is refused, or a POST is to be sent again.
+    // Chromium also logs expected failures: a refused name, or a POST that has to be repeated.
     const isExpected = /status of (400|409|503)/.test(message.text());
     if (["error", "warning"].includes(message.type()) && !isExpected) complaints.push(`${name}: ${message.text()}`);
   });
@@ -151,7 +151,7 @@ async function hears(page, text) {
   );
 }
 
-/** Says many things, as this page's person in another window. */
+/** Sends `count` messages as this page's user, from a second client that stands in for another window. */
 async function talk(page, conversation, count) {
   await page.evaluate(async ([conversation, count]) => {
     const script = "/exosphere.mjs";

@@ -1,7 +1,7 @@
-// The generations of atmosphere.js behind one face, and what the drivers share.
+// One interface for all major versions ("generations") of atmosphere.js, and helpers that the drivers share.
 //
-// All run in this process over one WebSocket class, which writes down what no client tells: the
-// tracking ids that it asked with and the one that the server named.
+// All clients run in this process and use one WebSocket class. That class records what no client exposes: the tracking
+// ids that the client sent, and the one that the server assigned.
 
 import { once } from "node:events";
 import { createRequire } from "node:module";
@@ -11,12 +11,12 @@ import * as ws from "ws";
 
 const require = createRequire(import.meta.url);
 
-// Up to 4.0.1 they share a `window`, which the first of them makes, and bring an older WebSocket and an
-// older EventSource, which ours replace; their XMLHttpRequest stays. 5.0.45 is loaded after them and
-// takes the global ones.
+// Versions up to 4.0.1 share a `window`, which the first one to load creates. They bring an older WebSocket and
+// EventSource, which we replace, and an XMLHttpRequest, which we keep. 5.0.45 is loaded after them and uses the global
+// classes.
 export const legacy = { 2: require("atmosphere.js-2"), 3: require("atmosphere.js-3"), 4: require("atmosphere.js-4") };
 
-/** atmosphere.js of `generation` as a page of its own has it: its subscriptions share an id here and there. */
+/** Loads a separate copy of atmosphere.js, as a new page would. Subscriptions of one copy sometimes share an id. */
 export function fresh(generation) {
   const path = require.resolve(`atmosphere.js-${generation}/lib/atmosphere`);
   delete require.cache[path];
@@ -58,7 +58,7 @@ globalThis.WebSocket = WebSocket;
 globalThis.window.WebSocket = WebSocket;
 globalThis.EventSource = EventSource;
 globalThis.window.EventSource = EventSource;
-// 2.3.8 says farewell by a request that is waited for, and what it goes through may be in this process.
+// Make all requests asynchronous. 2.3.8 disconnects with a synchronous one, which would block a proxy in this process.
 const { XMLHttpRequest } = globalThis.window;
 /** @type {any} */ (globalThis.window).XMLHttpRequest = function () {
   const request = new XMLHttpRequest();
@@ -66,7 +66,7 @@ const { XMLHttpRequest } = globalThis.window;
   request.open = (method, url) => open.call(request, method, url, true);
   return request;
 };
-// What browsers have, and 3.1.3 and 4.0.1 say farewell by.
+// 3.1.3 and 4.0.1 disconnect with `sendBeacon`, which browsers have and Node lacks.
 globalThis.window.navigator.sendBeacon = (url, body) => {
   fetch(url, { method: "POST", body }).catch(() => {});
   return true;
@@ -77,7 +77,7 @@ logger.setLevel?.("silent");
 
 export const VERSIONS = { 5: "5.0.45", 4: "4.0.1", 3: "3.1.3", 2: "2.3.8" };
 
-/** What the clients are told in these tests, but for what differs between their generations. */
+/** The request options that all generations share in these tests. */
 const REQUEST = {
   transport: "websocket",
   fallbackTransport: "websocket",
@@ -92,9 +92,9 @@ const REQUEST = {
 let subscriptions = 0;
 
 /**
- * Subscribes with atmosphere.js of `generation` 5 (5.0.45), 4 (4.0.1), 3 (3.1.3) or 2 (2.3.8), over
- * WebSocket with the protocol and message lengths on, unless `more` says otherwise. The older ones may
- * be a `page` of their own.
+ * Subscribes with atmosphere.js of `generation` 5 (5.0.45), 4 (4.0.1), 3 (3.1.3) or 2 (2.3.8), over WebSocket with the
+ * protocol and message lengths on, unless `more` says otherwise. For generations 2 to 4, `page` may be a separate copy
+ * of the library from `fresh`.
  *
  * `on` may hold `message(text)` and `event(name, detail)`. Resolves once the client is open.
  */
@@ -134,7 +134,7 @@ async function subscribeFive(request, message, event) {
   );
   let subscription;
   const subscribed = subscribing.then((it) => (subscription = it));
-  // A first poll that is parked until there is a message is all that there is to be had.
+  // Without the protocol, the first poll is answered only by a message, so the open event may not come yet.
   const isParked = request.transport === "long-polling" && !request.enableProtocol;
   await (isParked ? Promise.race([open, subscribed]) : Promise.all([open, subscribed]));
   return { push: (text) => subscription.push(text), close: async () => (await subscribed).close() };
@@ -165,12 +165,12 @@ async function subscribeLegacy(legacy, request, message, event) {
   return { push: (text) => subscription.push(text), close: () => subscription.close() };
 }
 
-/** What `generation` makes of a message: the older ones trim every text that they hand to the application. */
+/** Returns a text as a client of `generation` passes it to the application: versions before 5 trim it. */
 export function seenBy(generation, text) {
   return generation < 5 ? text.trim() : text;
 }
 
-/** A WebSocket without any parameter. `received` fills with the texts as they come, `bytes` with what they are made of. */
+/** Opens a WebSocket without Atmosphere's parameters. Messages collect in `received` as texts, and in `bytes` raw. */
 export async function bare(url) {
   const socket = new WebSocket(url.replace(/^http/, "ws"));
   const received = [];
@@ -225,12 +225,12 @@ export async function proxy(port, host = "127.0.0.1") {
   const ownPort = await listen(server);
   const cut = () => {
     for (const [near, far] of pairs) {
-      // A reset, which no farewell precedes: as when a machine goes.
+      // A TCP reset without a close frame, as when a machine crashes.
       near.resetAndDestroy();
       far.resetAndDestroy();
     }
   };
-  // What the server writes from now on it has written, and the client never has.
+  // Stops forwarding to the client: the server's writes succeed, but never arrive.
   const stall = () => {
     for (const [near, far] of pairs) {
       far.unpipe(near);
@@ -245,7 +245,7 @@ export async function proxy(port, host = "127.0.0.1") {
     /** Refuses connections until `admit` is called. */
     refuse: () => (state.open = false),
     admit: () => (state.open = true),
-    /** How many were refused. */
+    /** Returns how many connections were refused. */
     refused: () => state.refused,
     target: (next) => (state.port = next),
     close: () => {
@@ -255,7 +255,7 @@ export async function proxy(port, host = "127.0.0.1") {
   };
 }
 
-/** Has a server listen on a port that is free, and returns which. */
+/** Makes a server listen on a free port, and returns the port. */
 export async function listen(server) {
   server.listen(0, "127.0.0.1");
   await once(server, "listening");
@@ -274,7 +274,7 @@ export function check(condition, message) {
   if (!condition) throw new Error(message);
 }
 
-/** Waits until `condition` holds; `describe` says what is so instead when it never does. */
+/** Waits until `condition` holds. After `ms`, throws an error with the text from `describe`. */
 export async function until(condition, ms, describe) {
   const end = performance.now() + ms;
   while (!condition()) {
@@ -306,7 +306,7 @@ export function brief(text) {
 /** How long to wait for what normally takes almost no time: a busy machine needs longer. */
 export const PATIENCE = 60_000;
 
-/** Splits the command line into what stands alone and what is `--name value`. */
+/** Splits the command line into positional arguments (`alone`) and `--name value` options (`named`). */
 export function readArguments(usage, least) {
   const alone = [];
   const named = {};
@@ -324,8 +324,8 @@ export function readArguments(usage, least) {
 }
 
 /**
- * Runs a driver: prints its result as one line of JSON and leaves with 0; or, when it throws or is
- * not done after `ms`, prints `{"ok":false,"error":...}`, says so on stderr, and leaves with 1.
+ * Runs a driver, prints its result as one line of JSON, and exits with 0. If the driver throws or is not done after
+ * `ms`, prints `{"ok":false,"error":...}`, writes the error to stderr, and exits with 1.
  */
 export async function run(ms, driver) {
   const fail = (error) => {

@@ -1,10 +1,10 @@
-// The console in Chromium, and a client of the cluster to see what it does.
+// Helpers that open Tower Control's console in Chromium, and a client that observes the effects of its actions.
 
 import { chromium } from "playwright-core";
 import { WebSocket } from "ws";
 import { check, PATIENCE, sleep } from "./clients.mjs";
 
-/** Chromium, at `path` or where it usually is. */
+/** Launches Chromium from `path`, or from its default location. */
 export function launch(path) {
   return chromium.launch({
     executablePath: path ?? process.env.CHROMIUM ?? "/usr/bin/chromium",
@@ -12,7 +12,10 @@ export function launch(path) {
   });
 }
 
-/** The console behind a link, once it lives. What the browser has to complain of is put with `complaints`. */
+/**
+ * Opens the console at the link `control`, and waits until it is live. Adds the browser's errors and warnings to
+ * `complaints`.
+ */
 export async function openConsole(browser, control, complaints, options) {
   const context = await browser.newContext(options);
   const page = await context.newPage();
@@ -32,7 +35,7 @@ export async function openConsole(browser, control, complaints, options) {
   return page;
 }
 
-/** Goes to a page, and waits until it shows what is at `ready`: the page before may have the same. */
+/** Goes to a page, and waits for the selector `ready` in that page. A match in the previous page does not count. */
 export async function visit(page, hash, ready) {
   await page.evaluate((hash) => {
     if (location.hash !== hash) document.querySelector("#main").firstElementChild?.setAttribute("data-left", "");
@@ -41,21 +44,21 @@ export async function visit(page, hash, ready) {
   await page.waitForSelector(`#main > :not([data-left]) ${ready}`, { state: "attached" });
 }
 
-/** Does something by which the console draws the field at `selector` again, and waits until it has. */
+/** Runs `work`, and waits until the console has redrawn the field at `selector`. */
 export async function redraws(page, selector, work) {
   const id = await page.getAttribute(selector, "id");
   await work();
   await page.waitForSelector(`${selector}:not([id="${id}"])`);
 }
 
-/** Asks the node behind the console's link `control` as the console does; `null` if it refuses. */
+/** Sends a GET request to the API behind the console's link `control`. Returns the JSON, or `null` for an error status. */
 export async function ask(control, where) {
   const { origin, pathname, searchParams } = new URL(control);
   const answer = await fetch(`${origin}${pathname.replace(/\/$/, "")}/api/v1/${where}`, { headers: { Authorization: `Bearer ${searchParams.get("token")}` } });
   return answer.ok ? answer.json() : null;
 }
 
-/** Asks until the answer is as `isSo` wants it, and returns that. */
+/** Repeats an API request until `isSo` accepts the response, and returns that response. */
 export async function askUntil(control, where, isSo) {
   const end = performance.now() + PATIENCE;
   for (;;) {
@@ -66,13 +69,13 @@ export async function askUntil(control, where, isSo) {
   }
 }
 
-/** The first of a list, once there is one. */
+/** Waits until a list of the API has an item, and returns the first. */
 export async function first(control, where) {
   const page = await askUntil(control, where, (page) => page.items.length > 0);
   return page.items[0];
 }
 
-/** A client, with all that it receives. */
+/** Connects a WebSocket client, which collects its messages in `received`. */
 export function client(url) {
   const socket = new WebSocket(url.replace(/^http/, "ws"));
   const received = [];

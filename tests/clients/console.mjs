@@ -1,7 +1,9 @@
-// The console of Tower Control in Chromium, on a live cluster of three nodes with many clients: every page,
-// light and narrow, dark and wide, without a complaint of the browser's or of axe's; what operators do,
-// seen by a client of another node; hostile text as text; and a node that is killed while it is watched.
-// Keeps screenshots.
+// The console of Tower Control in Chromium, on a live cluster of three nodes with many clients. Saves screenshots, and
+// checks that:
+// - no page causes a browser error or an accessibility finding (axe), light and narrow or dark and wide
+// - a client of another node sees the effects of an operator's actions
+// - HTML from clients is shown as plain text
+// - the console notices when a node is killed
 
 import fs from "node:fs/promises";
 import { createRequire } from "node:module";
@@ -21,7 +23,7 @@ const CLIENTS = Number(named.clients ?? 60);
 const LOST_MS = process.env.CI ? 6_000 : 3_000;
 const ROOM = "/chat/console";
 const SIZES = { desktop: { width: 1440, height: 900 }, phone: { width: 390, height: 844 } };
-/** What each page shows once it has its answers. */
+/** For each page, a selector that matches once the page has loaded its data. */
 const READY = {
   overview: ".planet-node", nodes: "tbody tr", topics: "tbody tr", sessions: "tbody tr", messages: "form", statistics: ".chart-line[d*=L]",
   configuration: ".facts", licence: ".verdict-word", audit: ".table", node: ".masonry .panel", topic: "tbody tr", session: ".facts", explain: ".verdict",
@@ -97,13 +99,13 @@ async function drive(browser, crowd) {
     await until(() => socket.received.includes(text), PATIENCE, () => `the client got ${socket.received}`);
     await page.waitForFunction((text) => [...document.querySelectorAll(".payload")].some((it) => it.textContent === text), text);
     await page.waitForSelector("section:has(h2:text-is('People')) th:text-is('guest')");
-    // A topic that nobody reads is forgotten while it is looked at.
+    // Leave the topic's page first. The node forgets a topic without readers, even while the console shows it.
     await visit(page, "#/overview", ".planet-node");
     socket.close();
   });
 
   await step("what hurts is asked for first, named, and then done and written down", async () => {
-    // A room of its own: the session of a client that has left may be taken for attached a while longer.
+    // Use a separate room, because the session of an earlier client may still be listed as attached.
     const room = `${ROOM}-asked`;
     const socket = await client(`${urlB}${room}`);
     const { id: session } = await first(controlA, `sessions?topic=${encodeURIComponent(room)}&state=attached`);
@@ -119,7 +121,7 @@ async function drive(browser, crowd) {
     await page.click("dialog.confirm button.danger");
     await until(() => socket.readyState === WebSocket.CLOSED, PATIENCE, () => "the client is still connected");
     await page.waitForSelector("h1:text-is('Sessions')");
-    // The page may have asked for it once more as it was closed, which Chromium writes to the console.
+    // The page may have requested the session again while it was closed. Chromium logs that failed request.
     const others = complaints.filter((it) => !it.endsWith(`/sessions/${session}`));
     complaints.splice(0, complaints.length, ...others);
     await visit(page, "#/audit", ".table");
@@ -127,7 +129,8 @@ async function drive(browser, crowd) {
   });
 
   await step("keys lead everywhere", async () => {
-    // As above, the topic is to be there for as long as it is looked at, and no other is called so.
+    // A separate room with a client, so that the topic exists while the console shows it, and no other topic matches
+    // the search.
     const room = `${ROOM}-by-keys`;
     const socket = await client(`${urlB}${room}`);
     await first(controlA, `sessions?topic=${encodeURIComponent(room)}`);
@@ -180,7 +183,7 @@ async function drive(browser, crowd) {
   return { steps, clients: CLIENTS, heard: crowd.heard, lostMs };
 }
 
-/** The address of every page. */
+/** Returns the address of every page of the console. */
 async function learn() {
   const { nodes } = await ask(controlA, "cluster");
   const room = encodeURIComponent(HOSTILE_ROOM);
@@ -197,7 +200,7 @@ async function learn() {
 }
 
 async function examine(page, where, findings) {
-  // What fades in has other colours until it is there.
+  // Wait for animations to end, because an element has other colours while it fades in.
   await page.evaluate(() => {
     const ends = document.getAnimations().filter((it) => Number(it.effect.getComputedTiming().endTime) < Infinity);
     return Promise.allSettled(ends.map((it) => it.finished)).then(() => null);

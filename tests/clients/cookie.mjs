@@ -1,5 +1,5 @@
-// A browser and its cookie: Chromium keeps the one that comes with a WebSocket's upgrade, shows it by
-// every transport and from every tab, and hides it from its pages.
+// The session cookie in Chromium. The browser stores the cookie from a WebSocket upgrade, sends it over every transport
+// and from every tab, and hides it from scripts.
 
 import { chromium } from "playwright-core";
 import { check, readArguments, run } from "./clients.mjs";
@@ -55,7 +55,7 @@ async function open(context) {
   return page;
 }
 
-/** The session that a WebSocket gets. Runs in the page. */
+/** Opens a WebSocket with this tracking id, and returns the id of the session that it gets. Runs in the page. */
 function socket(id) {
   const query = `X-Atmosphere-tracking-id=${id}&X-Atmosphere-Framework=5.0.45&X-Atmosphere-Transport=websocket&X-atmo-protocol=true`;
   const socket = new WebSocket(`ws://${location.host}/chat/a?${query}`);
@@ -69,7 +69,7 @@ function socket(id) {
 }
 
 /**
- * The session that a request gets. Runs in the page, too.
+ * Sends a request with a tracking id, and returns the id of the session that it gets. Runs in the page, too.
  *
  * @param {string[]} asked
  */

@@ -1,19 +1,19 @@
-// Many clients of a cluster at once, by several transports, who talk: something for a console to show.
+// Many clients that send messages over several transports, so that the console has something to show.
 
 import { WebSocket } from "ws";
 import { sleep } from "./clients.mjs";
 
-/** What a page must show as it is. */
+/** HTML that a page must show as plain text. */
 export const HOSTILE = "<img src=x onerror=\"window.harmed = true\"><script>window.harmed = true</script><b id=harm>";
-/** The room whose name is hostile. */
+/** A room with HTML in its name. */
 export const HOSTILE_ROOM = "/chat/<img src=x onerror=window.harmed=true>";
 const ROOMS = ["/chat/lobby", "/chat/support", "/chat/orders", "/chat/prices", HOSTILE_ROOM];
 const AGENTS = ["Mozilla/5.0 (X11; Linux x86_64) Chrome/143.0.0.0 Safari/537.36", "Mozilla/5.0 (iPhone) Version/19.1 Safari/605.1", "curl/8.14.1", HOSTILE];
-/** What every tenth client comes by, the first first. */
+/** The transports of the clients, in order. The list repeats every ten clients. */
 const BY = ["websocket", "websocket", "event-stream", "websocket", "long-polling", "websocket", "streaming", "websocket", "websocket", "event-stream"];
 
 export class Crowd {
-  /** `urls` are of the nodes that its clients connect to, in turn. */
+  /** The clients connect to the nodes at `urls` in turn. */
   constructor(urls) {
     this.urls = urls;
     this.stopped = false;

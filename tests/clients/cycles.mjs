@@ -1,7 +1,6 @@
-// A page with exosphere.js in Chromium, which is loaded again, opened twice, and cut off from the
-// network and led to another node, again and again, while others publish and it does itself. Every
-// session must be told of each message from its first to its last once, and what a page pushed must be
-// heard once.
+// A page with exosphere.js in Chromium. In each cycle it is reloaded, opened in a second tab, cut off from the network,
+// and moved to another node. Meanwhile the page and other clients publish. Each session must receive every message
+// between its first and its last exactly once. Each push of a page must be delivered once.
 
 import { chromium } from "playwright-core";
 import { brief, check, PATIENCE, post, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
@@ -16,7 +15,8 @@ const PATH = `/chat/cycles-${process.pid}`;
 const PUBLISH_EVERY_MS = 30;
 const PUSH_EVERY_MS = 50;
 
-// What a page was told and what it pushed stands in localStorage, where it is as soon as it is written.
+// The page records each message that it receives or pushes in localStorage. Those writes are synchronous, so a reload
+// loses none.
 const PAGE = `<!doctype html><title>cycles</title><script type="module">
 import { connect } from "/exosphere.mjs";
 const note = (kind, text) => {
@@ -50,7 +50,7 @@ setInterval(() => {
 }, ${PUSH_EVERY_MS});
 </script>`;
 
-/** What pages have written down. */
+/** The records that the pages have written to localStorage. */
 class Log {
   told = new Map();
   pushed = new Set();
@@ -81,7 +81,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
       "--disable-background-networking",
       "--disable-component-update",
       "--disable-sync",
-      // The page is made here, and so counts as one of the world's.
+      // The driver supplies the page itself, so Chromium treats it as a public site, which may not reach loopback.
       "--disable-features=LocalNetworkAccessChecks",
     ],
   });
@@ -146,7 +146,7 @@ async function drive(browser) {
   const published = await publisher.stop();
   await page.evaluate(() => void (window.quiet = true));
   await waitFor(page, () => client.pending === 0);
-  // The last twin may have gone with something unsaid, which the next has to say.
+  // The last second tab may have closed with unacknowledged pushes. A new second tab has to send them.
   const [twin] = await Promise.all([context.waitForEvent("page"), page.evaluate(() => void window.open(location.href))]);
   await connected(twin);
   await twin.evaluate(() => void (window.quiet = true));
@@ -161,7 +161,7 @@ async function drive(browser) {
   return { cycles: CYCLES, ...result, moves, seconds: Number(seconds.toFixed(1)) };
 }
 
-/** Takes what pages have written down until now. */
+/** Removes the pages' records from localStorage, and returns them. */
 function drain(page) {
   return page.evaluate(() => {
     const entries = Object.entries(localStorage).filter(([key]) => key.startsWith("log "));
@@ -176,7 +176,7 @@ function judge(log, heard, first, published) {
   for (const [session, texts] of log.told) {
     const numbers = [...texts.keys()].map((text) => Number(text.slice(1)));
     const from = Math.min(...numbers);
-    // The first page was there to the end.
+    // The first page stayed open to the end, so its session must have the last message.
     const to = session === first ? published - 1 : Math.max(...numbers);
     for (let number = from; number <= to; number++) {
       const count = texts.get(`p${number}`) ?? 0;
@@ -230,7 +230,7 @@ async function connected(page) {
   await waitFor(page, () => window.client?.state === "connected");
 }
 
-/** Waits until the page was told of something that was published from now on. */
+/** Waits until the page receives a message that is newer than all in `heard`. */
 async function hearsNext(page, heard) {
   await connected(page);
   const last = Math.max(-1, ...[...heard.keys()].slice(-200).filter((text) => text.startsWith("p")).map((text) => Number(text.slice(1))));

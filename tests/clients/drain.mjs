@@ -1,7 +1,9 @@
-// exosphere.js on a node that drains, by each transport, and not told of any other node: the node sends
-// its clients to the other one. They push N messages each meanwhile. Everybody must be told of every
-// message, once, and of each sender's in order. Then one is sent to a door that is closed at first, by
-// what plays a node that is gone at once: it must try the door again.
+// exosphere.js over each transport, on a node that drains. The clients know no other node, so the draining node
+// redirects them. Meanwhile each pushes N messages. Every client must receive every message once, in its sender's
+// order.
+//
+// Then a fake node redirects a client to a proxy that refuses connections at first, and disappears. The client must
+// retry the proxy.
 
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
@@ -14,7 +16,7 @@ const { default: exosphere } = await import("../../src/server/script/exosphere.m
 const { alone, named } = readArguments("drain.mjs URL_A PID_A URL_B [N] [--seconds 300]", 3);
 const [url, pid, other] = alone;
 const N = Number(alone[3] ?? 300);
-// How many of one client's are not acknowledged.
+// The maximum number of unacknowledged pushes of a client.
 const UNDER_WAY = 20;
 
 await run(Number(named.seconds ?? 300) * 1000, async () => {
@@ -38,7 +40,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   await saying;
   await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => JSON.stringify(clients.map(({ name, heard }) => [name, heard.length])));
   const seconds = (performance.now() - began) / 1000;
-  // Nothing may come after the last.
+  // Wait, so that any extra message has time to arrive.
   await sleep(500);
   for (const client of clients) {
     check(client.heard.length === total, `${client.name} heard ${client.heard.length} messages of ${total}`);
@@ -55,7 +57,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   return { pushed: total, heard: total * clients.length, lost: 0, duplicated: 0, longestSilenceMs: silences, seconds: Number(seconds.toFixed(3)) };
 });
 
-/** Who is sent to a node that does not answer yet goes there once it does. */
+/** Checks that a client that is redirected to an unreachable node connects to it once it answers. */
 async function triesAgain() {
   const door = await proxy(Number(new URL(other).port));
   door.refuse();
@@ -98,7 +100,7 @@ function open(transport) {
   return state;
 }
 
-/** Pushes N messages, of which a few at a time wait; some of them after a move, however fast it goes. */
+/** Pushes N messages, with at most UNDER_WAY unacknowledged. Waits halfway until the client has moved to the other node. */
 async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {

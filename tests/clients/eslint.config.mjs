@@ -1,4 +1,4 @@
-// How all JavaScript of the repository is written: `npm run check` looks, `npm run fix` formats.
+// The style rules for all JavaScript in the repository. `npm run check` checks them, and `npm run fix` formats.
 
 import js from "@eslint/js";
 import stylistic from "@stylistic/eslint-plugin";
@@ -12,7 +12,7 @@ export default [
   stylistic.configs.customize({ quotes: "double", semi: true, arrowParens: true, braceStyle: "1tbs", quoteProps: "as-needed" }),
   {
     rules: {
-      // The message of the cause is in that of the error.
+      // Our errors include the message of their cause in their own message.
       "preserve-caught-error": "off",
       "no-unused-vars": ["error", { argsIgnorePattern: "^_", ignoreRestSiblings: true, varsIgnorePattern: "^_" }],
       "@stylistic/list-style": "off",
@@ -24,7 +24,7 @@ export default [
     },
   },
   {
-    // What browsers load.
+    // Code that runs in browsers.
     files: ["src/**", "examples/**"],
     languageOptions: { ecmaVersion: 2022, globals: globals.browser },
     plugins: { baseline },
@@ -38,7 +38,8 @@ export default [
     },
   },
   {
-    // The rule takes methods of other parts for those of the browser, so it checks only the joined script.
+    // In a single part of the script, the rule mistakes methods of other parts for browser APIs. So it checks only the
+    // joined script.
     files: ["src/server/script/parts/*"],
     rules: { "baseline/functions": "off" },
   },
@@ -48,13 +49,13 @@ export default [
     languageOptions: { sourceType: "script" },
   },
   {
-    // Dialogs take Firefox 98.
+    // The console uses `<dialog>`, which needs Firefox 98.
     files: ["src/control/**"],
     rules: { "baseline/functions": ["error", { oldest: { ...OLDEST, firefox: 98 }, optional: ["draw"] }] },
   },
   {
     files: ["benches/**", "src/server/script/join.mjs", "tests/**"],
-    // What is evaluated in a page stands among what is not.
+    // These files mix code for Node with functions that run in a browser page.
     languageOptions: { globals: { ...globals.browser, ...globals.node, client: "readonly" } },
   },
 ];

@@ -1,5 +1,5 @@
-// Readers of event streams: the one from npm, and Chromium's own. Each reads every URL; the texts are
-// posted once, and what each reader saw is told.
+// Reads event streams with the `EventSource` from npm and with Chromium's own. Each reader opens every URL. The driver
+// posts the texts once, and prints the events that each reader received.
 
 import fs from "node:fs/promises";
 import { EventSource } from "eventsource";
@@ -11,7 +11,7 @@ const { alone, named } = readArguments(
   3,
 );
 const [texts, target, ...urls] = alone;
-// What a text would be if it came to be an event of its own.
+// The event types to listen for. `forged` would come only if a posted text could inject an event of its own.
 const KINDS = ["message", "forged"];
 
 await run(Number(named.seconds ?? 300) * 1000, async () => {
@@ -55,7 +55,7 @@ async function page(browser, url) {
   return { name: "chromium", url, state: () => page.evaluate(() => globalThis.state) };
 }
 
-/** Writes down what a source tells. Runs in the page, too. */
+/** Records the events, opens and errors of an `EventSource` in `state`. Also runs in the page. */
 function watch(source, state, kinds) {
   source.onopen = () => (state.opened += 1);
   source.onerror = () => (state.failed += 1);

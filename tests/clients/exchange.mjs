@@ -9,8 +9,8 @@ const N = Number(alone[2] ?? 10_000);
 const WINDOW = Number(named.window ?? 256);
 const SECONDS = Number(named.seconds ?? 300);
 
-// What breaks a framing that counts bytes, looks at content, or trims. One at a time, and then
-// within the stream, behind a number.
+// Texts that break a framing which counts bytes, looks at content, or trims. They are sent one at a time first, and
+// then within the numbered messages.
 const VERBATIM = [
   "plain",
   "|",
@@ -36,7 +36,7 @@ await run(SECONDS * 1000, async () => {
   const five = await open(5, urlA);
   const three = await open(3, urlB);
   const clients = [five, three];
-  // A third reader, which no framing touches, on the second node.
+  // A third reader on the second node. It uses no framing, so it shows exactly what was published.
   const reader = await bare(urlB);
 
   await settle(clients);
@@ -70,7 +70,7 @@ async function open(generation, url) {
   return Object.assign(client, { received, events, asked, named });
 }
 
-/** Waits until each hears the other: a node may learn a moment later that there is somebody. */
+/** Waits until each client receives from the other, because a node may learn of a remote client a moment late. */
 async function settle(clients) {
   for (const client of clients) {
     client.push(`ready ${client.name}`);
@@ -82,7 +82,7 @@ async function settle(clients) {
   }
 }
 
-/** Sends each of the harmful texts alone, from either client, so that what arrives is beyond doubt. */
+/** Sends each text of VERBATIM alone from each client, so that every received message has only one possible source. */
 async function verbatim(clients, reader) {
   for (const from of clients) {
     for (const text of VERBATIM) await one(clients, reader, from, text);
@@ -113,7 +113,7 @@ function exactly(who, received, expected) {
   );
 }
 
-/** N numbered messages from each at once, with at most WINDOW of a sender's under way. */
+/** Sends N numbered messages from both clients at once, with at most WINDOW in flight for each sender. */
 async function exchange(clients) {
   const senders = clients.map((client) => ({
     client,
@@ -160,7 +160,7 @@ async function exchange(clients) {
   }
   const seconds = (performance.now() - began) / 1000;
 
-  // Nothing may come after the last.
+  // Wait, so that any extra message has time to arrive.
   await new Promise((resolve) => setTimeout(resolve, 300));
   drain();
   check(failure === null, failure);
@@ -182,10 +182,10 @@ function tag(sender) {
   return `#${sender.client.name}:`;
 }
 
-/** The text of a sender's message number `n`: each is unique, every 50th is a harmful one. */
+/** Returns the unique text of a sender's message number `n`. Every 50th is made from a text of VERBATIM. */
 function body(sender, n) {
   const text = n % 50 === 49 ? VERBATIM[Math.floor(n / 50) % VERBATIM.length] : "the quick brown fox";
-  // The number stands within the text, so that its ends stay as they are.
+  // The number goes inside the text, so that the beginning and the end of the text stay unchanged.
   return `${text.slice(0, 2)}${tag(sender)}${n}#${text.slice(2)}`;
 }
 

@@ -1,6 +1,6 @@
-// exosphere.js alone, and as a plugin of atmosphere.js 5.0.45, 3.1.3 and 2.3.8: each pushes N messages
-// through a door that is cut and leads to another node again and again. Everybody must be told of
-// every message, once, and of each sender's in order.
+// exosphere.js alone, and as a plugin of atmosphere.js 5.0.45, 3.1.3 and 2.3.8. Each client pushes N messages through a
+// proxy that repeatedly cuts its connections and switches nodes. Every client must receive every message once, in its
+// sender's order.
 
 import { atmosphere, brief, check, legacy, PATIENCE, proxy, readArguments, run, sleep, through, until, VERSIONS, WebSocket } from "./clients.mjs";
 
@@ -12,7 +12,7 @@ const urls = alone.slice(0, 2);
 const N = Number(alone[2] ?? 500);
 const EVERY_MS = Number(named.every ?? 300);
 const SECONDS = Number(named.seconds ?? 300);
-// How many of one client's are not acknowledged.
+// The maximum number of unacknowledged pushes of a client.
 const UNDER_WAY = 20;
 
 await run(SECONDS * 1000, async () => {
@@ -39,7 +39,7 @@ await run(SECONDS * 1000, async () => {
   const total = N * clients.length;
   await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => progress(clients, total));
   const seconds = (performance.now() - began) / 1000;
-  // Nothing may come after the last.
+  // Wait, so that any extra message has time to arrive.
   await sleep(500);
 
   for (const client of clients) {
@@ -55,8 +55,7 @@ await run(SECONDS * 1000, async () => {
   }
   const [own] = clients;
   check(own.moves > 0, "the client never moved");
-  // 2.3.8 says goodbye with a request that it waits for, without letting this process go on, which is
-  // also that of its proxy.
+  // 2.3.8 is not closed. It disconnects with a synchronous request, which would block this process and the proxy in it.
   for (const client of clients) if (client.name !== VERSIONS[2]) client.close();
   return {
     versions: VERSIONS,
@@ -70,7 +69,7 @@ await run(SECONDS * 1000, async () => {
   };
 });
 
-/** What a developer is told at once. */
+/** Checks that `connect` throws a helpful error at once for invalid arguments. */
 function mistakes() {
   /** @type {any} */
   const { connect } = exosphere;
@@ -86,7 +85,7 @@ function mistakes() {
   check(told.join() === `${noUrl},${noUrl},there is no transport "ws", only websocket, sse, long-polling`, told.join());
 }
 
-/** What a client does that is closed, refused, or told something that its handler cannot bear. */
+/** Checks how a client behaves when it is closed, when it is refused, and when its `onMessage` throws. */
 async function ends() {
   const states = [];
   const errors = [];
@@ -156,11 +155,11 @@ function plugged(generation, url, options) {
   return exosphere.plug(generation === 5 ? atmosphere : legacy[generation], request, options);
 }
 
-/** Pushes N messages, of which a few at a time wait. */
+/** Pushes N messages, with at most UNDER_WAY unacknowledged. */
 async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {
-    // However fast it goes: some of it is said before a cut and a move, and some after.
+    // Wait halfway, so that even a fast run pushes both before and after a cut and a move to another node.
     if (n === N >> 1) await until(() => client.cuts > 0 && (client.moves > 0 || client.name !== "alone"), PATIENCE, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
     waiting.push(client.push(`${client.name}:${n}`));
     if (waiting.length >= UNDER_WAY) await waiting.shift();
@@ -168,14 +167,14 @@ async function say(client) {
   await Promise.all(waiting);
 }
 
-/** Cuts a client's connections and leads it to the other node, until all is said. */
+/** Repeatedly cuts a client's connections and points its proxy at the other node, until `isDone` returns true. */
 async function trouble(client, isDone) {
   while (!isDone()) {
     await sleep(EVERY_MS * (0.5 + Math.random()));
-    // Every other time only the connection is lost.
+    // The node changes only at every second cut.
     client.door.target(Number(new URL(urls[(client.cuts >> 1) % 2]).port));
     if (Math.random() < 0.3) {
-      // What the node writes is lost for a while before the cut.
+      // Drop the node's writes for a while before the cut.
       client.door.stall();
       await sleep(50);
     }

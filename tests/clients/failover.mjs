@@ -1,13 +1,13 @@
-// A client behind a proxy that can be pointed at another node. Reads commands from stdin, one a line,
-// and prints what happens as lines of JSON; the test that started it kills nodes and judges.
+// A client behind a proxy that can be pointed at another node. Reads commands from stdin, one a line, and prints
+// events as lines of JSON. The Rust test that started it kills nodes and checks the events.
 //
-//   target PORT   where new connections lead; those that live are left alone
-//   cut           resets the connections that live
+//   target PORT   sends new connections to this port; open ones are left alone
+//   cut           resets the open connections
 //   stall         keeps back what the server writes from now on, until `cut`
-//   refuse        lets nobody in, until `admit`
+//   refuse        refuses new connections, until `admit`
 //   admit
 //   push TEXT     sends a message
-//   quit          or the end of stdin: prints {"event":"done",...} and leaves with 0
+//   quit          or the end of stdin: prints {"event":"done",...} and exits with 0
 
 import readline from "node:readline";
 import { proxy, readArguments, run, subscribe, through } from "./clients.mjs";

@@ -1,4 +1,4 @@
-// A stock client behind a proxy, which is to find a transport that works by itself.
+// A stock atmosphere.js client behind a proxy. The client must fall back to a working transport by itself.
 
 import { atmosphere, check, legacy, PATIENCE, post, readArguments, run, until, within } from "./clients.mjs";
 
@@ -35,7 +35,7 @@ async function subscribe(message) {
   const subscribed = {};
   await new Promise((resolve) => {
     const callbacks = { onOpen: resolve, onMessage: (it) => message(it.responseBody), logLevel: "error" };
-    // 2.3.8 falls back for an error, unless it may not, and once more for the close that follows: to nothing.
+    // Without this option, 2.3.8 falls back twice: at the error, and then to no transport at the close that follows.
     const retries = generation === "2" ? { maxWebsocketErrorRetries: 0 } : {};
     subscribed.it = legacy[generation].subscribe({ ...request, ...callbacks, ...retries });
   });

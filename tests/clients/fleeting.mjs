@@ -1,4 +1,4 @@
-// exosphere.js sends a fleeting message over each transport, and gets those of the others.
+// exosphere.js sends a fleeting message over each transport, and receives those of the other clients.
 
 import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
 

@@ -1,4 +1,5 @@
-// What the pages of the tests have made global, and what is read from elements without asking what they are.
+// Types for the globals of the test pages, and for properties that the drivers read from elements without a
+// cast.
 
 declare const client: import("../../src/server/script/exosphere.js").Client;
 

@@ -1,5 +1,5 @@
-// exosphere.js reads the 50 messages that were there before, while another client goes on publishing. Each message comes
-// once, as an older or as a new one, over each transport.
+// exosphere.js reads a history of 50 messages over each transport, while another client goes on publishing. Each
+// message must arrive once, either in the history or live.
 
 import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
 

@@ -1,6 +1,5 @@
-// The chat page in a Chromium that lacks all that one of the oldest supported browsers lacks, with Web
-// Locks and without: messages are sent, a reload goes on where it was, and when its node drains, the page
-// goes on with the other one.
+// The chat page in Chromium, without the APIs that any of the oldest supported browsers lacks. It runs with and without
+// Web Locks. The page must send messages, resume after a reload, and move to the other node when its own drains.
 
 import { missing } from "./baseline.mjs";
 import { check, PATIENCE, post, proxy, readArguments, run, through } from "./clients.mjs";
@@ -8,7 +7,7 @@ import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("older.mjs URL_A PID_A URL_B [--chromium /usr/bin/chromium] [--seconds 300]", 3);
 const [first, pid, other] = alone;
-/** Pages come through a door, as through a load balancer. */
+/** A proxy that stands in for a load balancer in front of the nodes. */
 const door = await proxy(Number(new URL(first).port));
 const url = through(door, first).replace(/\/$/, "");
 
@@ -44,14 +43,14 @@ async function open(browser, kept) {
   return { page, room, complaints };
 }
 
-/** Runs in a page, before all of its scripts. */
+/** Deletes the `missing` APIs. Runs in a page, before all of its scripts. */
 function remove(missing) {
   for (const { owner, name } of missing) {
     for (const place of [window[owner], window[owner]?.prototype]) {
       try {
         if (place) delete place[name];
       } catch {
-        // It stays.
+        // This property cannot be deleted.
       }
     }
   }

@@ -1,5 +1,5 @@
-// The chat page in Chromium on two nodes: it chats across them, shows who is on which node, changes
-// rooms, shows hostile text as text, and says nothing to the console. Keeps screenshots.
+// The chat page in Chromium on two nodes. It chats across them, shows who is on which node, changes rooms, shows HTML
+// from clients as plain text, and logs nothing to the browser's console. Saves screenshots.
 
 import fs from "node:fs/promises";
 import path from "node:path";
@@ -151,7 +151,7 @@ async function drive(browser) {
     const received = [];
     const client = await subscribe(5, `${urlA}/chat/${ROOM}`, { message: (text) => received.push(text) });
     client.push(JSON.stringify({ type: "hello", name: "Edsger", node: nodes.a, from: "edsger", at: Date.now() }));
-    // Twice, as after a reconnection: a page shows a message once.
+    // Send the message twice, as after a reconnection. The page must show it once.
     for (let n = 0; n < 2; n++) {
       client.push(JSON.stringify({ type: "say", name: "Edsger", node: nodes.a, from: "edsger", key: "e1", text: "I came by npm." }));
     }
@@ -214,7 +214,7 @@ async function drive(browser) {
     await say(alan, "Said before the cut.");
     await alan.waitForSelector("[data-pending]", { state: "detached" });
 
-    // Without a network it cannot go elsewhere by itself, until we have looked.
+    // Keep the page offline, so that it cannot move to another node before the checks below.
     door.refuse();
     await alan.context().setOffline(true);
     door.cut();
@@ -228,7 +228,7 @@ async function drive(browser) {
     await alan.context().setOffline(false);
     await alan.waitForFunction(() => window.states.includes("reconnecting"));
     await shot(alan, "reconnecting");
-    // It may go to another node by itself, if it was told of one; otherwise we lead it there.
+    // The page may move by itself if it knows another node. Otherwise the proxy leads it to node B.
     door.target(Number(new URL(urlB).port));
     door.admit();
     await connected(alan);

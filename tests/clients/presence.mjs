@@ -1,4 +1,5 @@
-// exosphere.js sees who is in its topic over each transport, and is told where the application shares nothing.
+// exosphere.js sees who is in its topic over each transport. It gets an error if the application does not share
+// presence.
 
 import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
 

@@ -1,5 +1,5 @@
-// exosphere.js behind a proxy that gives each request to another node: it is to find a transport that
-// works by itself, and to lose nothing.
+// exosphere.js behind a proxy that sends each request to another node. The client must find a working transport by
+// itself, and lose no message.
 
 import { check, PATIENCE, readArguments, run, sleep, until, WebSocket } from "./clients.mjs";
 

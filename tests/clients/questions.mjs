@@ -1,5 +1,5 @@
-// exosphere.js asks the handler and answers its questions, over each transport. A node of an earlier version is not
-// asked: to its handler, the question would be a message.
+// exosphere.js asks the handler and answers the handler's questions, over each transport. It sends no question to a
+// node of an earlier version, whose handler would take the question for a plain message.
 
 import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
 import { WebSocketServer } from "ws";

@@ -1,5 +1,5 @@
-// A client whose connection is cut comes back with its tracking id and is given, in order, what was
-// published meanwhile by POST and by a bare WebSocket; and nothing but messages reaches the application.
+// A client whose connection is cut reconnects with its tracking id. It must receive, in order, what was published
+// meanwhile by POST and by a bare WebSocket. Its application must receive nothing except those messages.
 
 import { bare, brief, check, PATIENCE, post, proxy, readArguments, run, seenBy, sleep, subscribe, through, until } from "./clients.mjs";
 
@@ -34,11 +34,11 @@ async function reconnect(generation) {
   const publisher = await publish(client);
   const { published } = publisher;
 
-  // While the client is connected, so that there is something before the first gap.
+  // Publish while the client is connected, so that it has some messages before the first cut.
   for (let n = 0; n < 20; n++) await publisher.next();
   await arrived(client, received, published);
 
-  // A clean cut: everything so far has arrived and been acknowledged; then nobody is let in for a while.
+  // A clean cut: the client has acknowledged all messages so far. The proxy then refuses connections for a while.
   await client.record.socket.acknowledged();
   const before = received.length;
   const reopened = count(events, "reopen");
@@ -55,7 +55,7 @@ async function reconnect(generation) {
   const clean = compare(client, received, published);
   check(clean.duplicated === 0, `${clean.duplicated} messages came twice to ${client.name} although they had been acknowledged`);
 
-  // Rough cuts, in the middle of the stream.
+  // Cuts while messages are in flight.
   let flowing = true;
   const flow = (async () => {
     while (flowing) {
@@ -66,7 +66,7 @@ async function reconnect(generation) {
   for (let cut = 0; cut < CUTS; cut++) {
     const reopens = count(events, "reopen");
     await sleep(120 + 37 * cut);
-    // What is on its way when a machine goes: written by the server, and never received.
+    // As in a crash, the client never receives the server's last writes.
     door.stall();
     await sleep(30);
     door.cut();
@@ -103,13 +103,16 @@ async function reconnect(generation) {
   };
 }
 
-/** Publishes by POST and by a bare WebSocket in turns, each when the one before is in the topic, so that their order is one. */
+/**
+ * Starts a publisher that alternates between POST and a bare WebSocket. Each message waits until the previous one is in
+ * the topic, so the order is fixed.
+ */
 async function publish(client) {
   const socket = await bare(publishUrl);
   const published = [];
   const next = async (text = "") => {
     const n = published.length;
-    // The text stands at both ends, so that what happens there shows.
+    // Put the text at both ends of the message, so that trimming or a framing error at either end shows.
     const message = `${text}#${client.name}:${n}#${text}`;
     published.push(message);
     const before = socket.received.length;
@@ -132,8 +135,8 @@ async function arrived(client, received, published) {
 }
 
 /**
- * Checks that what was received is what was published, in order, but for messages that came again
- * after a reconnection: the sequence may step back, and never forward over a message.
+ * Checks that the client received the published messages in order. Messages may be repeated after a reconnection, but
+ * none may be skipped.
  */
 function compare(client, received, published) {
   const places = new Map(published.map((text, n) => [seenBy(client.generation, text), n]));

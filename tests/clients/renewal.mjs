@@ -1,5 +1,5 @@
 // exosphere.js renews a credential that expires after LIFE ms, over each transport. It loses no message, and
-// the application is not told of a lost connection.
+// reports no lost connection to the application.
 
 import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
 

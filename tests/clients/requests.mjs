@@ -1,7 +1,7 @@
-// exosphere.js without WebSockets: over an event stream, over long polls, behind a proxy that refuses
-// upgrades, and behind one that gives each request to another node. Each client pushes N messages
-// through a door that is cut and leads to another node again and again; with `--kill PID` node B is
-// killed halfway. Everybody must be told of every message, once, and of each sender's in order.
+// exosphere.js without WebSockets: over an event stream, over long polls, behind a proxy that refuses upgrades, and
+// behind one that sends each request to another node. A WebSocket client runs next to them. Each client pushes N
+// messages through a proxy that repeatedly cuts its connections and switches nodes. With `--kill PID`, node B is killed
+// halfway. Every client must receive every message once, in its sender's order.
 
 import http from "node:http";
 import { brief, check, listen, PATIENCE, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
@@ -15,10 +15,10 @@ const ports = urls.map((url) => Number(new URL(url).port));
 const N = Number(alone[2] ?? 500);
 const EVERY_MS = Number(named.every ?? 300);
 const SECONDS = Number(named.seconds ?? 300);
-// How many of one client's are not acknowledged.
+// The maximum number of unacknowledged pushes of a client.
 const UNDER_WAY = 20;
 
-// What each kind of client is told, what it is connected by then, and what it goes through.
+// For each kind of client: its `transports` option, the transport that it must end up with, and its proxy.
 const KINDS = {
   websocket: { transport: "websocket", door: () => proxy(ports[0]) },
   stream: { transports: ["sse"], transport: "sse", door: () => proxy(ports[0]) },
@@ -57,7 +57,7 @@ await run(SECONDS * 1000, async () => {
   await Promise.all(troubles);
   await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => progress(clients, total));
   const seconds = (performance.now() - began) / 1000;
-  // Nothing may come after the last.
+  // Wait, so that any extra message has time to arrive.
   await sleep(500);
 
   for (const client of clients) {
@@ -93,7 +93,7 @@ async function open(kind) {
   const script = exosphere.connect(through(door, urls[0]), {
     transports,
     ackInterval: 2000,
-    // What is told late is acknowledged late.
+    // The handler is sometimes slow, which delays the client's acknowledgement.
     onMessage: async (message) => {
       state.heard.push(message);
       if (Math.random() < 0.01) await sleep(20);
@@ -107,11 +107,11 @@ async function open(kind) {
   return Object.assign(state, { script, push: (message) => script.push(message) });
 }
 
-/** Pushes N messages, of which a few at a time wait. */
+/** Pushes N messages, with at most UNDER_WAY unacknowledged. */
 async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {
-    // However fast it goes: some of it is said before a cut and a move, and some after.
+    // Wait halfway, so that even a fast run pushes both before and after a cut and a move to another node.
     if (n === N >> 1) await until(() => client.cuts > 0 && client.moves > 0, PATIENCE, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
     waiting.push(client.push(`${client.name}:${n}`));
     if (waiting.length >= UNDER_WAY) await waiting.shift();
@@ -119,14 +119,14 @@ async function say(client) {
   await Promise.all(waiting);
 }
 
-/** Cuts a client's connections and leads it to the other node, until all is said. */
+/** Repeatedly cuts a client's connections and points its proxy at the other node, until `isDone` returns true. */
 async function trouble(client, isDone) {
   while (!isDone()) {
     await sleep(EVERY_MS * (0.5 + Math.random()));
-    // Every other time only the connection is lost.
+    // The node changes only at every second cut.
     client.door.target(isKilled ? ports[0] : ports[(client.cuts >> 1) % 2]);
     if (Math.random() < 0.3) {
-      // What the node writes is lost for a while before the cut.
+      // Drop the node's writes for a while before the cut.
       client.door.stall();
       await sleep(50);
     }
@@ -135,7 +135,7 @@ async function trouble(client, isDone) {
   }
 }
 
-/** A proxy that passes on requests and no upgrades, to one node or to both in turns. */
+/** Starts a proxy that forwards requests but no upgrades, either to one node or to both in turn. */
 async function requestProxy(inTurns) {
   const near = new Set();
   const answers = new Set();

@@ -87,7 +87,7 @@ async function drive(context) {
     await agree();
   }
 
-  // A newcomer reads the history, without what was for one member.
+  // A newcomer reads the history, which leaves out private messages.
   pages.eve = await open(context, a, page("plain", "eve"));
   await agree();
   await pages.eve.evaluate("room.setTyping(true)");

@@ -40,7 +40,7 @@ await run(300_000, async () => {
   cid.say({ type: "direct", targetId: "nobody", data: "?" });
   await until(() => cid.last("error")?.data === "Member not found: nobody", PATIENCE, () => JSON.stringify(cid.frames));
 
-  // Someone who comes back later gets what was said since, and nothing twice.
+  // A member who rejoins gets the messages that it missed, and none twice.
   const sync = new MessageHistorySync();
   for (const frame of cid.frames) sync.observe(frame);
   check(sync.lastSeenId > 0, "messages have numbers");
@@ -53,7 +53,7 @@ await run(300_000, async () => {
   await until(() => missed().includes("three"), PATIENCE, () => JSON.stringify(back.frames));
   bob.room.broadcast("four");
   await until(() => missed().includes("four"), PATIENCE, "cid hears what is new");
-  // What it said itself after the last message that it saw is new to it, too.
+  // The replay includes cid's own "hi all", because cid sent that after the last message that it saw.
   check(missed().join() === "hi all,one,two,three,four", missed().join());
 
   bob.room.leave();
@@ -82,7 +82,7 @@ async function speak(url, memberId, more = {}) {
   const client = await subscribe(5, url, { message: (text) => frames.push(JSON.parse(text)) }, { reconnect: false });
   const say = (frame) => client.push(JSON.stringify({ room: "lobby", ...frame }));
   say({ type: "join", memberId, ...more });
-  /** Ends the session, as closing the socket does not. */
+  /** Ends the session with a close request, because closing the socket does not end it. */
   const end = async () => {
     client.close();
     const asked = new URLSearchParams({ "X-Atmosphere-tracking-id": client.record.named[0], "X-Atmosphere-Transport": "close" });

@@ -21,7 +21,10 @@ const PAGE = `<!doctype html>
   Object.assign(window, { heard, states, client });
 </script>`;
 
-/** Serves a page at `/`, and everything else from a node, but for the script if there is a file. Returns where. */
+/**
+ * Starts a site that serves a page at `/`, and forwards other requests to a node. If `script` names a file, serves that
+ * as `/exosphere.js`. Returns the site's URL.
+ */
 export async function site(node, script) {
   const { hostname, port } = new URL(node);
   const server = http.createServer((request, response) => {
@@ -48,7 +51,7 @@ export async function site(node, script) {
   return `http://127.0.0.1:${await listen(server)}`;
 }
 
-/** Where the page is that connects to `path`. */
+/** Returns the URL of a page that connects to `path`. */
 export function pageAt(site, path, options = {}) {
   return `${site}/#${encodeURIComponent(JSON.stringify({ path, options }))}`;
 }

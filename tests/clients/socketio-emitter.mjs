@@ -48,7 +48,7 @@ await run(300_000, async () => {
   return {};
 });
 
-/** A command as Redis reads it. */
+/** Encodes a command in the protocol of Redis. */
 function command(...parts) {
   const written = parts.flatMap((part) => [`$${Buffer.byteLength(part)}\r\n`, part, "\r\n"]);
   return Buffer.concat([`*${parts.length}\r\n`, ...written].map((it) => Buffer.from(it)));

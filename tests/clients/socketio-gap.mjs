@@ -1,4 +1,5 @@
-// `recovered` of socket.io-client is true exactly if it missed nothing. The node keeps 20 messages for it.
+// The `recovered` flag of socket.io-client is true exactly if the client missed nothing. The node keeps 20 messages for
+// the client.
 
 import { io } from "socket.io-client";
 import { check, PATIENCE, post, readArguments, run, until } from "./clients.mjs";

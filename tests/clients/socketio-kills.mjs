@@ -1,8 +1,8 @@
-// socket.io-client 4 behind a load balancer, while nodes are killed, one after the other. Reads a line of JSON
-// for each round, which lists the nodes as [port, pid], and kills the first. Meanwhile somebody posts N messages
-// to the second. Everybody must get each message once and in order, and must have recovered. In each round some
-// clients begin just before the kill, so that it interrupts their upgrade. With `--break 1`, connections
-// break again and again, and so does each WebSocket at some point of its upgrade.
+// socket.io-client 4 behind a load balancer, while nodes are killed one after the other. For each round, the driver
+// reads a line of JSON that lists the nodes as [port, pid]. It kills the first node while it posts N messages to the
+// second. Every client must get each message once and in order, and must have recovered. In each round some clients
+// connect just before the kill, so that it interrupts their upgrade. With `--break 1`, connections break again and
+// again, and so does each WebSocket at some point of its upgrade.
 //
 // Clients with the option `retries` emit events meanwhile, and everybody must get those once and in order, too.
 // Prints a line for each round.
@@ -20,7 +20,7 @@ const KINDS = { polls: ["polling"], websocket: ["websocket"], upgrade: ["polling
 /** How many events each client with `retries` emits in a round. */
 const SAID = N >> 2;
 
-/** How often some connection breaks. */
+/** The interval at which a random connection is broken. */
 const BREAK_MS = 40;
 
 /** All clients. */
@@ -61,7 +61,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   return { rounds, recovered, broken: broken?.broken };
 });
 
-/** Has the writers emit their events. Each is acknowledged in the end. */
+/** Makes the writers emit their events, and waits until all are acknowledged. */
 async function say(number, writers) {
   const events = writers.flatMap(({ name, socket }) => Array.from({ length: SAID }, (_, n) => new Promise((resolve, reject) => {
     const text = `${name}:${number}:${n}`;
@@ -93,12 +93,12 @@ async function round(number, port, nodes, clients, broken) {
     if (n > N >> 2) await sleep(1);
   }
   clearInterval(breaking);
-  // Who begins late may miss this round, but not the message that says so.
+  // Clients that connect late may miss messages of this round, but must get the one that ends it.
   await until(() => late.every(({ socket }) => socket.connected), PATIENCE, () => `the late ones connect: ${progress(late)}`);
   await post(`http://127.0.0.1:${safe}/chat/${room}`, `${number}:${N}`);
   const all = [...clients, ...late];
   await until(() => all.every(({ heard }) => heard.at(-1) === `${number}:${N}`), PATIENCE, () => `all hear the last: ${progress(all)}`);
-  await sleep(200); // Nothing may come after the last.
+  await sleep(200); // Wait, so that any extra message has time to arrive.
   for (const client of all) {
     const { name, heard } = client;
     const first = late.includes(client) ? N + 1 - heard.length : 0;
@@ -109,8 +109,8 @@ async function round(number, port, nodes, clients, broken) {
 }
 
 /**
- * Ends a connection that its client would give up only after 45 s. The client has stopped polling for a WebSocket
- * that broke at that moment, and does not poll again.
+ * Closes a stuck connection, which its client would give up only after 45 s. A client gets stuck if its WebSocket
+ * breaks just when it has paused polling for the upgrade, because it never resumes polling.
  */
 function hurry(client) {
   const { engine } = client.socket.io;
@@ -131,7 +131,7 @@ function open(port, kind, name, more = {}) {
   return client;
 }
 
-/** The messages without those that follow on the one before. */
+/** Returns the first message of each run of consecutive numbers, for error messages. */
 function ranges(heard) {
   const number = (text) => Number(text.split(":")[1]);
   return heard.filter((text, n) => n === 0 || number(text) !== number(heard[n - 1]) + 1).join();

@@ -46,7 +46,7 @@ function open({ kinds, namespace }) {
     const client = { socket: window["io"](namespace, options), heard: [], recovered: [] };
     client.socket.on("message", (text) => client.heard.push(text));
     client.socket.on("connect", () => client.recovered.push(client.socket.recovered));
-    // As `hurry` of socketio-kills.mjs: a client whose WebSocket broke while it had paused its polls waits for 45 s.
+    // Like `hurry` in socketio-kills.mjs: end the 45 s wait of a client whose WebSocket broke while polling was paused.
     let wasStuck = false;
     setInterval(() => {
       const { engine } = client.socket.io;

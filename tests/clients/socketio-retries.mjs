@@ -1,5 +1,5 @@
-// socket.io-client 4 with its option `retries`: it sends an event again until it has the acknowledgement, and also
-// after it has connected to another node. It must get the answer of the handler, however often that took.
+// socket.io-client 4 with its option `retries` repeats an event until it is acknowledged, also after a move to another
+// node. The client must get the handler's answer, however many attempts that takes.
 
 import { io } from "socket.io-client";
 import { check, PATIENCE, proxy, readArguments, run, through, until } from "./clients.mjs";

@@ -1,4 +1,4 @@
-// Clients of Socket.IO on two nodes: rooms, exceptions, bytes, questions to each other, and refusals.
+// Socket.IO clients on two nodes: rooms, `except`, binary data, questions to each other, and refused connections.
 
 import { io } from "socket.io-client";
 import { check, PATIENCE, readArguments, run, sleep, until } from "./clients.mjs";
@@ -18,7 +18,8 @@ await run(300_000, async () => {
     check(joined.join() === [...rooms].sort().join(), `joined ${joined}`);
   }
 
-  // Operations of a node arrive in order. So once a has a probe from the other node, its node knows the joins there.
+  // Operations of a node arrive in order. So once client `a` has a probe from the other node, its own node knows of the
+  // joins there.
   await until(() => {
     c.socket.emit("share", ["probe"], "muted", Buffer.from([0]), () => {});
     return a.probes.length > 0;
@@ -28,7 +29,7 @@ await run(300_000, async () => {
   await until(() => b.files.length > 0, PATIENCE, "the file arrives");
   const answer = await a.socket.timeout(10_000).emitWithAck("ask", b.socket.id, { n: 6 });
   check(answer === 42, `the answer is ${answer}`);
-  await sleep(300); // Nothing else may come.
+  await sleep(300); // Wait, so that any extra event has time to arrive.
   check(b.files.length === 1 && file.equals(b.files[0]), `b got ${b.files.length} files`);
   check(a.files.length === 0 && c.files.length === 0, "only b is in a room and not muted");
 

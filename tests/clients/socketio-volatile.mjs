@@ -1,4 +1,5 @@
-// A volatile event reaches socket.io-client, and does not spoil its recovery, although the event ends with a text.
+// A volatile event reaches socket.io-client and does not break its recovery. The event's last argument is a
+// string, which the client could mistake for a recovery offset.
 
 import { io } from "socket.io-client";
 import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";

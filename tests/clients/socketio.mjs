@@ -1,8 +1,8 @@
-// socket.io-client 4 behind a load balancer that gives each request to another node: over polls, over
-// WebSockets, and with the upgrade from one to the other. Everybody emits N events and must get those of
-// all, once, and of each sender in order. Then one who posts to node A sends N more; with `--kill PID`
-// node B is killed halfway. Whoever lost its connection must have recovered, and nobody may miss anything.
-// `--through` names the port of another load balancer.
+// socket.io-client 4 behind a load balancer that sends each request to another node: over polls, over WebSockets, and
+// with the upgrade from one to the other. Each client emits N events, and must get all clients' events once, in each
+// sender's order. Then the driver posts N more to node A. With `--kill PID`, node B is killed halfway. Clients that
+// lost their connection must have recovered, and none may miss an event. `--through` names the port of another load
+// balancer.
 
 import { io } from "socket.io-client";
 import { balancer } from "./balancer.mjs";
@@ -16,7 +16,7 @@ const N = Number(alone[3] ?? 500);
 const EACH = Number(named.each ?? 3);
 const SECONDS = Number(named.seconds ?? 300);
 
-/** How many events each client emits before all have heard the first of them. */
+/** How many events a client may emit ahead of the slowest receiver. */
 const AHEAD = 500;
 
 const KINDS = { polls: ["polling"], websocket: ["websocket"], upgrade: ["polling", "websocket"] };
@@ -38,7 +38,7 @@ await run(SECONDS * 1000, async () => {
       for (const { name, socket } of clients) socket.emit("message", `${name}:${n}`);
       if (n % 50 !== 0) continue;
       await sleep(1);
-      // Whoever is 10,000 messages behind loses some.
+      // Wait for slow clients, because a client that is 10,000 messages behind loses some.
       const least = (n - AHEAD) * clients.length;
       await until(() => clients.every(({ heard }) => heard.length >= least), PATIENCE, () => `all keep up with ${n}: ${progress(clients)}`);
     }
@@ -79,7 +79,7 @@ async function hear(clients, senders, say) {
   await say();
   const total = N * senders.length;
   await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => `all hear ${total}: ${progress(clients)}`);
-  await sleep(300); // Nothing may come after the last.
+  await sleep(300); // Wait, so that any extra message has time to arrive.
   for (const { name, heard } of clients) {
     check(heard.length === total, `${name} heard ${heard.length} messages of ${total}`);
     for (const sender of senders) {

@@ -1,5 +1,5 @@
-// What operators change, from the console's pages, on a cluster of three nodes; what comes of it is seen by
-// clients of the other nodes.
+// An operator makes changes on the console's pages, in a cluster of three nodes. Clients of the other nodes must see
+// the effects.
 
 import { WebSocket } from "ws";
 import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
@@ -43,7 +43,7 @@ async function drive(browser) {
   };
 
   const socket = await client(`${urlB}${ROOM}`);
-  /** What comes of something that the client says, once nothing else does: nodes are told one after the other. */
+  /** Sends "hello" from the client, and checks that it comes back as `expected`. */
   const comes = async (expected) => {
     socket.send("hello");
     await until(() => socket.received.length > 0, PATIENCE, () => "the client got nothing");
@@ -150,7 +150,7 @@ async function drive(browser) {
   });
 
   await step("a session is told something of its own, in a topic that it cannot leave", async () => {
-    // Who polled before may count as attached, too.
+    // List only WebSockets, because the session of an earlier polling client may still count as attached.
     await visit(page, `#/sessions?topic=${encodeURIComponent(ROOM)}&transport=websocket`, "tbody tr");
     await page.click("tbody tr a[href^='#/sessions/']");
     await page.fill('form[aria-label="Send"] textarea', "for you alone");
@@ -172,7 +172,7 @@ async function drive(browser) {
     await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=active]").length === 2);
   });
 
-  // The page may have asked for the node as it went, which Chromium writes to the console.
+  // The page may have requested the node's details while the node left. Chromium logs that failed request.
   const others = complaints.filter((it) => !it.endsWith(`/nodes/${nodeC}`));
   complaints.splice(0, complaints.length, ...others);
   const violations = await page.evaluate(() => window.violations);

@@ -1,6 +1,5 @@
-// The table of what every stock client can do over every transport, with and without framing and the
-// protocol: each cell of it is a scenario that passed, does not apply, or failed. Prints it, and says
-// why where it is not plain.
+// Prints a table of what every stock client can do over every transport, with and without framing and the protocol.
+// Each entry is a scenario that passed, does not apply, or failed. Notes give the reason where it is not obvious.
 //
 // TABLE is a regular expression for the names of cells and scenarios, such as `5.0.45 +sse .*cut`. With
 // LONG=1, clients are also idle for longer than any limit.
@@ -14,16 +13,16 @@ import { NotApplicable } from "./table/subject.mjs";
 
 const { alone: urls } = readArguments("table.mjs URL_A URL_B", 2);
 const WANTED = new RegExp(process.env.TABLE ?? "");
-/** How many scenarios run at a time, but for those that wait for a clock: their clients do nothing. */
+/** How many scenarios run at a time. Scenarios that only wait do not count, because their clients are idle. */
 const AT_ONCE = 16;
-/** Longer than any wait inside of a scenario, which says what it waited for. */
+/** The timeout of a scenario. It is longer than the timeouts within a scenario, whose errors are more specific. */
 const PATIENCE_MS = 240_000;
 
 const WAITING = { heartbeats, ...(process.env.LONG ? { idle } : {}) };
 const SCENARIOS = { open, order, payloads, binary, cut, pair, move, between, newest, fallback, unload, offline, ...WAITING };
 const ONCE = { ancient, preflight, jsonp };
 
-// A client that throws does so into the void; what it should have told is then missing.
+// Only record a client's uncaught exceptions. Its scenario then fails for the missing event or message.
 const strays = [];
 for (const kind of ["uncaughtException", "unhandledRejection"]) {
   process.on(kind, (error) => strays.push(error?.stack ?? String(error)));
@@ -100,7 +99,7 @@ function report() {
   notes.forEach((note, at) => print(`${at + 1}: ${note}\n`));
   strays.slice(0, 20).forEach((stray) => print(`thrown by a client: ${stray}\n`));
 
-  // Said when they happened too, but that is long before the end of a log.
+  // Repeat the failures, because they were first printed long before the end of the log.
   failures.forEach((failure) => print(`FAILED ${failure}\n`));
   print(`${failures.length} failed, in ${((performance.now() - began) / 1000).toFixed(0)} s\n`);
 }

@@ -14,7 +14,7 @@ const ROUNDS = Number(named.rounds ?? 2);
 const BY = named.by ?? "sse";
 /** The time limit of a push. A push that has to wait for a free connection takes 5 s or more. */
 const PUSH_LIMIT_MS = 4000;
-/** Long enough for all tabs to have had a turn with nothing to hear. */
+/** Long enough for every tab to have had its turn on a connection without receiving a message. */
 const SILENCE_MS = 3000;
 
 await run(Number(named.seconds ?? 300) * 1000, async () => {
@@ -26,7 +26,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   }
 });
 
-/** A node answers a poll once its client wants to hear from it, whether there is something to say or not. */
+/** Checks that a node answers a poll after the heartbeat interval that the client asks for, even without a message. */
 async function answersSoon() {
   const query = { "X-Exosphere-Postman": "1", "X-Atmosphere-Transport": "long-polling", "X-Heartbeat-Server": "1" };
   const ask = (more) => fetch(`${alone[0]}/chat/soon?${new URLSearchParams({ ...query, ...more })}`);
@@ -69,7 +69,7 @@ async function drive(context) {
       await Promise.all(tabs.map((page) => hears(page, text)));
       hearings.push(performance.now() - began);
     }
-    // All at once.
+    // All tabs push at once.
     const burst = tabs.map((_page, tab) => `burst ${round}.${tab}`);
     texts.push(...burst);
     pushes.push(...(await Promise.all(tabs.map((page, tab) => page.evaluate(push, burst[tab])))));
@@ -87,7 +87,7 @@ async function drive(context) {
   return { tabs: TABS, heard: texts.length, slowestLoadMs, slowestPushMs, slowestHearingMs: Math.max(...hearings) };
 }
 
-/** Runs in a page: how long a push takes. */
+/** Pushes a text, and returns how many milliseconds that took. Runs in a page. */
 async function push(text) {
   const began = performance.now();
   await client.push(text);
@@ -98,7 +98,7 @@ function hears(page, text) {
   return page.waitForFunction((text) => window.heard.includes(text), text);
 }
 
-/** A page was told of these texts, each once, and noticed nothing of the turns. */
+/** Checks that a page received each text once, and stayed "connected" while the tabs took turns on the connections. */
 async function checkHeard(page, texts) {
   await page.waitForFunction((count) => window.heard.length >= count, texts.length);
   const { heard, states } = await page.evaluate(() => ({ heard: window.heard, states: window.states }));

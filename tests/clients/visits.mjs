@@ -1,5 +1,5 @@
-// A page in Chromium whose path is wrong, which a node refuses, whose machine sleeps, and which the user
-// leaves.
+// A page in Chromium in four situations: its path is wrong, a node refuses it, its machine sleeps, and the user leaves
+// it.
 
 import { check, PATIENCE, post, proxy, readArguments, run, through, until } from "./clients.mjs";
 import { launch, pageAt, site } from "./site.mjs";
@@ -27,7 +27,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
 async function open(browser, home, by) {
   const context = await browser.newContext();
   context.setDefaultTimeout(PATIENCE);
-  // As in Firefox before 133, which is not to store anything.
+  // Imitate Firefox before 133 with storage disabled: `keepalive` requests and `BroadcastChannel` fail.
   await context.addInitScript(() => {
     const { fetch } = window;
     window.fetch = (url, init) => (init?.keepalive ? Promise.reject(new Error("left")) : fetch(url, init));
@@ -46,7 +46,7 @@ async function open(browser, home, by) {
   return { page, room };
 }
 
-/** The console shows a developer what is wrong, once. */
+/** Checks that the script logs each mistake of a developer once to the browser's console. */
 async function isToldOfMistakes(browser, home) {
   const page = await browser.newPage();
   const told = [];
@@ -65,7 +65,7 @@ async function isToldOfMistakes(browser, home) {
   await page.close();
 }
 
-/** When the machine wakes up, the connection is lost without a sign, and only the wall clock has moved on. */
+/** Checks that the page reconnects after a sleep: its connection is silently dead, and only the wall clock has advanced. */
 async function wakes(page, room, door) {
   door.stall();
   await page.evaluate((ms) => {

@@ -1,5 +1,5 @@
-// One cell of the table: a client, a transport, and what both agree on; and what is known of the client
-// that is not for a server to mend.
+// One cell of the table: a client version, a transport, and the framing and protocol options. Also describes the
+// known quirks of the client that no server can fix.
 
 import { VERSIONS } from "../clients.mjs";
 
@@ -24,31 +24,38 @@ export class Cell {
     return this.transport === "long-polling";
   }
 
-  /** Whether the client has an id to come back with: it learns it from the handshake only. */
+  /**
+   * Whether the client has a tracking id to reconnect with. It learns one only from the protocol's handshake.
+   */
   get hasId() {
     return this.protocol;
   }
 
-  /** Whether the client shows that it is there: by long polling, 5.0.45 begins before it knows how often. */
+  /** Whether the client sends heartbeats. With long polling, 5.0.45 starts before it knows their interval. */
   get beats() {
     return this.protocol && (this.isLegacy || !this.polls);
   }
 
-  /** Up to 4.0.1 they tell of their opening again with the first message, if there is no handshake. */
+  /**
+   * Whether the client reports "open" again at the first message. Versions up to 4.0.1 do so without a
+   * handshake.
+   */
   get opensTwice() {
     return this.isLegacy && !this.protocol && ["websocket", "sse"].includes(this.transport);
   }
 
-  /** Without lengths, a streamed response is to its client one message for whatever arrives at once. */
+  /**
+   * Whether the client joins messages that arrive together, as it does when streaming without length prefixes.
+   */
   get glues() {
     return this.transport === "streaming" && !this.framing;
   }
 
-  /** What the application is told for a text, or `null` if the client keeps it to itself. */
+  /** Returns a text as the client passes it to the application, or `null` if the client drops it. */
   seen(text) {
-    // An event's line ends are all the same to an EventSource.
+    // An EventSource turns every line ending into a line feed.
     const came = this.transport === "sse" ? text.replace(/\r\n?/g, "\n") : text;
-    // Up to 4.0.1 they trim, and drop what is blank then.
+    // Versions up to 4.0.1 trim each text, and drop it if it is then empty.
     if (this.isLegacy) return came.trim() === "" ? null : came.trim();
     // 5.0.45 drops an empty text that comes without its length, and a poll's answer that is blank.
     if (!this.framing && (came === "" || (this.polls && came.trim() === ""))) return null;

@@ -1,5 +1,5 @@
-// A TCP proxy that a client of the table goes through, which writes down what the client asks for
-// and what it is named, and can get in its way.
+// A TCP proxy in front of one client of the table. It records the client's requests and the tracking ids that the
+// server assigns. It can also cut, delay and redirect connections.
 
 import net from "node:net";
 
@@ -7,15 +7,15 @@ import { until } from "../clients.mjs";
 
 const HANDSHAKE = /([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\|\d+\|X\|/g;
 
-/** How often the clients of the table show that they are there, instead of once a minute. */
+/** The heartbeat interval of the table's clients. It replaces the default of one minute. */
 const BEAT_MS = "02000";
 
 export class Door {
-  /** The requests for a stream, a poll or an upgrade, each with the tracking id that it names. */
+  /** The tracking id of each request for a stream, a poll or an upgrade. */
   asked = [];
-  /** The tracking ids in the handshakes that passed. */
+  /** The tracking ids that the server sent in handshakes. */
   named = [];
-  /** What the server sent, as Latin-1: what is looked for in it is ASCII. */
+  /** Everything that the server sent. It is decoded as Latin-1, because the tests search it only for ASCII. */
   heard = "";
 
   #pairs = new Set();
@@ -33,18 +33,18 @@ export class Door {
     return door;
   }
 
-  /** `path` as it is reached through this. */
+  /** Returns the URL of `path` through this proxy. */
   url(path) {
     return `http://127.0.0.1:${this.#server.address().port}${path}`;
   }
 
-  /** Resets all connections, with no farewell, as when a machine goes; and whoever comes, until `hold`. */
+  /** Resets all connections, as when a machine crashes. Also resets new ones, until `hold` is called. */
   cut() {
     this.#isCutting = true;
     for (const pair of this.#pairs) pair.forEach((socket) => socket.resetAndDestroy());
   }
 
-  /** What clients send from now on waits for `release`. */
+  /** Holds back what clients send from now on, until `release` is called. */
   hold() {
     this.#isCutting = false;
     this.#held ??= [];
@@ -56,7 +56,7 @@ export class Door {
     for (const pass of held) pass();
   }
 
-  /** How much waits. */
+  /** The number of chunks that are held back. */
   get held() {
     return this.#held?.length ?? 0;
   }
@@ -71,18 +71,18 @@ export class Door {
     this.#upgrades = false;
   }
 
-  /** Lets nobody in any more. The port is kept: some clients never stop asking, and would ask another door. */
+  /** Resets all connections from now on. Keeps the port: some clients retry forever, and would reach a later proxy on it. */
   close() {
     this.cut();
   }
 
-  /** Waits until so many answers have begun: the server knows of the requests. */
+  /** Waits until `count` responses have begun, which proves that the server has received the requests. */
   async answers(count) {
     const begun = () => this.heard.split("HTTP/1.1 200").length - 1;
     await until(() => begun() >= count, 15_000, () => `${count} answers begin; ${begun()} have`);
   }
 
-  /** Waits for so many requests whose answer is waited for. */
+  /** Waits until the client has sent `count` requests for a stream, a poll or an upgrade. */
   async asks(count) {
     await until(() => this.asked.length >= count, 15_000, () => `the client asks ${count} times; it asked ${this.asked.length} times`);
   }
@@ -99,7 +99,7 @@ export class Door {
     near.on("data", (data) => this.#pass(pair, data));
   }
 
-  /** Where what comes from the client goes. The server is asked only then: it does not wait for long. */
+  /** Returns a pair's connection to the server. Opens it on first use, because the server soon closes a silent one. */
   #far(pair) {
     const [near] = pair;
     if (pair.length === 1) {
@@ -111,7 +111,7 @@ export class Door {
     return pair[1];
   }
 
-  /** What ends or breaks on one side does so on the other. */
+  /** Passes the end or the failure of `socket` on to the other socket of the pair. */
   #couple(pair, socket) {
     const others = () => pair.filter((other) => other !== socket);
     socket.setNoDelay(true);

@@ -1,11 +1,11 @@
-// What flows while nothing goes wrong.
+// The scenarios of the table in which no connection fails.
 
 import { check, until } from "../clients.mjs";
 import { NotApplicable, Subject } from "./subject.mjs";
 
 export const NO_ID = "without the protocol the client learns no id: each of its polls is a session of its own";
 
-/** Below the limit of 1 MiB, with nothing in it that a client would trim where chunks end. */
+/** A text just below the limit of 1 MiB. It has no white space, which a client would trim at the end of a chunk. */
 const LARGE = "0123456789abcde|".repeat(64 * 1024 - 1);
 
 const PAYLOADS = [
@@ -30,7 +30,7 @@ const PAYLOADS = [
   LARGE,
 ];
 
-/** Opens once, with the id that the server named. */
+/** The client opens once, and then uses the tracking id that the server assigned. */
 export async function open(cell) {
   const subject = await Subject.open(cell, "open");
   try {
@@ -48,7 +48,7 @@ export async function open(cell) {
   }
 }
 
-/** Has the client say something, where it can say anything already. */
+/** Publishes a text through the client, or through the room's publisher if the client cannot send yet. */
 async function echo(subject, text) {
   const { cell, room } = subject;
   if (cell.generation === 5 && cell.polls && !cell.hasId) return room.publishes(text);
@@ -56,7 +56,7 @@ async function echo(subject, text) {
   await until(() => room.published.includes(text), 15_000, () => `the room has ${text}`);
 }
 
-/** Whatever can be in a text, both ways. */
+/** Texts with any content arrive in both directions. */
 export async function payloads(cell) {
   if (cell.polls && !cell.hasId) throw new NotApplicable(NO_ID);
   const subject = await Subject.open(cell, "payloads");
@@ -78,7 +78,7 @@ async function payload(subject, text) {
   await subject.ends([text], from);
 }
 
-/** Many at once: in order, none lost, none twice. */
+/** A burst of messages arrives in order, with none lost and none repeated. */
 export async function order(cell) {
   if (cell.polls && !cell.hasId) throw new NotApplicable(NO_ID);
   const subject = await Subject.open(cell, "order");
@@ -95,7 +95,7 @@ export async function order(cell) {
   }
 }
 
-/** Messages between two polls. */
+/** Messages that are published between two polls arrive. */
 export async function between(cell) {
   if (!cell.polls) throw new NotApplicable("only long polls end");
   if (!cell.hasId) throw new NotApplicable(NO_ID);
@@ -116,14 +116,14 @@ export async function between(cell) {
   }
 }
 
-/** Bytes both ways. */
+/** Binary messages arrive in both directions. */
 export async function binary(cell) {
   const subject = await Subject.open(cell, "binary");
   const bytes = Uint8Array.from([0, 1, 2, 0x7c, 0x58, 0xff, 0x80]);
   try {
     const { room } = subject;
     if (cell.transport !== "websocket") {
-      // What is made of text has bytes as base64.
+      // Text-only transports deliver binary messages as base64.
       room.publish(bytes);
       await subject.has([Buffer.from(bytes).toString("base64")]);
       return "as base64";
@@ -142,7 +142,7 @@ export async function binary(cell) {
   }
 }
 
-/** Nothing to say for longer than a heartbeat takes: nobody is told of that. */
+/** Heartbeats are sent on an idle connection, and neither the room nor the application gets them as messages. */
 export async function heartbeats(cell) {
   if (!cell.protocol && !cell.polls) throw new NotApplicable("without the protocol no heartbeat is a message");
   const subject = await Subject.open(cell, "heartbeats");
@@ -155,7 +155,7 @@ export async function heartbeats(cell) {
     await until(() => door.heard.includes(form), 45_000, () => `the server sends a heartbeat; events ${subject.events}`);
     if (cell.polls) await door.asks(cell.hasId ? 3 : 2);
     if (cell.polls && !cell.hasId) await room.hears("ready", 2);
-    // Where the client glues, a heartbeat may come in one with what follows it.
+    // A client that joins messages may deliver a heartbeat joined to the next message.
     if (cell.glues) await subject.follows("the end", "X");
     else await subject.ends([]);
     check(room.published.length === 1, `the room has ${room.published}`);

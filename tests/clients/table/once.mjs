@@ -1,10 +1,10 @@
-// What is asked once, not of every cell.
+// The scenarios that run once, not for every cell of the table.
 
 import { check, fresh, until, VERSIONS, within, WebSocket } from "../clients.mjs";
 import { fakePage } from "./scripts.mjs";
 import { Room } from "./subject.mjs";
 
-/** A client that is too old is told so, by every transport. */
+/** A client with an unsupported protocol version gets an error that says so, over every transport. */
 export async function ancient(urls) {
   for (const transport of ["sse", "streaming", "long-polling", "polling"]) {
     const answer = await fetch(`${urls[0]}/chat/ancient?${query("2.1.0-javascript", transport)}`);
@@ -23,7 +23,7 @@ function query(version, transport) {
   return `X-Atmosphere-tracking-id=0&X-Atmosphere-Framework=${version}&X-Atmosphere-Transport=${transport}&X-atmo-protocol=true`;
 }
 
-/** A page of this host may ask what it may ask; another may not. */
+/** A CORS preflight succeeds for the node's own origin, and fails for a foreign one. */
 export async function preflight(urls) {
   const ask = (origin) =>
     fetch(`${urls[0]}/chat/preflight?${query("3.1.3-javascript", "sse")}`, {
@@ -41,7 +41,7 @@ export async function preflight(urls) {
   check(there.status === 403 && there.headers.get("Access-Control-Allow-Origin") === null, `${there.status} for another origin`);
 }
 
-/** Scripts, as pages of old poll: open, echo, in order, and a farewell. */
+/** JSONP polling, as old pages use it: the client opens, gets its own messages back in order, and disconnects. */
 export async function jsonp(urls) {
   for (const generation of [2, 3, 4]) {
     const room = await Room.open({ name: VERSIONS[generation], urls }, "jsonp");

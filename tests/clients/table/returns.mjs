@@ -1,4 +1,4 @@
-// What happens when a connection is lost, refused, taken over or given up.
+// The scenarios of the table in which a connection is lost, refused, taken over or given up.
 
 import { OfflineQueue } from "atmosphere.js/queue";
 
@@ -10,7 +10,7 @@ const NO_ID = "without the protocol the client learns no id to come back with: w
 const AWAY = ["away 1", "a|b", "3|x|y;", "|X;", "away 5"];
 const MORE = ["more|1", "more 2"];
 
-/** Cut off, away while messages are published, and back: twice, the second time at once. */
+/** The client is cut off, and gets the missed messages when it reconnects. After a second cut it reconnects at once. */
 export async function cut(cell) {
   const subject = await Subject.open(cell, "cut");
   try {
@@ -32,7 +32,7 @@ export async function cut(cell) {
   }
 }
 
-/** The same with two messages, which come in one chunk where the transport has chunks. */
+/** Like `cut`, with two missed messages, which arrive in one chunk if the transport has chunks. */
 export async function pair(cell) {
   const subject = await Subject.open(cell, "pair");
   try {
@@ -49,7 +49,7 @@ export async function pair(cell) {
   }
 }
 
-/** Back on another node. */
+/** The client is cut off, reconnects to another node, and gets the missed messages. */
 export async function move(cell) {
   if (!cell.hasId) throw new NotApplicable(NO_ID);
   const subject = await Subject.open(cell, "move");
@@ -66,7 +66,7 @@ export async function move(cell) {
   }
 }
 
-/** Idle for longer than any limit, cut off, and back within 30 s. */
+/** The client is idle for longer than any timeout, is cut off, and resumes its session within 30 s. */
 export async function idle(cell) {
   if (!cell.hasId) throw new NotApplicable(NO_ID);
   const subject = await Subject.open(cell, "idle");
@@ -85,7 +85,7 @@ export async function idle(cell) {
   }
 }
 
-/** 5.0.45 gives up when its first poll is cut off: without the protocol, it is answered only by a message. */
+/** Gets a client without the protocol past its first poll, which only a message ends. 5.0.45 gives up if that poll is cut off. */
 async function pollTwice(subject) {
   if (!subject.cell.polls || subject.cell.hasId) return;
   await subject.room.publishes("before");
@@ -95,8 +95,8 @@ async function pollTwice(subject) {
 }
 
 /**
- * Cuts the client off, until it notices: it may be about to ask just then. Nothing that it asks from then
- * on comes through until it comes back, as some give up if they are cut off once more.
+ * Cuts all connections until the client notices, because it may be between two requests. Then holds back its requests
+ * until `comeBack`, because some clients give up if they are cut off again.
  */
 async function leave(subject) {
   const noticed = new Promise((resolve) => {
@@ -115,7 +115,7 @@ async function comeBack(subject) {
   subject.door.release();
 }
 
-/** Who has no id is there again all the same, as somebody new. */
+/** Checks that a client without a tracking id reconnects with a new session. Then marks the scenario as not applicable. */
 async function withoutId(subject) {
   await subject.room.hears("ready", subject.cell.polls ? 3 : 2);
   const from = subject.received.length;
@@ -123,7 +123,7 @@ async function withoutId(subject) {
   throw new NotApplicable(NO_ID);
 }
 
-/** The client is who it was, and has said so. */
+/** Checks that the client kept its tracking id and its session, and reported `returns` reconnections. */
 async function still(subject, returns) {
   const { cell, door } = subject;
   check(new Set(door.named).size === 1, `the client was named ${door.named}`);
@@ -136,19 +136,19 @@ async function still(subject, returns) {
   check(cell.isLegacy === false || door.named.length === 1, `a second handshake: ${door.named}`);
 }
 
-/** No WebSocket to be had: the next transport is. */
+/** If WebSockets are refused, the client uses its fallback transport. */
 export async function fallback(cell) {
   if (cell.transport !== "websocket") throw new NotApplicable("only WebSockets are refused");
   for (const transport of ["sse", "streaming", "long-polling"]) {
     if (transport === "long-polling" && !cell.hasId) continue;
-    // 2.3.8 falls back for an error, if it may, and then from there to nothing for the close that follows.
+    // Without this option, 2.3.8 falls back twice: at the error, and then to no transport at the close that follows.
     const more = { fallbackTransport: transport, maxWebsocketErrorRetries: cell.generation === 2 ? 0 : 1 };
     const subject = await Subject.open(cell, `fallback-${transport}`, more, (door) => door.refuseUpgrades());
     try {
       subject.push("hello");
       await subject.has(["hello"]);
       await subject.ends(["hello"]);
-      // Without the protocol some tell of their opening more than once, and 2.3.8 of the failure.
+      // Without the protocol, some clients report "open" more than once. 2.3.8 also repeats "transport-failure".
       check(!cell.protocol || subject.count("open") === 1, `the events are ${subject.events}`);
       check(subject.count("transport-failure") > 0, `the events are ${subject.events}`);
     } finally {
@@ -157,7 +157,7 @@ export async function fallback(cell) {
   }
 }
 
-/** The page is left: its session ends, once. */
+/** When the user leaves the page, its session ends exactly once. */
 export async function unload(cell) {
   if (!cell.isLegacy) throw new NotApplicable("5.0.45 does not say that it goes: its session ends 2 min later");
   if (!cell.protocol) throw new NotApplicable("without the protocol the client does not say that it goes");
@@ -165,7 +165,7 @@ export async function unload(cell) {
   try {
     subject.client.close();
     await subject.room.hears("disconnect");
-    // Whatever else is told of the session is told before this.
+    // Any further event of the session would arrive before this message.
     await subject.room.publishes("the end");
     const told = subject.room.told.received.filter((text) => text.startsWith("disconnect"));
     check(told.join() === `disconnect ${subject.door.named[0]} Client`, `told: ${subject.room.told.received}`);
@@ -175,7 +175,7 @@ export async function unload(cell) {
   }
 }
 
-/** Of two with the same id, the newest is served. */
+/** Of two connections with the same tracking id, the newer one gets the messages. */
 export async function newest(cell) {
   if (!cell.hasId) throw new NotApplicable("without the protocol the client learns no id that another could have");
   if (cell.polls) throw new NotApplicable("of two that poll with one id, each is the newest in turn");
@@ -198,7 +198,7 @@ export async function newest(cell) {
   }
 }
 
-/** What the application said while it was cut off is said later. */
+/** Messages that the application pushes while the client is cut off are sent after the reconnection. */
 export async function offline(cell) {
   if (cell.isLegacy) throw new NotApplicable("5.0.45 only has a queue for that");
   if (cell.polls && !cell.hasId) throw new NotApplicable("without the protocol the client can say nothing before its first poll is answered");

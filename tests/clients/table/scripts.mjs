@@ -1,6 +1,6 @@
-// As much of a page as it takes to load a script.
+// A minimal fake page that can load scripts, for JSONP.
 
-/** Gives the clients that look for one a document whose head loads scripts. */
+/** Installs a fake `document`, whose head loads and runs the scripts that clients add to it. */
 export function fakePage() {
   let open = true;
   const load = async (script) => {
@@ -23,7 +23,10 @@ export function fakePage() {
   return { close: () => (open = false) };
 }
 
-/** The clients find out by this what a URL is in full, as ours are. */
+/**
+ * A fake element with which the clients make a URL absolute. Ours already are, so it returns them
+ * unchanged.
+ */
 class Link {
   innerHTML = "";
 

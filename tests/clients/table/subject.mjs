@@ -1,4 +1,4 @@
-// One client of the table, in a room of its own, and who else is in that room.
+// The client under test in a scenario of the table, and its room with a publisher and an observer.
 
 import { bare, brief, check, fresh, subscribe, until } from "../clients.mjs";
 import { Door } from "./door.mjs";
@@ -6,15 +6,15 @@ import { Door } from "./door.mjs";
 // How long a client may take until it has everything. Long polls on a busy machine are slow.
 const PATIENCE_MS = 90_000;
 
-/** A cell does not apply, and why. */
+/** Thrown if a scenario does not apply to a cell. The message gives the reason. */
 export class NotApplicable extends Error {}
 
 let rooms = 0;
 
 /**
- * A room, seen from the second node: who publishes there, and what the handlers tell. Who has no id is
- * somebody new after each return, and may get what is still on its way from another node: then both are
- * on its own node, so that what was published before a return is certain.
+ * A room with two helper connections on the second node: `publisher` publishes, and `told` receives the handler's
+ * events. A client without a tracking id gets a new session at each reconnection, and might receive older messages that
+ * are still in flight from another node. For such a client, both helpers use the client's own node.
  */
 export class Room {
   urls;
@@ -29,13 +29,13 @@ export class Room {
     room.name = `${cell.name.replace(/[^a-z0-9.]+/g, "-")}-${scenario}-${process.pid}-${++rooms}`;
     room.path = `/chat/${room.name}`;
     const url = cell.urls[cell.hasId ? 1 : 0];
-    // In this order, so that what is told is not of the publisher.
+    // Connect the publisher first, so that `told` gets no event about it.
     room.publisher = await bare(`${url}${room.path}`);
     room.told = await bare(`${url}/told/${room.name}`);
     return room;
   }
 
-  /** What everybody in the room has seen. */
+  /** The messages that were published in the room so far. */
   get published() {
     return this.publisher.received;
   }
@@ -44,14 +44,14 @@ export class Room {
     for (const text of texts) this.publisher.push(text);
   }
 
-  /** Publishes, and waits until it is in the topic. */
+  /** Publishes texts, and waits until they are in the topic. */
   async publishes(...texts) {
     const before = this.published.length;
     this.publish(...texts);
     await until(() => this.published.length >= before + texts.length, 20_000, "the room has what was published");
   }
 
-  /** How often a handler was told this. */
+  /** Returns how many of the handler's events begin with `what`. */
   heard(what) {
     return this.told.received.filter((text) => text.startsWith(what)).length;
   }
@@ -66,7 +66,7 @@ export class Room {
   }
 }
 
-/** A client through a door. */
+/** The client under test, which connects through a `Door` proxy. */
 export class Subject {
   cell;
   room;
@@ -74,7 +74,7 @@ export class Subject {
   client;
   received = [];
   events = [];
-  /** Called when the client tells of an event, at once. */
+  /** Called synchronously when the client reports an event. */
   notices = () => {};
 
   static async open(cell, scenario, more = {}, prepare = (_door) => {}) {
@@ -116,8 +116,8 @@ export class Subject {
   }
 
   /**
-   * Waits until the client has all of `texts` since `from`, and checks that it has nothing else. Where
-   * the client glues what comes together, only what it has in all can be compared.
+   * Waits until the client has received `texts` from index `from` on, and checks that it has nothing else. If the
+   * client joins messages that arrive together, only the concatenation is compared.
    */
   async has(texts, from = 0) {
     const expected = texts.map((text) => this.cell.seen(text)).filter((text) => text !== null);
@@ -130,8 +130,8 @@ export class Subject {
   }
 
   /**
-   * The same after a return, when what came before it may come again: the sequence may step back once,
-   * and never forward over a message. Returns how many came again.
+   * Like `has`, after reconnections. Earlier messages may be repeated once for each reconnection, but none may be
+   * skipped. Returns how many were repeated.
    */
   async hasAtLeast(texts, returns) {
     const expected = texts.map((text) => this.cell.seen(text));
@@ -144,7 +144,7 @@ export class Subject {
     return this.#again(this.received, expected, returns);
   }
 
-  /** What was glued, taken apart: no text here is the beginning of another. */
+  /** Splits joined messages into the `expected` texts, none of which is a prefix of another. */
   #split(expected) {
     let rest = this.received.join("");
     const parts = [];
@@ -183,7 +183,7 @@ export class Subject {
     await this.has([...texts, "the end"], from);
   }
 
-  /** Publishes `text`, which must be all that the client has, but for what it may have glued to it. */
+  /** Publishes `text`, and checks that the client has received only that, possibly with `glued` in front of it. */
   async follows(text, glued) {
     await this.room.publishes(text);
     await until(() => this.received.join("").endsWith(text), PATIENCE_MS, () => `the client has ${brief(text)}; it has ${brief(this.received.join(""))}`);
@@ -191,7 +191,7 @@ export class Subject {
     check(all === text || all === `${glued}${text}`, `received ${brief(all)}`);
   }
 
-  /** The client was opened, and that was all. */
+  /** Checks that the client has reported no event except "open". */
   quiet() {
     const [first, ...more] = this.events;
     const rest = this.cell.opensTwice && more[0] === "open" ? more.slice(1) : more;
@@ -199,7 +199,7 @@ export class Subject {
   }
 
   close() {
-    // Some throw if they are not connected just then, which is no matter here.
+    // Some clients throw if they are closed while disconnected, which does not matter here.
     Promise.resolve()
       .then(() => this.client.close())
       .catch(() => {});
