@@ -309,9 +309,10 @@ async fn one_node_keeps_its_messages_in_a_file() {
     assert_eq!(window.conversations().await["#lobby"], (1, 1));
 }
 
-/// Goal: the page signs in, talks, counts, refuses and scrolls, with several windows and transports.
+/// Goal: users can sign in, talk, see unread counts and refused messages, and scroll back, in several windows
+/// and over several transports.
 #[tokio::test]
-async fn three_windows_of_the_page_agree() {
+async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
     let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
     let _alone = alone().await;
     let place = Place::new("buddies-page");

@@ -184,7 +184,7 @@ async fn the_member_watch_reports_who_joins_and_leaves() {
 }
 
 #[tokio::test]
-async fn the_member_watch_waits_for_the_next_change() {
+async fn a_new_member_watch_does_not_report_earlier_changes() {
     let place = Place::new("watch");
     let (first, _second) = (chat(&place).await, chat(&place).await);
     sees(&first, 2).await;
@@ -277,7 +277,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     let receipt = topic.publish("hello").await.unwrap();
     let stored = within(PATIENCE, "the other node has it", receipt.stored(1)).await;
     assert_eq!((stored.nodes, stored.short, stored.level), (1, false, Level::Replicated));
-    // A client confirms what it has while it reads.
+    // This client acknowledges messages only while the test reads from it.
     assert!(timeout(QUIET, receipt.settled()).await.is_err(), "the client has not read yet");
     for node in [&first, &second] {
         let Fate::Pending(pending) = node.receipt(receipt.id()).report().fate else {

@@ -116,7 +116,7 @@ async fn a_rest_service_answers_requests_and_messages() {
 /// Goal: a service sees the sender and the content type of a message, as with a request. No message
 /// bypasses a path-based access check.
 #[tokio::test]
-async fn a_message_becomes_a_request_of_its_sender_to_a_valid_path() {
+async fn a_rest_service_sees_the_sender_of_a_message_and_path_traversal_is_refused() {
     let place = Place::new("rest-below");
     let sums = Router::new().route("/sums/{name}", routing::post(judge));
     let builder = place.node().route("/sums/{name}", rest(sums).texts_as("application/json"));

@@ -197,7 +197,7 @@ async fn signing_in_or_out_begins_a_new_session() {
 }
 
 #[tokio::test]
-async fn a_client_that_the_application_refuses_gets_only_its_response() {
+async fn a_refused_client_gets_the_applications_response_and_no_session() {
     let two = Two::start("refused", |node| node.authenticate(authenticate)).await;
     for how in TRANSPORTS {
         let refused = get(two.http[0], &format!("/chat/a?{how}&user=mallory")).await;

@@ -1,4 +1,4 @@
-//! The postman protocol over a WebSocket.
+//! The acknowledged protocol ("postman") over a WebSocket.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -49,7 +49,8 @@ impl Postman {
         read(&self.client.text().await)
     }
 
-    /// Returns the next frame that is not a mark. Confirms the marks before it.
+    /// Returns the next frame that is not a mark (a request to confirm). Confirms the marks before
+    /// it.
     async fn next_confirmed(&mut self) -> Value {
         loop {
             let frame = self.next().await;
@@ -132,7 +133,7 @@ async fn a_message_has_an_id_and_is_settled_once_the_client_confirms_it() {
 }
 
 #[tokio::test]
-async fn an_unconfirmed_message_comes_again_unless_the_client_returns_its_position() {
+async fn an_unconfirmed_message_is_redelivered_unless_the_client_resumes_after_it() {
     let place = Place::new("again");
     let nodes = [chat(&place).await, chat(&place).await];
     support::sees(&nodes[0], 2).await;

@@ -148,7 +148,7 @@ fn a_large_audience_is_counted_and_changes_are_batched() {
 }
 
 #[test]
-fn watched_people_are_reported_wherever_they_are() {
+fn watch_people_reports_joins_and_leaves_on_any_node_and_topic() {
     let cluster = cluster(4);
     let ana = enter(&cluster, "ana", 0);
     cluster.run_for(seconds(1));

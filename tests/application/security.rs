@@ -232,7 +232,7 @@ async fn a_passphrase_is_replaced_by_a_secret_while_nodes_run() {
 }
 
 #[tokio::test]
-async fn cookies_and_multicast_need_a_secret_to_seal_with() {
+async fn a_node_with_cookies_or_multicast_does_not_start_without_a_secret() {
     let place = Place::new("seal");
     let ours = Authority::new(&place);
     let ca = write(place.dir(), "ca.pem", &ours.pem);

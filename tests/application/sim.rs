@@ -87,7 +87,7 @@ fn a_message_published_in_a_partition_arrives_after_it_heals() {
 }
 
 #[test]
-fn a_node_cut_off_in_one_direction_is_still_heard_by_others() {
+fn a_node_that_cannot_receive_still_delivers_its_messages_to_others() {
     let cluster = cluster(1, &Chat::default());
     let (ana, bob) = (cluster.client(0, ROOM), cluster.client(1, ROOM));
     cluster.run_for(seconds(1));

@@ -110,7 +110,7 @@ fn a_client_recovers_each_event_once_after_its_node_crashes() {
 }
 
 #[test]
-fn a_client_recovers_only_with_recovery_and_while_its_session_is_kept() {
+fn a_client_recovers_only_if_recovery_is_enabled_and_its_session_has_not_expired() {
     for (recovery, away, recovers) in [(true, 60, true), (true, 200, false), (false, 1, false)] {
         let (cluster, [ana, bob]) = start(4, recovery);
         ana.disconnect();
