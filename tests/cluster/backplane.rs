@@ -192,7 +192,7 @@ impl Carrier for Memory {
 }
 
 #[tokio::test]
-async fn an_application_can_bring_its_own_carrier() {
+async fn an_application_can_supply_its_own_backplane() {
     let (place, memory) = (Place::new("carrier"), Memory(broadcast::Sender::new(1024)));
     let start = || {
         let backplane = Backplane::own(memory.clone());

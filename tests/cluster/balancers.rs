@@ -141,7 +141,7 @@ async fn an_event_stream_refused_by_a_draining_node_reconnects_to_another() {
 }
 
 #[tokio::test]
-async fn an_event_stream_beyond_the_limit_retries_later() {
+async fn an_event_stream_beyond_a_session_or_connection_limit_gets_a_retry_delay() {
     let place = Place::new("events-full");
     let builder = place.node().route("/chat/{room}", publish);
     let node = builder.max_sessions(1).start().await.unwrap();

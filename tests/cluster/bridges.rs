@@ -175,7 +175,7 @@ async fn read_chats(context: &jetstream::Context) -> Result<Vec<String>, async_n
 }
 
 #[tokio::test]
-async fn redis_streams_and_topics_follow_each_other_while_nodes_die() {
+async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_die() {
     let _alone = alone().await;
     let Some(broker) = redis_server().await else { return };
     let url = format!("redis://127.0.0.1:{}", broker.port);
@@ -184,7 +184,7 @@ async fn redis_streams_and_topics_follow_each_other_while_nodes_die() {
 }
 
 #[tokio::test]
-async fn jetstream_and_topics_follow_each_other_while_nodes_die() {
+async fn jetstream_bridges_deliver_each_message_once_in_both_directions_while_nodes_die() {
     let _alone = alone().await;
     let Some(broker) = nats().await else { return };
     let url = broker.nats_url();
@@ -228,7 +228,7 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
     load.arrives(orders, seen, other).await;
 }
 
-/// Numbers that are added to the stream `orders`, and others that are published to the topic `/chats`.
+/// Load in both directions: numbers added to the stream `orders`, or published to the topic `/chats`.
 struct Load {
     stop: watch::Sender<bool>,
     added: JoinHandle<usize>,

@@ -245,7 +245,7 @@ fn the_vendors_tool_reads_files_that_were_mailed_or_saved_on_windows() {
 /// Goal: a chat beyond the licensed number exits, either at its start or when it later finds another node.
 ///
 /// Method: start the second chat while the first is suspended, so that it knows no other node. Half a minute
-/// after the first continues, the second leaves and sends its client away.
+/// after the first is resumed, the second leaves and disconnects its client.
 #[tokio::test]
 async fn a_chat_beyond_the_licence_explains_it_and_exits_with_status_3() {
     let place = Place::new("chat");

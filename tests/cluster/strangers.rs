@@ -21,7 +21,7 @@ use tokio::{
 /// Method: send 10,000 datagrams to the port for peers, some of which look like the beginning of a handshake.
 /// Send garbage over 200 connections and 100 WebSockets to the port for clients. Then let another node join.
 #[tokio::test]
-async fn a_process_survives_garbage_without_growing() {
+async fn a_process_survives_garbage_input_without_memory_growth() {
     const MAX_GROWTH: u64 = 48 << 20;
     let _alone = alone().await;
     let place = Place::new("garbage");
