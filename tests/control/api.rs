@@ -277,7 +277,7 @@ async fn atmosphere_tools_work(towers: &[Tower; 3], clients: &mut [Client]) {
 }
 
 #[tokio::test]
-async fn a_node_can_be_drained_from_another_and_followers_get_the_event() {
+async fn a_node_can_be_drained_from_another_and_event_streams_report_that_it_left() {
     let place = Place::new("drained");
     let [asked, other, third] = Tower::three(&place, chat).await;
     let path = format!("/api/v1/events?token={}", encoded("the token of readers"));
@@ -406,8 +406,8 @@ async fn an_invalid_request_gets_a_problem_document() {
     assert_eq!(long.status, 413, "{}", long.body);
 }
 
-/// Goal: a flood of requests with a read-only token does not starve other operators. On this node and on
-/// the others, they still get answers from all nodes, with the same verdict.
+/// Goal: a flood of requests with a read-only token does not starve other operators. On every node, their
+/// `explain` requests still get answers from all nodes, and the same verdict as before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_requests_does_not_delay_other_operators() {
     const ASKING: usize = 100;

@@ -179,7 +179,7 @@ async fn in_flight_delivered_and_dropped_messages_have_different_verdicts() {
 ///
 /// Method: a node in its own runtime publishes a message, and the runtime ends before it sends anything.
 #[tokio::test]
-async fn a_message_lost_with_its_node_is_a_gap() {
+async fn a_message_lost_with_its_node_gets_the_verdict_gap() {
     let mut world = World::new("explain-died").await;
     let (_client, session) = world.connect().await;
     session.join(TOPIC).await.unwrap();

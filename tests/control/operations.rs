@@ -206,7 +206,7 @@ async fn closed_topics_are_listed(tower: &Tower) {
 /// Goal: a list names the nodes that did not answer. The audit log names the nodes that a
 /// command did not reach.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_does_not_answer_is_named() {
+async fn lists_and_the_audit_log_name_a_node_that_does_not_answer() {
     let place = Place::new("silent");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let builder = chat(place.node());

@@ -43,7 +43,7 @@ async fn schedules_and_exclusive_readers_of_one_node_are_listed_by_another() {
 }
 
 #[tokio::test]
-async fn a_last_value_and_an_unanswered_question_are_reported() {
+async fn metrics_count_timed_out_questions_and_the_api_marks_last_value_topics() {
     let place = Place::new("unanswered");
     let tower = Tower::start(place.node().route("/price", publish).last_value("/price")).await;
     let client = Client::new(tower.http, "/price").await;

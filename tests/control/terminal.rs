@@ -96,7 +96,7 @@ async fn an_operator_sees_the_cluster_and_publishes_to_clients_of_other_nodes() 
     let id = said.trim_end().strip_prefix("published ").unwrap();
     let session = third.id.clone();
     let why = tokio::select! {
-        // A client acknowledges messages while it reads on.
+        // This client acknowledges messages only while the test reads from it.
         more = third.next() => panic!("expected no more, got {more:?}"),
         why = explained(&towers[0], id, &session, "acknowledged") => why,
     };
