@@ -119,7 +119,7 @@ fn all_rules_hold_in_every_scenario() {
 }
 
 #[test]
-fn the_model_notices_every_removed_part() {
+fn removing_any_part_of_the_design_breaks_a_rule_of_the_model() {
     run_all(scenarios::BREAKS, |scenario, outcome| {
         !scenario.finds.is_some_and(|rule| outcome.found.contains(rule))
     });

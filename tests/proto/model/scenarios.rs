@@ -57,7 +57,7 @@ const JOIN: Scenario = Scenario {
 /// A client is disconnected for too long.
 const EXPIRY: Scenario = Scenario { expiries: 1, ..Scenario::new("", "") };
 
-/// A push dies with the node that accepted it, and with the node that followed it.
+/// Two nodes crash: the one that accepted a push, and the one to which the pushing client moved.
 const DEAD_CAUSE: Scenario = Scenario {
     pushes: 1,
     readers: 0,

@@ -93,8 +93,8 @@ impl World {
         if pushed.message != message {
             violated("S7 names", text("which is another message"))?;
         }
-        // An operation after a given-up one does not count, neither on the node that gave up nor on nodes
-        // that learned it from there.
+        // An operation does not count if it depends on one that a node stopped waiting for. This holds on
+        // that node, and on nodes that learned the operation from it.
         let counts = |id: &MessageId| known.covers(*id) && !self.ghost.doubted.contains(id);
         if pushed.finished.iter().any(counts) {
             violated("S2 once", text("which it knows to be handled"))?;

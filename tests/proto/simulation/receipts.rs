@@ -77,7 +77,8 @@ impl World {
             Verdict::Settled(None) => {
                 violated("S11 receipts", format!("n{node} does not know the fate of {id}"))
             }
-            // `check_node` checks how a message ended when it ends.
+            // The other verdicts are checked by `check_node`, at the moment when a node drops the
+            // message.
             _ => Ok(()),
         }
     }

@@ -456,8 +456,8 @@ impl World {
             let known = self.core(*other).replica().session(id);
             known.is_some_and(|known| !known.claim.is_known_at(self.core(node).replica().known()))
         };
-        // A node may give up a client that is connected to another node which it cannot reach. That report
-        // is too early.
+        // A node may end a session as abandoned while its client is connected to an unreachable node. That
+        // counts as a race.
         let is_there = |other: &usize| self.core(*other).attachment_of(id).is_some();
         let is_abandoned = matches!(reason, CloseReason::Abandoned(_));
         let raced =
