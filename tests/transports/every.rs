@@ -189,9 +189,10 @@ async fn messages_wait_between_polls_and_a_newer_poll_replaces_an_older_one() {
     assert_eq!(next.framed().await, None);
 }
 
-/// Goal: a response comes again if its client was cut off before it had read all of it.
+/// Goal: if a client is cut off before it has read all of a poll's response, its next polls get those
+/// messages.
 #[tokio::test]
-async fn an_interrupted_response_comes_again() {
+async fn the_messages_of_an_interrupted_poll_response_are_sent_again() {
     let (_place, nodes, http) = two("torn").await;
     let session = begin(http[0]).await;
     let long = "x".repeat(900_000);

@@ -1,4 +1,4 @@
-//! The postman protocol over event streams and polls, with posts to any node.
+//! The acknowledged protocol ("postman") over event streams and polls, with posts to any node.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -221,7 +221,7 @@ async fn try_poll(http: SocketAddr, query: &str) -> Answer {
 }
 
 #[tokio::test]
-async fn polls_say_which_responses_have_arrived_and_may_reach_any_node() {
+async fn numbered_polls_recover_a_lost_response_and_may_reach_any_node() {
     let two = Two::start("polls").await;
     let [a, b] = two.http;
     let topic = two.nodes[1].topic(ROOM).unwrap();
@@ -249,7 +249,8 @@ async fn polls_say_which_responses_have_arrived_and_may_reach_any_node() {
     assert_eq!(poll(b, &format!("{}.1", name(&moved[0]))).await[0]["message"], "three");
 }
 
-/// Goal: a client whose application is slow to confirm still gets more messages, with one mark at a time.
+/// Goal: a client whose application is slow to confirm still gets more messages. Only one mark (a request
+/// to confirm) is outstanding at a time.
 #[tokio::test]
 async fn a_poll_is_answered_while_a_mark_is_unconfirmed() {
     let two = Two::start("unconfirmed").await;

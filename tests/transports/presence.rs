@@ -107,7 +107,7 @@ async fn watched(client: &mut Client, expected: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_client_watches_some_people_of_its_topic() {
+async fn a_client_with_a_watch_list_sees_the_presence_of_only_those_people() {
     let place = Place::new("presence-watched");
     let (one, first) = start(&place).await;
     let (two, second) = start(&place).await;

@@ -103,7 +103,7 @@ async fn a_client_gets_the_answer_to_its_question_or_the_reason_for_a_refusal() 
 }
 
 #[tokio::test]
-async fn the_application_asks_a_client_of_another_node() {
+async fn the_application_gets_an_answer_or_an_error_from_a_client_of_another_node() {
     let place = Place::new("questions-nodes");
     let (one, first) = start(&place).await;
     let (two, _) = start(&place).await;

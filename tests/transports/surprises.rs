@@ -117,7 +117,7 @@ async fn an_event_source_resumes_after_the_event_id_in_its_url() {
 }
 
 #[tokio::test]
-async fn a_poll_resumes_from_an_etag_that_a_proxy_changed_and_never_starts_over() {
+async fn a_poll_resumes_from_an_etag_that_a_proxy_changed_and_a_foreign_etag_is_refused() {
     let place = Place::new("tags");
     let (_node, http) = start(&place).await;
     let target = "/chat/a?X-Atmosphere-Transport=long-polling";

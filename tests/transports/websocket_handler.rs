@@ -301,7 +301,7 @@ async fn invalid_utf8_is_refused_even_in_pieces() {
 }
 
 #[tokio::test]
-async fn a_handler_that_takes_no_pieces_refuses_a_long_message() {
+async fn a_message_over_1_mib_is_refused_if_the_handler_takes_only_whole_messages() {
     let place = Place::new("whole");
     let answer = async |socket: WebSocket, message: Message| {
         socket.send(format!("{} bytes", message.len())).await?;
@@ -382,7 +382,7 @@ async fn a_node_that_shuts_down_closes_bare_sockets_and_waits_for_their_handlers
 }
 
 #[tokio::test]
-async fn bare_sockets_follow_the_rules_of_all_other_requests() {
+async fn origin_host_and_header_checks_also_apply_to_bare_sockets() {
     let world = World::new("rules", MIB).await;
     let answer = get(world.http, "/bare/a").await;
     assert_eq!(answer.status, 426, "nothing else is served there");
