@@ -7,7 +7,7 @@ use hyper::service::Service;
 
 use super::reader::asks_for;
 
-/// The number of topics that they read.
+/// The number of topics over which the clients are spread.
 const TOPICS: usize = 1_000;
 
 /// The clients of one node, oldest first.

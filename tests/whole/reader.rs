@@ -84,8 +84,8 @@ impl Reader {
             let seen = self.seen();
             (seen.session, seen.position.clone())
         };
-        // A machine that was started while it was cut off does not know the session, and would give the
-        // client a new one. That is allowed, so the client skips this machine.
+        // A machine that started during a partition may not know the session, and would give the client
+        // a new one. That is no bug, but would fail the checks, so the client skips this machine.
         if session.is_some_and(|session| !cluster.knows(machine, session)) {
             return;
         }
