@@ -59,8 +59,8 @@ chromium() {
     lack "the tests with the page" "There is no Chromium, and it could not be installed: that takes root and apt-get. CHROMIUM may name one."
 }
 
-# A program of Python's, in an environment of its own: what it is for, its package and version, and what
-# else to install.
+# Installs a Python program in a virtual environment of its own. The arguments are its purpose, its package,
+# its version, and further packages to install.
 python() {
     local what=$1 package=$2 version=$3
     shift 3
@@ -89,7 +89,7 @@ proxies() {
     done
 }
 
-# What Prometheus itself says of our metrics and rules.
+# `promtool` of Prometheus checks our metrics and alert rules.
 promtool() {
     type -P promtool >/dev/null && return
     if [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
@@ -112,7 +112,7 @@ redis() {
     lack "the tests with Redis" "There is none, and it could not be installed: that takes root and apt-get."
 }
 
-# Only the programs: no server is made or started.
+# Install only the programs. No server is created or started.
 postgresql() {
     compgen -G "/usr/lib/postgresql/*/bin/postgres" >/dev/null && return
     type -P postgres >/dev/null && return
