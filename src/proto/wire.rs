@@ -21,7 +21,7 @@ mod hello;
 mod later;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use thiserror::Error;
 
 use crate::proto::SessionState;
@@ -132,11 +132,6 @@ impl<'a> Header<'a> {
     fn read_further<T: Deserialize<'a>>(&mut self) -> Option<T> {
         T::deserialize(&mut self.0).ok()
     }
-}
-
-/// Appends an array to a header.
-fn write_array(header: &mut Vec<u8>, array: &impl Serialize) {
-    rmp_serde::encode::write(header, array).expect("writing to memory does not fail");
 }
 
 /// Why bytes from a peer are not a frame. They changed nothing. The link is closed, because nothing

@@ -1,11 +1,9 @@
 //! Frames as bytes, encoded once and sent to every peer.
 
-use std::borrow::Cow;
-
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::Serialize;
 
-use super::{Hello, PREFIX_BYTES, SnapshotPart, flag, kind, write_array};
+use super::{Hello, PREFIX_BYTES, SnapshotPart, flag, kind};
 use crate::{
     id::{MessageId, NodeId, Seq},
     message::Message,
@@ -27,27 +25,27 @@ impl Encoded {
 
     /// Encodes the frame that opens a link.
     pub fn hello(hello: &Hello) -> Self {
-        Self::plain(kind::HELLO, hello)
+        Head::new(kind::HELLO).array(hello).end()
     }
 
     /// Encodes the frame that reports what this node has stored.
     pub fn have(have: &Position) -> Self {
-        Self::plain(kind::HAVE, &(have,))
+        Head::new(kind::HAVE).array(&(have,)).end()
     }
 
     /// Encodes the frame that reports how far this node's sessions have read a topic.
     pub fn report(report: &Report) -> Self {
-        Self::plain(kind::REPORT, report)
+        Head::new(kind::REPORT).array(report).end()
     }
 
     /// Encodes the frame that requests `origin`'s operations from `from` on.
     pub fn pull(origin: NodeId, from: Seq) -> Self {
-        Self::plain(kind::PULL, &(origin, from))
+        Head::new(kind::PULL).array(&(origin, from)).end()
     }
 
     /// Encodes the frame that hands over what this node knew of a session when another one claimed it.
     pub fn released(released: &Released) -> Self {
-        Self::plain(kind::RELEASED, released)
+        Head::new(kind::RELEASED).array(released).end()
     }
 
     /// Encodes the frame that forwards a client's post. `number` is this node's id for the post.
@@ -57,13 +55,12 @@ impl Encoded {
         let (pushes, messages): (Vec<_>, Vec<_>) = pushes
             .map(|(key, message)| ((key, message.is_text(), message.len()), message.as_bytes()))
             .unzip();
-        let header =
-            [array(&(number, post.session, confirmed, post.is_done)), array(&pushes)].concat();
         let payload = match &messages[..] {
             [message] => (*message).clone(),
             messages => messages.iter().flat_map(|message| message.iter().copied()).collect(),
         };
-        Self::assemble(kind::POST, 0, &header, payload)
+        let head = Head::new(kind::POST).array(&(number, post.session, confirmed, post.is_done));
+        head.array(&pushes).payload(payload)
     }
 
     /// Encodes the frame that returns the result of a post. `number` is the receiver's id for the post.
@@ -72,127 +69,105 @@ impl Encoded {
             Posted::Stored(stored) => Some(stored),
             Posted::Later => None,
         };
-        Self::plain(kind::POSTED, &(number, stored))
+        Head::new(kind::POSTED).array(&(number, stored)).end()
     }
 
     /// Encodes a fleeting message.
     pub fn fleeting(message: &Fleeting) -> Self {
         let Fleeting { from, entry } = message;
-        let header = array(&(entry.topic(), entry.to(), from));
-        Self::with_message(kind::FLEETING, 0, &header, entry.message())
+        Head::new(kind::FLEETING).array(&(entry.topic(), entry.to(), from)).message(entry.message())
     }
 
     /// Encodes the frame that announces that this node leaves.
     pub fn goodbye() -> Self {
-        Self::plain(kind::GOODBYE, &((),))
+        Head::new(kind::GOODBYE).array(&((),)).end()
     }
 
     /// Encodes the operation `id` of a journal.
     pub fn op(id: MessageId, op: &Op) -> Self {
-        let place = (id.origin, id.seq);
+        let head = |kind| Head::new(kind).flag(flag::OPERATION).array(&(id.origin, id.seq));
         match op {
             Op::Accepted { session, key, message } => {
-                let header = [array(&place), array(&(session, key))].concat();
-                Self::with_message(kind::ACCEPTED, flag::OPERATION, &header, message)
+                head(kind::ACCEPTED).array(&(session, key)).message(message)
             }
             Op::AttributeSet { session, name, number, value } => {
-                Self::operation(kind::ATTRIBUTE_SET, place, &(session, name, number, value))
+                head(kind::ATTRIBUTE_SET).array(&(session, name, number, value)).end()
             }
-            Op::Follows { after } => Self::operation(kind::FOLLOWS, place, &(after,)),
-            Op::Handled { session, key } => Self::operation(kind::HANDLED, place, &(session, key)),
+            Op::Follows { after } => head(kind::FOLLOWS).array(&(after,)).end(),
+            Op::Handled { session, key } => head(kind::HANDLED).array(&(session, key)).end(),
             Op::Departed { session, topic, left } => {
-                Self::operation(kind::DEPARTED, place, &(session, topic, left))
+                head(kind::DEPARTED).array(&(session, topic, left)).end()
             }
             Op::Joined { session, epoch, topic, from } => {
-                Self::operation(kind::JOINED, place, &(session, epoch, topic, from))
+                head(kind::JOINED).array(&(session, epoch, topic, from)).end()
             }
             Op::Left { session, epoch, topic, until } => {
-                Self::operation(kind::LEFT, place, &(session, epoch, topic, until))
+                head(kind::LEFT).array(&(session, epoch, topic, until)).end()
             }
             Op::Published { topic, to, message, cause } => {
-                let header = [array(&place), array(&(topic, to, cause))].concat();
-                Self::with_message(kind::PUBLISHED, flag::OPERATION, &header, message)
+                head(kind::PUBLISHED).array(&(topic, to, cause)).message(message)
             }
             Op::RecordSet { name, number, value } => {
-                let header = [array(&place), array(&(name, number, value.is_some()))].concat();
-                let value = value.clone().unwrap_or_default();
-                Self::assemble(kind::RECORD_SET, flag::OPERATION, &header, value)
+                let head = head(kind::RECORD_SET).array(&(name, number, value.is_some()));
+                head.payload(value.clone().unwrap_or_default())
             }
-            Op::Resumed { topic } => Self::operation(kind::RESUMED, place, &(topic,)),
-            Op::SessionClaimed(state) => {
-                let header = [array(&place), session_state(state)].concat();
-                Self::assemble(kind::SESSION_CLAIMED, flag::OPERATION, &header, Bytes::new())
-            }
+            Op::Resumed { topic } => head(kind::RESUMED).array(&(topic,)).end(),
+            Op::SessionClaimed(state) => head(kind::SESSION_CLAIMED).session(state).end(),
             Op::SessionClosed { session, owner, reason } => {
-                Self::operation(kind::SESSION_CLOSED, place, &(session, owner, reason))
+                head(kind::SESSION_CLOSED).array(&(session, owner, reason)).end()
             }
             Op::SessionDetached { session, epoch, why } => {
-                Self::operation(kind::SESSION_DETACHED, place, &(session, epoch, u8::from(*why)))
+                head(kind::SESSION_DETACHED).array(&(session, epoch, u8::from(*why))).end()
             }
-            Op::SessionReady { session } => {
-                Self::operation(kind::SESSION_READY, place, &(session,))
-            }
+            Op::SessionReady { session } => head(kind::SESSION_READY).array(&(session,)).end(),
             Op::TopicClosure { topic, turn, is_closed } => {
-                Self::operation(kind::TOPIC_CLOSURE, place, &(topic, turn, is_closed))
+                head(kind::TOPIC_CLOSURE).array(&(topic, turn, is_closed)).end()
             }
             Op::Withdrawn { topic, id, from } => {
-                Self::operation(kind::WITHDRAWN, place, &(topic, id, from))
+                head(kind::WITHDRAWN).array(&(topic, id, from)).end()
             }
-            Op::Unknown => Self::operation(u8::MAX, place, &((),)),
+            Op::Unknown => head(u8::MAX).array(&((),)).end(),
         }
     }
 
     /// Encodes part `index` of this node's snapshot `number`.
     pub fn snapshot(number: u64, index: u32, part: &SnapshotPart) -> Self {
-        let place = array(&(number, index));
-        let frame = |kind, header: Vec<u8>| {
-            Self::assemble(kind, 0, &[place.as_slice(), &header].concat(), Bytes::new())
-        };
+        let head = |kind| Head::new(kind).array(&(number, index));
+        // Newer kinds of parts are appended to an empty `Lost` part, which earlier versions can decode.
+        let nothing_lost = |topic: &str| head(kind::SNAPSHOT_LOST).array(&(topic, Position::new()));
+        let no_keys = |topic: &str| nothing_lost(topic).array(&[(); 0]);
         match part {
-            SnapshotPart::Session(state) => frame(kind::SNAPSHOT_SESSION, session_state(state)),
+            SnapshotPart::Session(state) => head(kind::SNAPSHOT_SESSION).session(state).end(),
             SnapshotPart::Closed { session, closed } => {
-                frame(kind::SNAPSHOT_CLOSED, array(&(session, closed)))
+                head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).end()
             }
             SnapshotPart::Lost { topic, before } => {
-                frame(kind::SNAPSHOT_LOST, array(&(topic, before)))
+                head(kind::SNAPSHOT_LOST).array(&(topic, before)).end()
             }
-            SnapshotPart::Keys { topic, keys } => {
-                // Earlier versions decode this as an empty `Lost` part.
-                let header = [array(&(topic, Position::new())), array(keys)].concat();
-                frame(kind::SNAPSHOT_LOST, header)
-            }
-            SnapshotPart::Passed { topic, before } => {
-                let nothing = array(&(topic, Position::new()));
-                let no_keys = array(&[(); 0]);
-                frame(kind::SNAPSHOT_LOST, [nothing, no_keys, array(&(before,))].concat())
-            }
+            SnapshotPart::Keys { topic, keys } => nothing_lost(topic).array(keys).end(),
+            SnapshotPart::Passed { topic, before } => no_keys(topic).array(&(before,)).end(),
             SnapshotPart::Record { name, number, by, age, value } => {
-                let nothing = array(&(NO_TOPIC, Position::new()));
-                let no_keys = array(&[(); 0]);
-                let record = array(&(name, number, by, age, value.is_some()));
-                let none = array(&(Position::new(),));
-                let header = [place, nothing, no_keys, none, record].concat();
-                let value = value.clone().unwrap_or_default();
-                Self::assemble(kind::SNAPSHOT_LOST, 0, &header, value)
+                let nothing_passed = no_keys(NO_TOPIC).array(&(Position::new(),));
+                let head = nothing_passed.array(&(name, number, by, age, value.is_some()));
+                head.payload(value.clone().unwrap_or_default())
             }
             SnapshotPart::Withdrawn { topic, id, from } => {
-                frame(kind::SNAPSHOT_WITHDRAWN, array(&(topic, id, from)))
+                head(kind::SNAPSHOT_WITHDRAWN).array(&(topic, id, from)).end()
             }
             SnapshotPart::Closure { topic, closure } => {
-                frame(kind::SNAPSHOT_CLOSURE, array(&(topic, closure)))
+                head(kind::SNAPSHOT_CLOSURE).array(&(topic, closure)).end()
             }
-            SnapshotPart::End { view } => frame(kind::SNAPSHOT_END, array(&(view,))),
+            SnapshotPart::End { view } => head(kind::SNAPSHOT_END).array(&(view,)).end(),
             SnapshotPart::Inbox { session, memory } => {
-                frame(kind::SNAPSHOT_INBOX, array(&(session, memory)))
+                head(kind::SNAPSHOT_INBOX).array(&(session, memory)).end()
             }
             SnapshotPart::Push { session, push } => {
-                let fields = array(&(session, &push.key, push.id, &push.effects));
-                Self::with_message(kind::SNAPSHOT_PUSH, 0, &[place, fields].concat(), &push.message)
+                let fields = (session, &push.key, push.id, &push.effects);
+                head(kind::SNAPSHOT_PUSH).array(&fields).message(&push.message)
             }
             SnapshotPart::Message { topic, entry } => {
-                let fields = array(&(topic, entry.id(), entry.to(), entry.cause()));
-                let header = [place, fields].concat();
-                Self::with_message(kind::SNAPSHOT_MESSAGE, 0, &header, entry.message())
+                let fields = (topic, entry.id(), entry.to(), entry.cause());
+                head(kind::SNAPSHOT_MESSAGE).array(&fields).message(entry.message())
             }
         }
     }
@@ -234,52 +209,62 @@ impl Encoded {
     pub fn to_bytes(&self) -> Bytes {
         [&self.head[..], &self.payload].concat().into()
     }
-
-    fn plain(kind: u8, header: &impl Serialize) -> Self {
-        Self::assemble(kind, 0, &array(header), Bytes::new())
-    }
-
-    fn operation(kind: u8, place: (NodeId, Seq), fields: &impl Serialize) -> Self {
-        let header = [&array(&place)[..], &array(fields)].concat();
-        Self::assemble(kind, flag::OPERATION, &header, Bytes::new())
-    }
-
-    /// Encodes a frame whose payload is a message.
-    fn with_message(kind: u8, flags: u8, header: &[u8], message: &Message) -> Self {
-        let text = if message.is_text() { flag::TEXT } else { 0 };
-        let mut header = Cow::Borrowed(header);
-        if let Some(trace) = message.trace() {
-            write_array(header.to_mut(), &trace);
-        }
-        Self::assemble(kind, flags | text, &header, message.as_bytes().clone())
-    }
-
-    pub(super) fn assemble(kind: u8, flags: u8, header: &[u8], payload: Bytes) -> Self {
-        let length = PREFIX_BYTES - 4 + header.len() + payload.len();
-        let mut head = BytesMut::with_capacity(PREFIX_BYTES + header.len());
-        head.put_u32(u32::try_from(length).expect("every limit is far below 4 GiB"));
-        head.put_u8(kind);
-        head.put_u8(flags);
-        head.put_u32(u32::try_from(header.len()).expect("every limit is far below 4 GiB"));
-        head.put_slice(header);
-        Self { head: head.freeze(), payload }
-    }
 }
 
 /// The placeholder topic of a snapshot part that earlier versions decode as an empty `Lost` part.
 const NO_TOPIC: &str = "-";
 
-/// Encodes the state of a session, and its attributes if there are any.
-fn session_state(state: &SessionState) -> Vec<u8> {
-    let mut header = array(state);
-    if !state.attributes.is_empty() {
-        write_array(&mut header, &state.attributes);
-    }
-    header
-}
+/// The prefix and the header of a frame that is being encoded. The lengths are filled in at the end.
+pub(super) struct Head(pub(super) Vec<u8>);
 
-fn array(value: &impl Serialize) -> Vec<u8> {
-    let mut header = Vec::with_capacity(64);
-    write_array(&mut header, value);
-    header
+impl Head {
+    pub(super) fn new(kind: u8) -> Self {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.resize(PREFIX_BYTES, 0);
+        bytes[4] = kind;
+        Self(bytes)
+    }
+
+    fn flag(mut self, flag: u8) -> Self {
+        self.0[5] |= flag;
+        self
+    }
+
+    /// Appends an array to the header.
+    pub(super) fn array(mut self, array: &impl Serialize) -> Self {
+        rmp_serde::encode::write(&mut self.0, array).expect("writing to memory does not fail");
+        self
+    }
+
+    /// Appends the state of a session, and its attributes if there are any.
+    fn session(self, state: &SessionState) -> Self {
+        let head = self.array(state);
+        if state.attributes.is_empty() { head } else { head.array(&state.attributes) }
+    }
+
+    /// Ends a frame that has no payload.
+    fn end(self) -> Encoded {
+        self.payload(Bytes::new())
+    }
+
+    /// Ends a frame whose payload is a message.
+    fn message(mut self, message: &Message) -> Encoded {
+        if let Some(trace) = message.trace() {
+            self = self.array(&trace);
+        }
+        let text = if message.is_text() { flag::TEXT } else { 0 };
+        self.flag(text).payload(message.as_bytes().clone())
+    }
+
+    /// Ends a frame with this payload.
+    pub(super) fn payload(self, payload: Bytes) -> Encoded {
+        let Self(mut head) = self;
+        let length = |bytes| u32::try_from(bytes).expect("every limit is far below 4 GiB");
+        let frame_bytes = length(head.len() - 4 + payload.len());
+        let header_bytes = length(head.len() - PREFIX_BYTES);
+        head[..4].copy_from_slice(&frame_bytes.to_be_bytes());
+        head[6..PREFIX_BYTES].copy_from_slice(&header_bytes.to_be_bytes());
+        // Journals keep many frames, and the copy has no spare capacity.
+        Encoded { head: Bytes::copy_from_slice(&head), payload }
+    }
 }

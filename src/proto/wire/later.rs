@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{Encoded, PREFIX_BYTES, ProtocolRange, write_array};
+use super::{Encoded, ProtocolRange, encoded::Head};
 
 /// A kind of frame that this version does not know.
 const KIND: u8 = 0x70;
@@ -27,13 +27,13 @@ impl Encoded {
     /// Returns the frame with a further array in its header.
     fn with_further_array(self) -> Self {
         let [head, payload] = self.into_pieces();
-        let mut header = head[PREFIX_BYTES..].to_vec();
-        write_array(&mut header, &("of a later version", 2));
-        Self::assemble(head[4], head[5], &header, payload)
+        Head(head.to_vec()).array(&("of a later version", 2)).payload(payload)
     }
 
     /// Creates a frame of a kind that this version does not know.
     fn of_later_kind() -> Self {
-        Self::assemble(KIND, 0, b"no MessagePack \xc1", Bytes::from_static(b"payload"))
+        let mut head = Head::new(KIND);
+        head.0.extend_from_slice(b"no MessagePack \xc1");
+        head.payload(Bytes::from_static(b"payload"))
     }
 }
