@@ -36,7 +36,7 @@ pub struct Accounting {
 impl Accounting {
     /// Returns how many messages ended in none of the counted ways, or in two. The result is zero
     /// unless this library has a bug. New and ended messages are counted when that happens. Pending
-    /// messages are counted again ten times a second, in the logs themselves.
+    /// messages are counted again several times a second, in the logs themselves.
     pub fn unaccounted(&self) -> u64 {
         self.stored.unaccounted().max(self.published.unaccounted())
     }

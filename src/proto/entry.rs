@@ -18,7 +18,9 @@ pub struct Entry {
     pub(super) to: Recipients,
     pub(super) message: Message,
     pub(super) cause: Option<Cause>,
-    forms: [OnceLock<Bytes>; Self::FORMS],
+    /// The form that was encoded first, with its number. The readers of most messages need no other.
+    first_form: OnceLock<(usize, Bytes)>,
+    other_forms: OnceLock<Box<[OnceLock<Bytes>; Self::FORMS]>>,
 }
 
 impl Entry {
@@ -26,13 +28,15 @@ impl Entry {
     pub const FORMS: usize =
         9 + cfg!(feature = "grpc") as usize + 2 * cfg!(feature = "socketio") as usize;
 
-    /// How much memory every entry takes in addition to its contents, in bytes. The forms that are
+    /// The most memory that an entry takes in addition to its contents, in bytes. The forms that are
     /// encoded for clients are not counted. Each form in use is another copy of the message.
     const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
 
     /// Creates the entry of message `id`, published to `topic` for the recipients `to`.
     pub fn new(id: MessageId, topic: TopicName, to: Recipients, message: Message) -> Self {
-        Self { id, topic, to, message, cause: None, forms: Default::default() }
+        let first_form = OnceLock::new();
+        let other_forms = OnceLock::new();
+        Self { id, topic, to, message, cause: None, first_form, other_forms }
     }
 
     /// Creates the entry of a [fleeting](super::Fleeting) message, which has no id of its own.
@@ -98,8 +102,12 @@ impl Entry {
 
     /// Returns the message as a transport writes it. It is encoded once and shared by all clients
     /// of that transport. `form` identifies the form, and is less than [`FORMS`](Self::FORMS).
-    pub fn form(&self, form: usize, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
-        self.forms[form].get_or_init(|| encode(self))
+    pub fn form(&self, form: usize, encode: impl Fn(&Self) -> Bytes) -> &Bytes {
+        let (first, bytes) = self.first_form.get_or_init(|| (form, encode(self)));
+        if *first == form {
+            return bytes;
+        }
+        self.other_forms.get_or_init(Box::default)[form].get_or_init(|| encode(self))
     }
 
     /// Returns how much memory the entry takes, in bytes.
@@ -117,6 +125,16 @@ pub(super) const GAP_KEY: &str = "exosphere-gap:";
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_form_is_encoded_once() {
+        let entry =
+            Entry::fleeting(TopicName::parse("/a").unwrap(), Recipients::Everyone, "m".into());
+        for (form, text) in [(3, "first"), (0, "second"), (8, "third")] {
+            assert_eq!(entry.form(form, |_| text.into()), text);
+            assert_eq!(entry.form(form, |_| panic!("form {form} is encoded again")), text);
+        }
+    }
 
     #[test]
     fn the_memory_of_an_entry_includes_recipients_topic_and_key() {
