@@ -199,7 +199,8 @@ impl<W: Word> Mailbox<W> {
         Ok(())
     }
 
-    /// Queues a call once there is room, and waits for the handler's answer.
+    /// Queues a call once there is room, and waits for the handler's answer. An idle handler is called in this
+    /// task, as with [`try_call`](Self::try_call).
     ///
     /// # Cancel safety
     ///
@@ -208,7 +209,12 @@ impl<W: Word> Mailbox<W> {
     pub(crate) async fn ask(self: &Arc<Self>, call: W) -> Result<(), Close> {
         poll_fn(|cx| self.poll_room(cx)).await;
         let (answer, answered) = oneshot::channel();
-        self.put(Letter { call, answer: Some(answer) }, &Span::current());
+        let letter = Letter { call, answer: Some(answer) };
+        if self.try_start() {
+            self.open_here(letter);
+        } else {
+            self.put(letter, &Span::current());
+        }
         let going = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
         answered.await.unwrap_or_else(|_| going())
     }

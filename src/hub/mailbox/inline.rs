@@ -20,16 +20,24 @@ impl<W: Word> Mailbox<W> {
     /// Only the task that reads from the client may call this. A caller that holds a lock, or that is a
     /// handler itself, could deadlock.
     pub(crate) fn try_call(self: &Arc<Self>, call: W) -> Result<(), Full<W>> {
-        let mut queue = self.queue.lock();
-        if queue.running {
-            drop(queue);
+        if !self.try_start() {
             return self.try_post(call);
         }
-        queue.running = true;
-        drop(queue);
+        self.open_here(Letter { call, answer: None });
+        Ok(())
+    }
+
+    /// Marks the queue as running. Returns false if it was running already.
+    pub(super) fn try_start(&self) -> bool {
+        !std::mem::replace(&mut self.queue.lock().running, true)
+    }
+
+    /// Calls the handler after [`try_start`](Self::try_start). Spawns a task if the handler has to wait, or if
+    /// more calls were queued meanwhile.
+    pub(super) fn open_here(self: &Arc<Self>, letter: Letter<W>) {
         let mailbox = Arc::clone(self);
         let mut first = Box::pin(async move {
-            mailbox.open(Letter { call, answer: None }).await;
+            mailbox.open(letter).await;
             mailbox
         });
         match first.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -40,7 +48,6 @@ impl<W: Word> Mailbox<W> {
                 self.tasks.spawn(Span::current(), async move { first.await.run().await });
             }
         }
-        Ok(())
     }
 
     /// Returns whether the queue is empty, and if so marks it as not running.
@@ -118,6 +125,14 @@ mod tests {
         assert_eq!(recorder.names(), ["a", "wait", "waited", "b", "panic", "ended"]);
         let in_tasks: Vec<_> = recorder.told.lock().iter().map(|(_, is_task)| *is_task).collect();
         assert_eq!(in_tasks, [false, false, true, true, true, true]);
+    }
+
+    #[tokio::test]
+    async fn a_caller_that_waits_for_an_idle_handler_spawns_no_task() {
+        let recorder = Recorder::default();
+        let mailbox = Arc::new(Mailbox::new(recorder.clone(), Tasks::default()));
+        mailbox.ask(Call::Message("a".into())).await.unwrap();
+        assert_eq!(*recorder.told.lock(), [("a".to_owned(), false)]);
     }
 
     #[tokio::test]
