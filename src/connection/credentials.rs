@@ -79,6 +79,27 @@ const OF_PLAIN_KEYS: [&str; 6] = ["cache", "foreign", "idempotency", "partition"
 const ENDINGS: [&str; 8] =
     ["auth", "credential", "jwt", "passphrase", "passwd", "password", "secret", "token"];
 
+/// Headers that most clients send, and that hold no credentials. Checking their words would take a large part
+/// of the time for a new connection.
+const USUAL_HEADERS: [&str; 16] = [
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "cache-control",
+    "connection",
+    "host",
+    "origin",
+    "pragma",
+    "referer",
+    "sec-fetch-dest",
+    "sec-fetch-mode",
+    "sec-fetch-site",
+    "sec-websocket-extensions",
+    "sec-websocket-version",
+    "upgrade",
+    "user-agent",
+];
+
 /// The longest word that is checked, in bytes. All words for credentials are much shorter.
 const MAX_WORD_BYTES: usize = 64;
 
@@ -86,6 +107,9 @@ const MAX_WORD_BYTES: usize = 64;
 /// credential. Words are separated by other characters, as in `access_token` and `X-Auth-Token`, or by
 /// capital letters, as in `apiKey`.
 pub(super) fn names_credential(name: &str) -> bool {
+    if USUAL_HEADERS.contains(&name) {
+        return false;
+    }
     // Percent-encoding may hide a word.
     let Ok(name) = percent_decode_str(name).decode_utf8() else { return true };
     if name.contains('%') || name.eq_ignore_ascii_case("sec-websocket-protocol") {
@@ -198,6 +222,13 @@ mod tests {
         let camel = words[0].to_owned() + &pascal[1..].concat();
         let snake = words.join("_");
         [snake.to_uppercase(), snake, pascal.join("-"), camel, pascal.concat()]
+    }
+
+    #[test]
+    fn the_words_of_the_usual_headers_name_no_credential() {
+        for name in USUAL_HEADERS {
+            assert!(!names_credential(&name.to_uppercase()), "{name}");
+        }
     }
 
     /// Goal: in every style, a name is that of a credential exactly if one of its words means a credential.
