@@ -239,15 +239,17 @@ pub(super) fn internal_error(body: impl Into<Bytes>) -> Response<Bytes> {
 
 /// The path parameters that the route's template captured, by name.
 #[derive(Default)]
-pub(super) struct Params(Vec<(String, String)>);
+pub(super) struct Params(Box<[(Box<str>, Box<str>)]>);
 
 impl Params {
     fn new(params: &matchit::Params<'_, '_>) -> Self {
-        Self(params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        let mut all = Vec::with_capacity(params.len());
+        all.extend(params.iter().map(|(name, value)| (name.into(), value.into())));
+        Self(all.into())
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(param, _)| param == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(param, _)| **param == *name).map(|(_, value)| &**value)
     }
 }
 

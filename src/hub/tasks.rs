@@ -22,20 +22,29 @@ type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// All tasks of a node. Cheap to clone: a clone is the same set.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
+    shared: Arc<Shared>,
+    /// The name under which spawned tasks are essential. `None` if they are not: see
+    /// [`essential`](Self::essential).
+    essential: Option<&'static str>,
+}
+
+/// The state that all clones of [`Tasks`] share.
+#[derive(Debug, Default)]
+struct Shared {
     token: CancellationToken,
-    reload: Arc<Notify>,
+    reload: Notify,
     tracker: TaskTracker,
     /// The runtime for tasks that are spawned from outside any runtime: by an application thread, or by the
     /// store thread.
     runtime: Option<Handle>,
-    failure: Arc<FirstFailure>,
+    /// The first failure. Later ones may be consequences of it.
+    failure: OnceLock<Failure>,
+    /// Cancelled once `failure` is set.
+    failed: CancellationToken,
     /// The subscriber that the tasks log to. With `None`, they use their thread's default subscriber.
     log: Option<Dispatch>,
-    /// The name under which spawned tasks are essential. `None` if they are not: see
-    /// [`essential`](Self::essential).
-    essential: Option<&'static str>,
     #[cfg(feature = "sim")]
-    sabotage: Arc<sabotage::Sabotage>,
+    sabotage: sabotage::Sabotage,
 }
 
 /// The reason why a node cannot continue: an essential task panicked, or ended before the node.
@@ -47,17 +56,15 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
 }
 
-/// The first failure. Later ones may be consequences of it.
-#[derive(Debug, Default)]
-struct FirstFailure {
-    failure: OnceLock<Failure>,
-    noted: CancellationToken,
-}
-
 impl Tasks {
     /// Creates the tasks of a node, which a panic in the application's log subscriber cannot end.
     pub(crate) fn guarded() -> Self {
-        Self { log: logging::guarded(), ..Self::default() }
+        Self::new(logging::guarded())
+    }
+
+    fn new(log: Option<Dispatch>) -> Self {
+        let shared = Shared { log, runtime: Handle::try_current().ok(), ..Shared::default() };
+        Self { shared: Arc::new(shared), essential: None }
     }
 
     /// Returns the same set, in which tasks that are [spawned](Self::spawn) are essential: if one
@@ -92,10 +99,10 @@ impl Tasks {
 
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
         let is_outside = Handle::try_current().is_err();
-        let _runtime = self.runtime.as_ref().filter(|_| is_outside).map(Handle::enter);
-        match &self.log {
-            Some(log) => self.tracker.spawn(task.with_subscriber(log.clone())),
-            None => self.tracker.spawn(task),
+        let _runtime = self.shared.runtime.as_ref().filter(|_| is_outside).map(Handle::enter);
+        match &self.shared.log {
+            Some(log) => self.shared.tracker.spawn(task.with_subscriber(log.clone())),
+            None => self.shared.tracker.spawn(task),
         };
     }
 
@@ -103,7 +110,7 @@ impl Tasks {
     /// `is_lasting` also fails if it ends too early.
     async fn supervise(self, name: &'static str, task: impl Future<Output = ()>, is_lasting: bool) {
         #[cfg(feature = "sim")]
-        let task = self.sabotage.expose(name, task);
+        let task = self.shared.sabotage.expose(name, task);
         match AssertUnwindSafe(task).catch_unwind().await {
             Ok(()) if is_lasting && !self.is_cancelled() => {
                 self.fail(name, "the task ended before its node".to_owned());
@@ -115,8 +122,8 @@ impl Tasks {
 
     /// Makes the node fail. Only the first failure counts.
     pub(crate) fn fail(&self, task: &'static str, reason: String) {
-        let _ = self.failure.failure.set(Failure { task, reason }); // It may have failed already.
-        self.failure.noted.cancel();
+        let _ = self.shared.failure.set(Failure { task, reason }); // It may have failed already.
+        self.shared.failed.cancel();
     }
 
     /// Waits until the node fails, and returns the reason.
@@ -125,13 +132,13 @@ impl Tasks {
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn failed(&self) -> &Failure {
-        self.failure.noted.cancelled().await;
+        self.shared.failed.cancelled().await;
         self.failure().expect("a failure is noted after it is set")
     }
 
     /// Returns why the node failed, if it did.
     pub(crate) fn failure(&self) -> Option<&Failure> {
-        self.failure.failure.get()
+        self.shared.failure.get()
     }
 
     /// Waits until the node is to shut down.
@@ -140,18 +147,18 @@ impl Tasks {
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn cancelled(&self) {
-        self.token.cancelled().await;
+        self.shared.token.cancelled().await;
     }
 
     /// Returns whether the node is shutting down, or has.
     pub(crate) fn is_cancelled(&self) -> bool {
-        self.token.is_cancelled()
+        self.shared.token.is_cancelled()
     }
 
     /// Asks the tasks that watch files to check them at once.
     #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "operators ask"))]
     pub(crate) fn reload(&self) {
-        self.reload.notify_waiters();
+        self.shared.reload.notify_waiters();
     }
 
     /// Waits until files are to be checked again: every few seconds, or after [`reload`](Self::reload).
@@ -161,22 +168,22 @@ impl Tasks {
     /// Dropping the future changes nothing.
     pub(crate) async fn look_due(&self) {
         tokio::select! {
-            () = self.reload.notified() => {}
+            () = self.shared.reload.notified() => {}
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
     }
 
     /// Asks every task to end.
     pub(crate) fn cancel(&self) {
-        self.token.cancel();
+        self.shared.token.cancel();
     }
 
     /// Asks every task to end, and waits until all have, for `patience` at most.
     pub(crate) async fn shutdown(&self, patience: Duration) {
-        self.token.cancel();
-        self.tracker.close();
-        if tokio::time::timeout(patience, self.tracker.wait()).await.is_err() {
-            let left = self.tracker.len();
+        self.shared.token.cancel();
+        self.shared.tracker.close();
+        if tokio::time::timeout(patience, self.shared.tracker.wait()).await.is_err() {
+            let left = self.shared.tracker.len();
             warn!(
                 left,
                 "shutdown: some tasks still run after {patience:?}; continuing without them"
@@ -188,17 +195,7 @@ impl Tasks {
 impl Default for Tasks {
     /// Creates an empty set, whose tasks run on the caller's runtime.
     fn default() -> Self {
-        Self {
-            token: CancellationToken::default(),
-            reload: Arc::default(),
-            tracker: TaskTracker::default(),
-            runtime: Handle::try_current().ok(),
-            failure: Arc::default(),
-            log: None,
-            essential: None,
-            #[cfg(feature = "sim")]
-            sabotage: Arc::default(),
-        }
+        Self::new(None)
     }
 }
 
@@ -248,18 +245,18 @@ mod sabotage {
     impl Tasks {
         /// Lists a thread among the essential tasks, and panics if a test has asked for that.
         pub(crate) fn expose_thread(&self, name: &'static str) {
-            self.sabotage.names.lock().insert(name);
-            assert!(*self.sabotage.victim.borrow() != name, "a test asked for this panic");
+            self.shared.sabotage.names.lock().insert(name);
+            assert!(*self.shared.sabotage.victim.borrow() != name, "a test asked for this panic");
         }
 
         /// Returns the names of the essential tasks that were started.
         pub(crate) fn essential_names(&self) -> Vec<&'static str> {
-            self.sabotage.names.lock().iter().copied().collect()
+            self.shared.sabotage.names.lock().iter().copied().collect()
         }
 
         /// Makes the essential tasks of this name panic.
         pub(crate) fn sabotage(&self, name: &str) {
-            self.sabotage.victim.send_replace(name.to_owned());
+            self.shared.sabotage.victim.send_replace(name.to_owned());
         }
     }
 }
