@@ -546,7 +546,7 @@ fn is_temporary(status: StatusCode) -> bool {
 /// Returns the parts of a client's connect request that the node keeps.
 pub(super) fn request_of(parts: &Parts) -> ClientRequest {
     let slot = parts.extensions.get::<Slot>();
-    let address = slot.and_then(|slot| slot.remote);
+    let address = slot.map(|slot| slot.remote);
     ClientRequest::new(&parts.uri, &parts.headers, address, clock::calendar())
 }
 

@@ -118,8 +118,10 @@ pub(crate) async fn serve<S, B>(
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
     let _serving = hold_shutdown(tasks);
+    #[cfg(target_os = "linux")]
+    let _ = configure(&SockRef::from(&listener)); // On failure, `admit` configures each connection.
     // The closure owns the service, which need not be `Sync`.
-    let admit = move |stream| admit(stream, &service, tls, slots, tasks, limits);
+    let admit = move |accepted| admit(accepted, &service, tls, slots, tasks, limits);
     let mut refused = 0;
     loop {
         let accepted = tokio::select! {
@@ -128,9 +130,9 @@ pub(crate) async fn serve<S, B>(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok(accepted) => {
                 refused = 0;
-                admit(stream);
+                admit(accepted);
             }
             Err(error) if is_of_one_client(&error) => debug!(%error, "connection aborted"),
             Err(error) => {
@@ -149,9 +151,9 @@ pub(crate) async fn serve<S, B>(
     // on its way on each of them.
     let Ok(listener) = listener.into_std() else { return };
     for _ in 0..BACKLOG {
-        let Ok((stream, _)) = listener.accept() else { return };
+        let Ok((stream, peer)) = listener.accept() else { return };
         let adopted = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
-        adopted.into_iter().for_each(&admit);
+        adopted.into_iter().for_each(|stream| admit((stream, peer)));
     }
 }
 
@@ -173,7 +175,7 @@ fn hold_shutdown(tasks: &Tasks) -> oneshot::Sender<Infallible> {
 
 /// Serves a new connection, or refuses it if the node is full.
 fn admit<S, B>(
-    stream: TcpStream,
+    (stream, peer): (TcpStream, SocketAddr),
     service: &S,
     tls: Option<&Tls>,
     slots: &Slots,
@@ -185,15 +187,18 @@ fn admit<S, B>(
     S::Future: Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let span = debug_span!("http", peer = ?stream.peer_addr().ok());
-    if let Err(error) = configure(&stream) {
+    let span = debug_span!("http", %peer);
+    let socket = SockRef::from(&stream);
+    if !is_configured(&socket)
+        && let Err(error) = configure(&socket)
+    {
         debug!(%error, "cannot configure the connection");
     }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
     let leaving = slots.leaving().clone();
     let context = Context { tasks: tasks.clone(), limits, idle, leaving };
-    if let Some(slot) = slots.take(&stream, tls.is_some()) {
+    if let Some(slot) = slots.take(&stream, peer, tls.is_some()) {
         // Each request carries the slot with the connection's addresses. An upgrade takes the slot
         // with it.
         let service = service.clone();
@@ -270,14 +275,18 @@ async fn serve_stream<S, B>(
             Err(error) => debug!(%error, "connection closed before the first request"),
         };
     };
-    match context.wait(head_patience, acceptor.accept(stream)).await {
-        Some(Ok(stream)) => {
-            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::HTTP2);
-            serve_connection(stream, is_http2, service, context).await;
+    let secure = async move {
+        match context.wait(head_patience, acceptor.accept(stream)).await {
+            Some(Ok(stream)) => {
+                let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::HTTP2);
+                serve_connection(stream, is_http2, service, context).await;
+            }
+            Some(Err(error)) => debug!(%error, "TLS handshake failed"),
+            None => debug!("TLS handshake timed out"),
         }
-        Some(Err(error)) => debug!(%error, "TLS handshake failed"),
-        None => debug!("TLS handshake timed out"),
-    }
+    };
+    // Boxed, so that the tasks of plain connections reserve no memory for TLS.
+    Box::pin(secure).await;
 }
 
 async fn serve_connection<IO, S, B>(stream: IO, is_http2: bool, service: S, context: Context)
@@ -288,7 +297,8 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
     let served = if is_http2 {
-        serve_http2(stream, service, &context).await
+        // Boxed, so that the tasks of HTTP/1.1 connections reserve no memory for HTTP/2.
+        Box::pin(serve_http2(stream, service, &context)).await
     } else {
         version1::serve(stream, service, &context).await
     };
@@ -386,13 +396,11 @@ fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
 ///
 /// The connection failed, or the client sent nothing for too long.
 async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool> {
-    let mut first = [0];
+    let mut first = [0; HTTP2_START.len()];
     let came = context.wait(context.idle, stream.peek(&mut first)).await;
-    came.ok_or(io::ErrorKind::TimedOut)??;
+    let mut seen = came.ok_or(io::ErrorKind::TimedOut)??;
     let begins = async {
-        let mut first = [0; HTTP2_START.len()];
         loop {
-            let seen = stream.peek(&mut first).await?;
             if seen == 0 || first[..seen] != HTTP2_START[..seen] {
                 return Ok(false);
             }
@@ -402,22 +410,36 @@ async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool>
             // Peeked bytes stay in the socket, so it is always readable and cannot signal that more
             // have come.
             tokio::time::sleep(PEEK_PAUSE).await;
+            seen = stream.peek(&mut first).await?;
         }
     };
     tokio::time::timeout(context.limits.head_patience, begins).await?
 }
 
-fn configure(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+/// Returns whether a connection has inherited its options from the listener, which saves six system calls.
+/// A connection that arrived before the listener was configured has not.
+fn is_configured(socket: &Socket) -> bool {
+    // `configure` sets this option last.
+    #[cfg(target_os = "linux")]
+    return socket.tcp_notsent_lowat().is_ok_and(|bytes| bytes == MAX_UNSENT_BYTES);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        false
+    }
+}
+
+fn configure(socket: &Socket) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
     // This notices a vanished client soon after something is sent to it.
     #[cfg(target_os = "linux")]
-    SockRef::from(stream).set_tcp_user_timeout(Some(USER_TIMEOUT))?;
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
     // This notices a vanished client although nothing is sent to it.
-    SockRef::from(stream).set_tcp_keepalive(&keepalive())?;
+    socket.set_tcp_keepalive(&keepalive())?;
     // Otherwise the system would buffer megabytes for each client that does not read, and report
     // them as written.
     #[cfg(target_os = "linux")]
-    SockRef::from(stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
+    socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
     Ok(())
 }
 

@@ -42,8 +42,8 @@ pub(crate) struct Slots {
 pub(crate) struct Slot {
     /// The address that the client has connected to, if the system reports it.
     pub(crate) local: Option<IpAddr>,
-    /// The address that the connection comes from, if the system reports it.
-    pub(crate) remote: Option<SocketAddr>,
+    /// The address that the connection comes from.
+    pub(crate) remote: SocketAddr,
     /// True if the connection uses TLS.
     pub(crate) is_secure: bool,
     pub(super) permit: Arc<OwnedSemaphorePermit>,
@@ -110,10 +110,14 @@ impl Slots {
     }
 
     /// Takes a slot for this connection, if one is free.
-    pub(crate) fn take(&self, stream: &TcpStream, is_secure: bool) -> Option<Slot> {
+    pub(crate) fn take(
+        &self,
+        stream: &TcpStream,
+        remote: SocketAddr,
+        is_secure: bool,
+    ) -> Option<Slot> {
         let permit = self.connections.take(1)?;
         let local = stream.local_addr().ok().map(|addr| addr.ip());
-        let remote = stream.peer_addr().ok();
         Some(Slot { local, remote, is_secure, permit: Arc::new(permit) })
     }
 

@@ -427,3 +427,21 @@ async fn an_answer_arrives_although_the_request_body_was_not_read() {
     timeout(SOON, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn only_connections_that_arrive_after_the_listener_is_configured_inherit_its_options() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let connect = async || TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let _early = connect().await;
+    configure(&SockRef::from(&listener)).unwrap();
+    let (early, _) = listener.accept().await.unwrap();
+    assert!(!is_configured(&SockRef::from(&early)));
+    let _late = connect().await;
+    let (late, _) = listener.accept().await.unwrap();
+    let late = SockRef::from(&late);
+    assert!(is_configured(&late) && late.tcp_nodelay().unwrap() && late.keepalive().unwrap());
+    assert_eq!(late.tcp_user_timeout().unwrap(), Some(USER_TIMEOUT));
+    assert_eq!(late.tcp_keepalive_time().unwrap(), KEEPALIVE);
+    assert_eq!(late.tcp_keepalive_interval().unwrap(), KEEPALIVE_INTERVAL);
+}
