@@ -267,8 +267,7 @@ async fn a_chat_beyond_the_licence_explains_it_and_exits_with_status_3() {
     let second = Chat::start(&place, &arguments).await;
     let client = Client::new(second.http(), "/chat/room").await;
     first.signal(Signal::CONT);
-    let half_a_minute = Duration::from_secs(60);
-    second.logs_within(half_a_minute, "this node leaves the cluster", Mark::default()).await;
+    second.logs("this node leaves the cluster", Mark::default()).await;
     assert_eq!(client.closed().await, 1001);
     refused(second).await;
     let mut client = Client::new(first.http(), "/chat/room").await;
