@@ -10,8 +10,8 @@
 //!   `address` finds the address that a node advertises.
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
 //!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
-//! - Members: [`gossip`] knows which ones are alive, behind the trait in [`membership`]. `warden` keeps the
-//!   node to its licences, and `warnings` counts what other nodes do wrong.
+//! - Members: [`gossip`] knows which ones are alive. `warden` keeps the node to its licences, and
+//!   `warnings` counts what other nodes do wrong.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
 //!   application or a test.
 
@@ -25,7 +25,6 @@ pub(crate) mod identity;
 pub(crate) mod keys;
 mod lanes;
 mod link;
-pub(crate) mod membership;
 pub(crate) mod mesh;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "only simulations can use it"))]
 pub(crate) mod network;

@@ -1,4 +1,4 @@
-//! Finds out by gossip who is alive: [`Membership`] by means of chitchat, which only this module uses.
+//! Finds out by gossip who is alive, by means of chitchat, which only this module uses.
 //!
 //! One forged datagram can crash chitchat's own transport. So its messages travel inside the connections
 //! between members, whose ends are known, and [`precheck`] reads each of them first.
@@ -44,7 +44,6 @@ use self::{
     roster::{Known, Roster},
 };
 use crate::{
-    cluster::membership::{Membership, News},
     hub::{Tasks, clock},
     id::NodeId,
     proto::{Announcement, licensing::Papers},
@@ -54,6 +53,9 @@ pub(crate) use carrier::GossipTraffic;
 pub(crate) use precheck::{MAX_MESSAGE_BYTES, Refusal};
 
 /// The gossip of one node. It runs until the tasks that were passed to `start` end.
+///
+/// It has no socket. The messages that it sends leave through a channel, each with the address that a member
+/// advertises. The messages that arrive are passed to [`handle`](Self::handle).
 pub(crate) struct Gossip {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
@@ -126,28 +128,26 @@ impl Gossip {
         *self.activity.traffic.lock()
     }
 
-    async fn set_entries(&self, entries: &[(&str, String)]) {
-        let state = |chitchat: &mut chitchat::Chitchat| {
-            let own = chitchat.self_node_state();
-            for (key, value) in entries {
-                own.set(*key, value.as_str());
-            }
-        };
-        self.chitchat.with_chitchat(state).await;
-    }
-}
-
-impl Membership for Gossip {
-    type Refusal = Refusal;
-
-    fn meet(&self, addr: SocketAddr) {
+    /// Begins to exchange messages with the member at `addr`, since there is a link to it now.
+    pub(crate) fn meet(&self, addr: SocketAddr) {
         if addr != self.own.1 {
             // It fails only if gossip has ended.
             let _ = self.chitchat.gossip(addr);
         }
     }
 
-    fn handle(&self, from_addr: SocketAddr, from: NodeId, bytes: Bytes) -> Result<(), Refusal> {
+    /// Handles a message from the member `from`, which advertises `from_addr`.
+    ///
+    /// # Errors
+    ///
+    /// The message breaks the rules, or too many wait. Nothing was changed. The peer repeats
+    /// whatever matters, so the message may be forgotten.
+    pub(crate) fn handle(
+        &self,
+        from_addr: SocketAddr,
+        from: NodeId,
+        bytes: Bytes,
+    ) -> Result<(), Refusal> {
         let mut traffic = self.activity.traffic.lock();
         traffic.received += 1;
         traffic.received_bytes += bytes.len() as u64;
@@ -159,23 +159,40 @@ impl Membership for Gossip {
         self.incoming.try_send((from_addr, message)).map_err(|_| Refusal::Busy)
     }
 
-    fn members(&self) -> watch::Receiver<BTreeMap<NodeId, SocketAddr>> {
+    /// Returns the live members, including this node, with the addresses that they advertise.
+    pub(crate) fn members(&self) -> watch::Receiver<BTreeMap<NodeId, SocketAddr>> {
         self.members.clone()
     }
 
-    fn news(&self) -> watch::Receiver<News> {
+    /// Returns what members announce about themselves. It is at least as new as [`members`](Self::members).
+    pub(crate) fn news(&self) -> watch::Receiver<News> {
         self.news.clone()
     }
 
-    async fn announce(&self, announcement: &Announcement) {
+    /// Sets what this node announces about itself from now on.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some of it may not be sent.
+    pub(crate) async fn announce(&self, announcement: &Announcement) {
         self.set_entries(&announcement.entries()).await;
     }
 
-    async fn present(&self, papers: &Papers) {
+    /// Sets what this node announces about licences from now on.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some of it may not be sent.
+    pub(crate) async fn present(&self, papers: &Papers) {
         self.set_entries(&papers.entries()).await;
     }
 
-    async fn leave(&self) {
+    /// Announces that this node leaves, and waits until the others know, a moment at most.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future was polled, the others learn of it in time, even if it is dropped.
+    pub(crate) async fn leave(&self) {
         let mut peers: BTreeSet<_> = self.members.borrow().values().copied().collect();
         peers.remove(&self.own.1);
         let state = |chitchat: &mut chitchat::Chitchat| {
@@ -192,6 +209,27 @@ impl Membership for Gossip {
             debug!("some members were not notified that this node leaves");
         }
     }
+
+    async fn set_entries(&self, entries: &[(&str, String)]) {
+        let state = |chitchat: &mut chitchat::Chitchat| {
+            let own = chitchat.self_node_state();
+            for (key, value) in entries {
+                own.set(*key, value.as_str());
+            }
+        };
+        self.chitchat.with_chitchat(state).await;
+    }
+}
+
+/// The announcements of the members, including this node.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct News {
+    /// The announcements of the live members.
+    pub(crate) told: BTreeMap<NodeId, Arc<Announcement>>,
+    /// The licence claims and tokens of the live members that have a node limit.
+    pub(crate) papers: BTreeMap<NodeId, Papers>,
+    /// The members that have announced that they leave.
+    pub(crate) left: BTreeSet<NodeId>,
 }
 
 /// Starts chitchat in a thread of its own, whose subscriber is `log`.

@@ -14,7 +14,6 @@ use super::{
     gossip::{self, Gossip, MAX_MESSAGE_BYTES},
     identity::{Binding, NodeKey, PeerIdentityError, check_peer, verify_node},
     lanes::{self, Frames, LinkError},
-    membership::Membership,
     questions::{Questions, read_to_end},
     warnings::{Offence, Warnings},
 };

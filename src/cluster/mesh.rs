@@ -40,7 +40,6 @@ use super::{
     identity::Identity,
     keys::Keys,
     link::{FAILED, LEFT, LinkStats, LocalNode},
-    membership::Membership,
     network::{Network, OwnSocket},
     questions::{Answerer, AskError, Questions},
     security::{Credentials, PkiError, PkiFiles, SecurityError},

@@ -24,10 +24,10 @@ use crate::{
     cluster::{
         Sighting,
         endpoint::{Admission, is_unacceptable},
+        gossip::News,
         identity::SERVER_NAME,
         lanes,
         link::{self, Greeted, LocalNode},
-        membership::{Membership, News},
         warden::Warden,
         warnings::Offence,
     },
