@@ -24,6 +24,7 @@ use crate::{
         Departure, Lane,
         wire::{Encoded, Hello, ProtocolRange, Refusal},
     },
+    report::LinkReport,
 };
 
 /// How long a peer may take to say hello.
@@ -275,28 +276,20 @@ impl GreetError {
     }
 }
 
-/// The state of the link to a peer, as QUIC measures it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LinkStats {
-    pub(crate) peer: NodeId,
-    pub(crate) addr: SocketAddr,
-    pub(crate) round_trip: Duration,
-    pub(crate) sent_bytes: u64,
-    pub(crate) received_bytes: u64,
-    pub(crate) lost_packets: u64,
-}
-
-impl LinkStats {
-    pub(super) fn of(peer: NodeId, connection: &Connection) -> Self {
-        let stats = connection.stats();
-        Self {
-            peer,
-            addr: connection.remote_address(),
-            round_trip: stats.path.rtt,
-            sent_bytes: stats.udp_tx.bytes,
-            received_bytes: stats.udp_rx.bytes,
-            lost_packets: stats.path.lost_packets,
-        }
+/// Returns the state of the link to a peer, as QUIC and the core measure it.
+pub(super) fn report(hub: &Hub, peer: NodeId, connection: &Connection) -> LinkReport {
+    let stats = connection.stats();
+    let lag = hub.with(|core, _| core.lag_of(peer));
+    LinkReport {
+        from: hub.id().to_string(),
+        to: peer.to_string(),
+        address: connection.remote_address().to_string(),
+        rtt_us: u64::try_from(stats.path.rtt.as_micros()).unwrap_or(u64::MAX),
+        lag: lag.operations,
+        queued: lag.queued,
+        sent_bytes: stats.udp_tx.bytes,
+        received_bytes: stats.udp_rx.bytes,
+        lost_packets: stats.path.lost_packets,
     }
 }
 

@@ -39,7 +39,7 @@ use super::{
     gossip::{Gossip, GossipTraffic},
     identity::Identity,
     keys::Keys,
-    link::{FAILED, LEFT, LinkStats, LocalNode},
+    link::{self, FAILED, LEFT, LocalNode},
     network::{Network, OwnSocket},
     questions::{Answerer, AskError, Questions},
     security::{Credentials, PkiError, PkiFiles, SecurityError},
@@ -51,6 +51,7 @@ use crate::{
     id::NodeId,
     license::{License, Terms},
     proto::{Announcement, Core, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
+    report::LinkReport,
 };
 
 /// How long a starting node waits for its first peer.
@@ -367,9 +368,9 @@ impl Mesh {
     }
 
     /// Returns the state of the links to peers.
-    pub(crate) fn links(&self) -> Vec<LinkStats> {
-        let links = self.local.questions.links();
-        links.into_iter().map(|(peer, connection)| LinkStats::of(peer, &connection)).collect()
+    pub(crate) fn links(&self) -> Vec<LinkReport> {
+        let LocalNode { hub, questions, .. } = &*self.local;
+        questions.links().iter().map(|(peer, it)| link::report(hub, *peer, it)).collect()
     }
 
     /// Returns the gossip traffic counters.

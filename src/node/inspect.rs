@@ -3,7 +3,10 @@
 mod sessions;
 mod topics;
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
 
 pub use sessions::InvalidSessionFilter;
 
@@ -17,8 +20,7 @@ use crate::{
     proto::{self, Core, Member, wire::MAX_MESSAGE_BYTES},
     report::{
         AccountingReport, ClusterReport, FilterReport, JournalReport, LicenseReport, LimitsReport,
-        LinkReport, MemberReport, NodeReport, RouteReport, ServerReport, UsageReport,
-        WebSocketReport,
+        MemberReport, NodeReport, RouteReport, ServerReport, UsageReport, WebSocketReport,
     },
     store::StoreState,
 };
@@ -44,7 +46,7 @@ impl Node {
             routes: self.routes().into_iter().map(route).collect(),
             handlers: self.handlers(),
             filters: self.filters().into_iter().map(filter).collect(),
-            links: self.link_reports(),
+            links: self.inner.mesh.links(),
             statistics: self.statistics_report(),
             log_filter: self.log_filter(),
             warnings: warnings::current(&self.inner.hub),
@@ -120,21 +122,16 @@ impl Node {
     }
 
     fn this_member(&self) -> MemberReport {
-        let announcement = self.inner.mesh.announcement();
+        let announcement = Arc::new(self.inner.mesh.announcement());
         MemberReport {
-            id: self.id().to_string(),
-            address: self.addr().to_string(),
-            state: announcement.state.to_string(),
             this: true,
             answered: true,
-            role: announcement.role,
-            tags: announcement.tags,
-            url: announcement.url,
             version: VERSION.to_owned(),
             uptime_ms: millis(clock::now().saturating_duration_since(self.inner.since)),
             sessions: self.inner.hub.with(|core, _| core.attached()),
             connections: self.open_connections(),
             totals: self.totals(),
+            ..member(&Member::new(self.id(), self.addr(), Some(announcement)))
         }
     }
 
@@ -157,24 +154,6 @@ impl Node {
             protocol: (protocol.min, protocol.max),
         }
     }
-
-    fn link_reports(&self) -> Vec<LinkReport> {
-        let links = self.inner.mesh.links().into_iter().map(|link| {
-            let lag = self.inner.hub.with(|core, _| core.lag_of(link.peer));
-            LinkReport {
-                from: self.id().to_string(),
-                to: link.peer.to_string(),
-                address: link.addr.to_string(),
-                rtt_us: u64::try_from(link.round_trip.as_micros()).unwrap_or(u64::MAX),
-                lag: lag.operations,
-                queued: lag.queued,
-                sent_bytes: link.sent_bytes,
-                received_bytes: link.received_bytes,
-                lost_packets: link.lost_packets,
-            }
-        });
-        links.collect()
-    }
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -189,7 +168,7 @@ fn filter(filter: FilterInfo) -> FilterReport {
     FilterReport { name, pattern, deliveries }
 }
 
-/// Returns what this node knows of a node that did not answer.
+/// Returns what a node has announced. That is all that is known of a node that did not answer.
 fn member(member: &Member) -> MemberReport {
     MemberReport {
         id: member.id.to_string(),
