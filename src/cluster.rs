@@ -42,7 +42,7 @@ pub(crate) use identity::NodeKey;
 pub(crate) use mesh::{Mesh, MeshConfig, MeshError};
 pub use network::Socket as DatagramSocket;
 pub use questions::AskError;
-pub(crate) use questions::{Answer, Answerer, PATIENCE as ASK_PATIENCE};
+pub(crate) use questions::PATIENCE as ASK_PATIENCE;
 pub use security::Security;
 pub(crate) use security::SecurityError;
 pub(crate) use warden::{Denied, Permit};

@@ -170,7 +170,7 @@ pub(super) async fn run(
                 let local = Arc::clone(&local);
                 let answering = async move {
                     // The peer sees each failure too, and then knows that there is no answer.
-                    let _ = local.questions.answer(peer, stream).await;
+                    let _ = local.questions.answer(stream).await;
                     Ok(())
                 };
                 readers.spawn(answering.with_current_subscriber());

@@ -17,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use thiserror::Error;
@@ -41,7 +40,7 @@ use super::{
     keys::Keys,
     link::{self, FAILED, LEFT, LocalNode},
     network::{Network, OwnSocket},
-    questions::{Answerer, AskError, Questions},
+    questions::Questions,
     security::{Credentials, PkiError, PkiFiles, SecurityError},
     seeds::{self, InvalidSeed, Seed, Source},
     warden::{Licensed, Permit, Warden},
@@ -353,18 +352,9 @@ impl Mesh {
         self.events.resubscribe()
     }
 
-    /// Sets the handler for questions from peers.
-    pub(crate) fn set_answerer(&self, answerer: Arc<dyn Answerer>) {
-        self.local.questions.set_answerer(answerer);
-    }
-
-    /// Asks a peer, and returns its answer. See [`Answerer`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the request: the peer may still carry it out.
-    pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
-        self.local.questions.ask(peer, question).await
+    /// Returns the questions between this node and its peers.
+    pub(crate) fn questions(&self) -> &Questions {
+        &self.local.questions
     }
 
     /// Returns the state of the links to peers.

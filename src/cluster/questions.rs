@@ -2,14 +2,10 @@
 //!
 //! No session depends on these streams, so they have the lowest priority.
 
-use std::{
-    collections::BTreeMap,
-    pin::Pin,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
 use thiserror::Error;
@@ -38,18 +34,12 @@ const QUESTION: u8 = 1;
 /// The code with which a node resets a stream if it cannot answer the question.
 const NOBODY: u32 = 0x40;
 
-/// The future of an answer.
-pub(crate) type Answer<'a> = Pin<Box<dyn Future<Output = Bytes> + Send + 'a>>;
-
-/// Answers the questions of peers.
-pub(crate) trait Answerer: Send + Sync {
-    /// Returns the answer to a question of `from`, which may be any bytes.
-    fn answer(&self, from: NodeId, question: Bytes) -> Answer<'_>;
-}
+/// A function that returns the answer to a question of a peer, which may be any bytes.
+pub(crate) type Answerer = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// The questions between this node and its peers.
 pub(crate) struct Questions {
-    answerer: OnceLock<Arc<dyn Answerer>>,
+    answerer: OnceLock<Answerer>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
     answering: Semaphore,
 }
@@ -61,7 +51,7 @@ impl Questions {
     }
 
     /// Sets the handler for questions from peers. Only the first call has an effect.
-    pub(super) fn set_answerer(&self, answerer: Arc<dyn Answerer>) {
+    pub(crate) fn set_answerer(&self, answerer: Answerer) {
         let _ = self.answerer.set(answerer); // It fails only if there is one already.
     }
 
@@ -84,7 +74,7 @@ impl Questions {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the request: the peer may still carry it out.
-    pub(super) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
+    pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
         if question.len() > MAX_QUESTION_BYTES {
             return Err(AskError::TooLong);
         }
@@ -92,10 +82,9 @@ impl Questions {
         timeout(PATIENCE, exchange(&link, question)).await.map_err(|_| AskError::Late)?
     }
 
-    /// Answers the question that `peer` asks on a stream.
+    /// Answers the question that a peer asks on a stream.
     pub(super) async fn answer(
         &self,
-        peer: NodeId,
         (mut send, mut receive): (SendStream, RecvStream),
     ) -> Result<(), AskError> {
         let Some(answerer) = self.answerer.get() else {
@@ -109,7 +98,7 @@ impl Questions {
             return Ok(());
         }
         let permit = self.answering.acquire().await;
-        let answer = answerer.answer(peer, question.slice(1..)).await;
+        let answer = answerer(question.slice(1..)).await;
         drop(permit);
         let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
         send.write_all_chunks(&mut [answer]).await?;

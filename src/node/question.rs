@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{Inner, Node, steering::NodeChange};
 use crate::{
-    cluster::{ASK_PATIENCE, Answer, Answerer, AskError},
+    cluster::{ASK_PATIENCE, AskError},
     id::{MessageId, NodeId, SessionId, TopicName},
 };
 
@@ -83,7 +83,7 @@ impl Node {
             answer.await.map_err(|_| AskError::Late)?
         } else {
             let question = serde_json::to_vec(question).map_err(|_| AskError::Malformed)?;
-            let answer = self.inner.mesh.ask(node, question.into()).await?;
+            let answer = self.inner.mesh.questions().ask(node, question.into()).await?;
             serde_json::from_slice(&answer).map_err(|_| AskError::Malformed)?
         };
         let value = answered.map_err(AskError::Refused)?;
@@ -113,7 +113,9 @@ impl Node {
 
     /// Answers the questions of peers from now on.
     pub(super) fn answer_peers(&self) {
-        self.inner.mesh.set_answerer(Arc::new(PeerAnswerer(Arc::downgrade(&self.inner))));
+        let node = Arc::downgrade(&self.inner);
+        let questions = self.inner.mesh.questions();
+        questions.set_answerer(Box::new(move |it| Box::pin(answer_peer(node.clone(), it))));
         #[cfg(feature = "socketio")]
         self.reach_peers();
     }
@@ -168,18 +170,12 @@ pub(super) fn value(answer: &impl Serialize) -> Answered {
     serde_json::to_value(answer).map_err(|error| error.to_string())
 }
 
-/// Answers the questions of a node's peers, for as long as the node exists.
-struct PeerAnswerer(Weak<Inner>);
-
-impl Answerer for PeerAnswerer {
-    fn answer(&self, _from: NodeId, question: Bytes) -> Answer<'_> {
-        Box::pin(async move {
-            let answered: Answered = match (self.0.upgrade(), serde_json::from_slice(&question)) {
-                (Some(inner), Ok(question)) => Node { inner }.answer(question).await,
-                (None, _) => Err("the node has ended".to_owned()),
-                (_, Err(_)) => Err("the node does not know this question".to_owned()),
-            };
-            serde_json::to_vec(&answered).unwrap_or_default().into()
-        })
-    }
+/// Answers the question of a peer, if the node still exists.
+async fn answer_peer(node: Weak<Inner>, question: Bytes) -> Bytes {
+    let answered: Answered = match (node.upgrade(), serde_json::from_slice(&question)) {
+        (Some(inner), Ok(question)) => Node { inner }.answer(question).await,
+        (None, _) => Err("the node has ended".to_owned()),
+        (_, Err(_)) => Err("the node does not know this question".to_owned()),
+    };
+    serde_json::to_vec(&answered).unwrap_or_default().into()
 }

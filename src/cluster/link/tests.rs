@@ -14,7 +14,7 @@ use crate::{
         Mesh, MeshConfig, NodeKey, Security,
         endpoint::Binder,
         identity::{Identity, SERVER_NAME},
-        questions::{Answer, Answerer, MAX_QUESTION_BYTES},
+        questions::MAX_QUESTION_BYTES,
         security::Credentials,
     },
     hub::Tasks,
@@ -317,20 +317,15 @@ async fn a_peer_that_leaves_is_gone_at_once_and_another_may_join() {
 
 #[tokio::test]
 async fn the_longest_question_is_answered() {
-    struct Length;
-    impl Answerer for Length {
-        fn answer(&self, _: NodeId, question: Bytes) -> Answer<'_> {
-            Box::pin(async move { question.len().to_string().into() })
-        }
-    }
+    let length = |question: Bytes| async move { Bytes::from(question.len().to_string()) };
     let place = Place::new();
     let (_hub, asking) = place.node().await;
     let (hub, answering) = place.node().await;
-    answering.set_answerer(Arc::new(Length));
+    answering.questions().set_answerer(Box::new(move |it| Box::pin(length(it))));
     // The link may not be up yet, and a busy machine may be too slow for an attempt.
     let answered = async {
         let expected = MAX_QUESTION_BYTES.to_string();
-        let ask = || asking.ask(hub.id(), vec![0; MAX_QUESTION_BYTES].into());
+        let ask = || asking.questions().ask(hub.id(), vec![0; MAX_QUESTION_BYTES].into());
         while !ask().await.is_ok_and(|answer| answer == expected) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
