@@ -145,7 +145,7 @@ impl Node {
     /// [given](Builder::license) or that other nodes have shown. `None` if there is none, or if the node
     /// has no limit of nodes.
     pub fn license(&self) -> Option<License> {
-        self.inner.mesh.license()
+        self.inner.mesh.licensed()?.license.borrow().clone()
     }
 
     /// Returns the state of this node's [store](Builder::store), or `None` if the node has none.
@@ -306,7 +306,7 @@ impl Node {
 
     /// Returns the licence in force, now and after each change. `None` if the node has no limit of nodes.
     pub(crate) fn licenses(&self) -> Option<tokio::sync::watch::Receiver<Option<License>>> {
-        self.inner.mesh.licenses()
+        Some(self.inner.mesh.licensed()?.license.clone())
     }
 
     /// Returns the cluster's name.

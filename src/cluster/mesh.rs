@@ -43,12 +43,12 @@ use super::{
     questions::Questions,
     security::{Credentials, PkiError, PkiFiles, SecurityError},
     seeds::{self, InvalidSeed, Seed, Source},
-    warden::{Licensed, Permit, Warden},
+    warden::{Licensed, Warden},
 };
 use crate::{
     hub::{Hub, logging},
     id::NodeId,
-    license::{License, Terms},
+    license::Terms,
     proto::{Announcement, Core, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
     report::LinkReport,
 };
@@ -374,20 +374,9 @@ impl Mesh {
         self.announcement.lock().clone()
     }
 
-    /// Returns the licence that holds for this node, if there is one.
-    pub(crate) fn license(&self) -> Option<License> {
-        self.limit.as_ref()?.license.borrow().clone()
-    }
-
-    /// Returns the licence that holds for this node, now and after every change. `None` if there is no limit.
-    #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only `control` reads it"))]
-    pub(crate) fn licenses(&self) -> Option<watch::Receiver<Option<License>>> {
-        self.limit.as_ref().map(|limit| limit.license.clone())
-    }
-
-    /// Returns whether this node may serve clients, now and after every change. `None` if there is no limit.
-    pub(crate) fn permits(&self) -> Option<watch::Receiver<Permit>> {
-        self.limit.as_ref().map(|limit| limit.permits.clone())
+    /// Returns the licence and the permit of this node. `None` if there is no node limit.
+    pub(crate) fn licensed(&self) -> Option<&Licensed> {
+        self.limit.as_ref()
     }
 
     /// Announces to all others that this node has this state from now on.

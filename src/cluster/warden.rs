@@ -41,11 +41,11 @@ pub(crate) struct Denied {
 
 /// A node's permit and licence, now and after every change.
 #[derive(Clone, Debug)]
-pub(super) struct Licensed {
+pub(crate) struct Licensed {
     /// The node's permission to serve clients.
-    pub(super) permits: watch::Receiver<Permit>,
+    pub(crate) permits: watch::Receiver<Permit>,
     /// The licence in force.
-    pub(super) license: watch::Receiver<Option<License>>,
+    pub(crate) license: watch::Receiver<Option<License>>,
 }
 
 /// How often the node warns of a licence that ends or has ended.

@@ -97,8 +97,11 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
 
 /// Waits until the node may be active. Shuts the node down if the licence does not allow it.
 async fn admit(node: &Node) -> Result<(), StartError> {
-    let Some(mut permits) = node.inner.mesh.permits() else { return Ok(()) };
-    match decided(&mut permits).await {
+    let Some(licensed) = node.inner.mesh.licensed() else { return Ok(()) };
+    let mut permits = licensed.permits.clone();
+    // There is no decision if the mesh ends before it.
+    let decided = permits.wait_for(|it| *it != Permit::Pending).await.ok().map(|it| it.clone());
+    match decided {
         Some(Permit::Denied(Denied { max, active, reason })) => {
             node.shutdown().await;
             Err(match reason {
@@ -138,12 +141,6 @@ async fn drain_when_denied(node: Node, mut permits: watch::Receiver<Permit>) {
     warn!("this node leaves the cluster: {}", too_many(denied.max, denied.active));
     let _ = node.inner.denied.set(denied); // Only this task sets it.
     node.drain(Pace::Within(MARGIN)).await;
-}
-
-/// Waits for the first decision about the node's permit. Returns `None` if the mesh ends before.
-async fn decided(permits: &mut watch::Receiver<Permit>) -> Option<Permit> {
-    let decided = permits.wait_for(|permit| *permit != Permit::Pending).await;
-    decided.ok().map(|permit| permit.clone())
 }
 
 /// Returns the error of a node that the licence does not allow to be active. It ends with the words that
