@@ -108,16 +108,6 @@ impl Binder {
         })
     }
 
-    /// Opens the endpoint at the first free one of `ports` ports, from `first` upward.
-    pub(crate) fn bind_first_free(
-        &self,
-        ip: IpAddr,
-        first: u16,
-        ports: u16,
-    ) -> Result<Endpoint, (SocketAddr, io::Error)> {
-        first_free(ip, first, ports, |addr| self.bind(addr))
-    }
-
     fn socket(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         match (&self.network, &self.socket) {
             (Some(network), _) => Ok(Arc::new(QuicSocket(network.bind(addr)?))),
@@ -256,7 +246,7 @@ fn transport_config(longest: Option<u16>) -> TransportConfig {
 
 /// Calls `bind` for each port until one is not taken. An error comes with the address that caused it, or with the
 /// first address if all are taken.
-fn first_free<T>(
+pub(super) fn first_free<T>(
     ip: IpAddr,
     first: u16,
     ports: u16,
@@ -482,9 +472,10 @@ mod tests {
         let binder = binder(1, "chat");
         let socket = UdpSocket::bind(LOCAL).unwrap();
         let taken = socket.local_addr().unwrap();
-        let found = binder.bind_first_free(taken.ip(), taken.port(), 50).unwrap();
+        let bind = |addr| binder.bind(addr);
+        let found = first_free(taken.ip(), taken.port(), 50, bind).unwrap();
         assert!(found.local_addr().unwrap().port() > taken.port());
-        let none = binder.bind_first_free(taken.ip(), taken.port(), 1);
+        let none = first_free(taken.ip(), taken.port(), 1, bind);
         assert!(none.unwrap_err().1.to_string().starts_with("all 1 UDP ports"));
     }
 

@@ -34,7 +34,7 @@ use super::{
     backplane::{Backplane, BackplaneError, Plane},
     beacon,
     discovery::{Method, Scout},
-    endpoint::{Binder, FIRST_PORT, PORTS},
+    endpoint::{Binder, FIRST_PORT, PORTS, first_free},
     gossip::{Gossip, GossipTraffic},
     identity::Identity,
     keys::Keys,
@@ -166,7 +166,7 @@ impl MeshConfig {
         binder.socket = self.socket.clone();
         let bound = match self.bind {
             Some(addr) => binder.bind(addr).map_err(|source| (addr, source)),
-            None => binder.bind_first_free(LOCAL.ip(), LOCAL.port(), PORTS),
+            None => first_free(LOCAL.ip(), LOCAL.port(), PORTS, |addr| binder.bind(addr)),
         };
         let endpoint = bound.map_err(|(addr, source)| MeshError::Bind { addr, source })?;
         let advertised = address.of(endpoint.local_addr().map_err(transport)?);

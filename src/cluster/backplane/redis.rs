@@ -12,12 +12,9 @@ use ::redis::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::timeout,
-};
-use tokio_rustls::TlsConnector;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
 
 use super::{Backplane, BackplaneError, Carrier, Datagram, Datagrams, Failure};
 
@@ -44,14 +41,14 @@ impl Redis {
         Ok(Self { info, host, port, has_tls })
     }
 
-    async fn connect(&self) -> Result<Box<dyn Stream>, Failure> {
+    async fn connect(&self) -> Result<Either<TcpStream, TlsStream<TcpStream>>, Failure> {
         let socket = TcpStream::connect((&*self.host, self.port)).await?;
         socket.set_nodelay(true)?;
         if !self.has_tls {
-            return Ok(Box::new(socket));
+            return Ok(Either::Left(socket));
         }
         let name = ServerName::try_from(self.host.clone())?;
-        Ok(Box::new(TlsConnector::from(trusting_the_system()?).connect(name, socket).await?))
+        Ok(Either::Right(TlsConnector::from(trusting_the_system()?).connect(name, socket).await?))
     }
 
     /// Connects to send commands. The second value drives the connection.
@@ -120,11 +117,6 @@ fn publish(
     }
     async move { batch.exec_async(&mut publisher).await }
 }
-
-/// A socket, with or without TLS.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Returns settings for TLS that trust the authorities of the system.
 fn trusting_the_system() -> Result<Arc<ClientConfig>, Failure> {
