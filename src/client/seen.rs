@@ -21,7 +21,7 @@ pub(super) struct Seen {
 }
 
 /// How far the client has received the messages that one node has published to one topic.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     /// The first message that this session's connection delivered. Pages of history end before it.
     live: Option<Seq>,
@@ -49,7 +49,13 @@ impl Seen {
         id: MessageId,
         cause: Option<String>,
     ) -> bool {
-        self.is_next(topic, id) && cause.is_none_or(|cause| self.is_first_of(cause))
+        let progress = self.progress_of(topic, id.origin);
+        if id.seq < progress.next {
+            return false;
+        }
+        progress.live.get_or_insert(id.seq);
+        progress.next = id.seq.next();
+        cause.is_none_or(|cause| self.is_first_of(cause))
     }
 
     /// Records a message from a history page. Returns whether the application gets it from this page only. If
@@ -60,14 +66,11 @@ impl Seen {
         id: MessageId,
         cause: Option<String>,
     ) -> bool {
-        let origin = (topic.clone(), id.origin);
-        match self.progress.get_mut(&origin) {
-            Some(Progress { live: Some(live), .. }) if *live <= id.seq => return false,
-            Some(Progress { live: Some(_), .. }) => {}
-            Some(progress) => progress.next = progress.next.max(id.seq.next()),
-            None => {
-                self.progress.put(origin, Progress { live: None, next: id.seq.next() });
-            }
+        let progress = self.progress_of(topic, id.origin);
+        match progress.live {
+            Some(live) if live <= id.seq => return false,
+            Some(_) => {}
+            None => progress.next = progress.next.max(id.seq.next()),
         }
         if let Some(cause) = cause {
             self.is_first_of(cause); // Record the cause, so that a second copy is a duplicate.
@@ -80,19 +83,8 @@ impl Seen {
         self.progress.iter_mut().for_each(|(_, progress)| progress.live = None);
     }
 
-    fn is_next(&mut self, topic: &TopicName, id: MessageId) -> bool {
-        let origin = (topic.clone(), id.origin);
-        match self.progress.get_mut(&origin) {
-            Some(progress) if id.seq < progress.next => return false,
-            Some(progress) => {
-                progress.live.get_or_insert(id.seq);
-                progress.next = id.seq.next();
-            }
-            None => {
-                self.progress.put(origin, Progress { live: Some(id.seq), next: id.seq.next() });
-            }
-        }
-        true
+    fn progress_of(&mut self, topic: &TopicName, origin: NodeId) -> &mut Progress {
+        self.progress.get_or_insert_mut((topic.clone(), origin), Progress::default)
     }
 
     fn is_first_of(&mut self, cause: String) -> bool {
