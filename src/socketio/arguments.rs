@@ -156,20 +156,13 @@ impl<'de> Deserialize<'de> for Binary {
 struct Count;
 
 /// How many arguments a value serializes to.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{self:?}")]
 enum Arity {
     None,
     One,
     Several,
 }
-
-impl fmt::Display for Arity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
-impl std::error::Error for Arity {}
 
 impl ser::Error for Arity {
     fn custom<T: fmt::Display>(_: T) -> Self {
@@ -179,8 +172,8 @@ impl ser::Error for Arity {
 
 /// Defines the methods for values that are one argument.
 macro_rules! one {
-    ($($name:ident($($kind:ty),*) -> $result:ty;)*) => {
-        $(fn $name(self, $(_: $kind),*) -> Result<$result, Arity> {
+    ($($name:ident $(<$value:ident>)? ($($kind:ty),*) -> $result:ty;)*) => {
+        $(fn $name $(<$value: Serialize + ?Sized>)? (self, $(_: $kind),*) -> Result<$result, Arity> {
             Err(Arity::One)
         })*
     };
@@ -221,36 +214,17 @@ impl Serializer for Count {
         serialize_str(&str) -> ();
         serialize_bytes(&[u8]) -> ();
         serialize_none() -> ();
+        serialize_some<T>(&T) -> ();
         serialize_unit_struct(&'static str) -> ();
         serialize_unit_variant(&'static str, u32, &'static str) -> ();
+        serialize_newtype_struct<T>(&'static str, &T) -> ();
+        serialize_newtype_variant<T>(&'static str, u32, &'static str, &T) -> ();
         serialize_seq(Option<usize>) -> Self::SerializeSeq;
         serialize_tuple_struct(&'static str, usize) -> Self::SerializeTupleStruct;
         serialize_tuple_variant(&'static str, u32, &'static str, usize) -> Self::SerializeTupleVariant;
         serialize_map(Option<usize>) -> Self::SerializeMap;
         serialize_struct(&'static str, usize) -> Self::SerializeStruct;
         serialize_struct_variant(&'static str, u32, &'static str, usize) -> Self::SerializeStructVariant;
-    }
-
-    fn serialize_some<T: Serialize + ?Sized>(self, _: &T) -> Result<(), Arity> {
-        Err(Arity::One)
-    }
-
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &'static str,
-        _: &T,
-    ) -> Result<(), Arity> {
-        Err(Arity::One)
-    }
-
-    fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        self,
-        _: &'static str,
-        _: u32,
-        _: &'static str,
-        _: &T,
-    ) -> Result<(), Arity> {
-        Err(Arity::One)
     }
 }
 
