@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use thiserror::Error;
 
 /// The identity that the application gives to a client, such as an account name or the subject of a token.
@@ -18,11 +18,13 @@ use thiserror::Error;
 ///
 /// A principal has 1 to [`MAX_BYTES`](Self::MAX_BYTES) bytes of UTF-8, and is compared byte by byte. Every
 /// node keeps it with each session of the client, so it should not be a secret.
-#[derive(Clone)]
+#[derive(Clone, Serialize)]
+#[serde(transparent)]
 pub struct Principal {
     name: Arc<str>,
     /// The expiry of the client's credential, in milliseconds since 1970. It belongs to one connection: it is
     /// neither compared nor sent to other nodes.
+    #[serde(skip)]
     end_millis: Option<NonZeroU64>,
 }
 
@@ -127,12 +129,6 @@ impl FromStr for Principal {
 
     fn from_str(name: &str) -> Result<Self, InvalidPrincipal> {
         Self::new(name)
-    }
-}
-
-impl Serialize for Principal {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.name)
     }
 }
 

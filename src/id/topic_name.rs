@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, fmt, ops::Deref, sync::Arc};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use thiserror::Error;
 
 use super::SessionId;
@@ -12,7 +12,8 @@ use super::SessionId;
 /// A name has 1 to [`MAX_BYTES`](Self::MAX_BYTES) bytes of UTF-8 without control characters. It consists of
 /// segments that are separated by `/`. No segment is empty, but one slash may stand in front. Names that
 /// begin with `~` are those of the private topics of sessions, and [`parse`](Self::parse) refuses them.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(transparent)]
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
@@ -89,12 +90,6 @@ impl Deref for TopicName {
 impl Borrow<str> for TopicName {
     fn borrow(&self) -> &str {
         &self.0
-    }
-}
-
-impl Serialize for TopicName {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
     }
 }
 
