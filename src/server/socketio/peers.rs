@@ -14,7 +14,7 @@ use tracing::Span;
 use uuid::Uuid;
 
 use super::{
-    Endpoint,
+    Endpoint, OnDrop,
     channel::DirectPacket,
     conn::{Conn, ConnTransport, Work},
     packet::EnginePacket,
@@ -201,10 +201,12 @@ impl Endpoint {
         node: NodeId,
         request: ConnRequest,
     ) -> Result<String, Refused> {
-        let mut guard = DroppedPoll { endpoint: self, node, request: Some(request.clone()) };
+        let dropped = PeerQuestion::Dropped { request: request.clone() };
+        // If the poll is dropped before its response, the node that owns the connection must learn of it.
+        let abort = OnDrop::new(|| self.tell_peer(node, dropped));
         let poll = |from, ticket| PeerQuestion::Poll { request, from, ticket };
         let answer = self.ask_for_answer(node, poll).await;
-        guard.request = None;
+        abort.disarm();
         answer.map(|answer| answer.json)
     }
 
@@ -217,7 +219,7 @@ impl Endpoint {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
         self.tickets.lock().insert(ticket, sender);
-        let _ticket = Ticket { endpoint: self, ticket };
+        let _unregister = OnDrop::new(|| drop(self.tickets.lock().remove(&ticket)));
         self.ask_peer(node, question(self.hub.id(), ticket)).await?;
         tokio::select! {
             biased;
@@ -357,32 +359,5 @@ impl Conn {
         });
         let channels = channels.collect();
         Handover { next: self.endpoint.next_operation(), out, channels }
-    }
-}
-
-/// A guard that unregisters a pending ticket on drop.
-struct Ticket<'a> {
-    endpoint: &'a Endpoint,
-    ticket: u64,
-}
-
-impl Drop for Ticket<'_> {
-    fn drop(&mut self) {
-        self.endpoint.tickets.lock().remove(&self.ticket);
-    }
-}
-
-/// Guards a forwarded poll. If dropped before the response, it notifies the node that owns the connection.
-struct DroppedPoll<'a> {
-    endpoint: &'a Arc<Endpoint>,
-    node: NodeId,
-    request: Option<ConnRequest>,
-}
-
-impl Drop for DroppedPoll<'_> {
-    fn drop(&mut self) {
-        if let Some(request) = self.request.take() {
-            self.endpoint.tell_peer(self.node, PeerQuestion::Dropped { request });
-        }
     }
 }

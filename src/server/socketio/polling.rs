@@ -10,6 +10,7 @@ use std::{
 use socketioxide_core::parser::ParserState;
 
 use super::{
+    OnDrop,
     conn::{Conn, ConnTransport, End, State},
     packet::{self, Sink as _},
 };
@@ -73,20 +74,6 @@ impl LastAnswer {
     }
 }
 
-/// Guards a parked poll. A drop before the response means that the client aborted, and ends the connection.
-struct Parked<'a> {
-    conn: &'a Conn,
-    is_answered: bool,
-}
-
-impl Drop for Parked<'_> {
-    fn drop(&mut self) {
-        if !self.is_answered && self.conn.state.lock().is_parked {
-            self.conn.end(End::Silent, None);
-        }
-    }
-}
-
 impl Conn {
     /// Waits for outgoing packets and returns the poll's response. `poll` is `None` if the client's
     /// polls have no ids.
@@ -102,7 +89,12 @@ impl Conn {
         if let Some(last) = self.begin_poll(poll.as_ref())? {
             return Ok(last);
         }
-        let mut parked = Parked { conn: self, is_answered: false };
+        // A drop before the response means that the client aborted, and ends the connection.
+        let abort = OnDrop::new(|| {
+            if self.state.lock().is_parked {
+                self.end(End::Silent, None);
+            }
+        });
         let mut alarm = Alarm::new(self.state.lock().due());
         let answer = poll_fn(|cx| {
             loop {
@@ -114,7 +106,7 @@ impl Conn {
             }
         })
         .await;
-        parked.is_answered = true;
+        abort.disarm();
         if let (Some(poll), Ok(answer)) = (poll, &answer) {
             LastAnswer::set(&mut self.state.lock().answered, poll, answer);
         }
