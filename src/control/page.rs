@@ -12,7 +12,6 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::{problem::Problem, service::SharedState};
@@ -45,11 +44,7 @@ impl File {
         let mut response = if responses::is_known(headers, &self.tag) {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
-            Body::from(match &self.text {
-                Cow::Borrowed(text) => Bytes::from_static(text.as_bytes()),
-                Cow::Owned(text) => Bytes::copy_from_slice(text.as_bytes()),
-            })
-            .into_response()
+            Body::from(self.text.clone()).into_response()
         };
         let answer = response.headers_mut();
         answer.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
