@@ -28,8 +28,8 @@ use crate::{
 /// The attribute with the rooms of a session.
 const ATTRIBUTE: &str = "atmosphere.rooms";
 
-/// How many members a room may have for all of them to be listed and announced. Each announcement goes to
-/// all members, so the cost would grow with the square of the room.
+/// The largest room, in members, whose members are all listed and announced. Each announcement goes to all
+/// members, so the cost grows with the square of the room's size.
 const MAX_ANNOUNCED: usize = 100;
 
 /// How many sessions of a room are scanned when a member joins or leaves. One member can have several.
@@ -44,7 +44,7 @@ const NUMBERS_PER_MS: u64 = 1_000;
 type Authorize = Box<dyn Fn(&Session, &str, &str) -> bool + Send + Sync>;
 
 /// A handler that serves the rooms of Atmosphere's clients: `AtmosphereRooms` of atmosphere.js 5, and clients
-/// that speak the protocol of Atmosphere's servers. Both meet in the same rooms, on whichever nodes they are.
+/// that speak the protocol of Atmosphere's servers. Both kinds of client share the same rooms, on any node.
 ///
 /// Members join and leave, see each other, talk to all or to one, and see who is typing. A member leaves
 /// when its session ends, and not when its connection is lost. A client that joins gets the messages since its
@@ -302,8 +302,8 @@ impl<'a> Room<'a> {
         self.broadcast(EVENTS, &ServerFrame::Presence(member, false)).await
     }
 
-    /// Lets the session read the room's messages: those that are kept after number `since`, and new ones.
-    /// Harmless if it reads them already.
+    /// Subscribes the session to the room's messages: the retained ones after number `since`, and new ones.
+    /// Harmless if the session is already subscribed.
     fn join_messages(&self, dialect: RoomsDialect, since: Option<u64>) -> Result<(), Close> {
         let topic = self.topic(dialect, MESSAGES).name();
         let session = self.session.id();

@@ -20,9 +20,9 @@ use crate::message::Message;
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum RoomsDialect {
-    /// That of `AtmosphereRooms`, in which members are objects.
+    /// The dialect of `AtmosphereRooms`, in which members are objects.
     Members,
-    /// That of Atmosphere's servers, in which members are ids.
+    /// The dialect of Atmosphere's servers, in which members are ids.
     Ids,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum ServerFrame<'a> {
     Error(&'a str),
 }
 
-/// Why a text is not a frame of a room. It had no effect.
+/// Why a client's text is not a valid room frame. The text had no effect.
 #[derive(Debug, Error)]
 pub(super) enum InvalidFrame {
     #[error("expected a JSON object with `type` and `room`")]
