@@ -15,7 +15,7 @@ use crate::{
     show::plain,
 };
 
-/// Timeout of an answer. It is longer than a node waits for its peers.
+/// The response timeout. It is longer than the time that a node waits for its peers.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node's HTTP API.

@@ -54,7 +54,7 @@ fn is_loopback(host: &str) -> bool {
     match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) => ip.is_loopback() || ip.is_unspecified(),
         Err(_) => {
-            // `127.1` is an address as well.
+            // Short forms such as `127.1` are IP addresses too.
             let is_short =
                 host.starts_with("127.") && host.bytes().all(|it| !it.is_ascii_alphabetic());
             let names = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
