@@ -39,7 +39,7 @@ pub(crate) struct Clients {
     pub(crate) started: crate::server::socketio::Started,
 }
 
-/// A link between topics and a stream of a broker: topics follow the stream, or the stream follows topics.
+/// Forwards messages from a broker's stream to topics, or from topics to the stream.
 ///
 /// [`Builder::bridge`](crate::Builder::bridge) adds it to a node. Give all nodes the same bridges. One of them
 /// runs the bridge, and another one takes over when that node is gone.
@@ -178,8 +178,8 @@ impl Bridge {
         Self { name: Some(name.into()), ..self }
     }
 
-    /// Begins with the oldest message of the stream when the bridge reads it for the first time. Defaults to
-    /// the next one. Later, the bridge goes on where it was.
+    /// Starts at the stream's oldest message when the bridge reads the stream for the first time. By default, the
+    /// bridge starts at the next new message. On later runs, it resumes where it stopped.
     pub fn from_oldest(self) -> Self {
         Self { starts_at_oldest: true, ..self }
     }

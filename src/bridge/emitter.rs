@@ -1,8 +1,9 @@
 //! Lets backends reach clients of Socket.IO with the npm package `@socket.io/redis-emitter`.
 //!
 //! The package publishes events in MessagePack and changes of rooms in JSON. Servers of Socket.IO with the Redis
-//! adapter publish the same, so their events reach the clients of this cluster, too. Questions of those
-//! servers get no answer. The servers do not wait for one, because they do not count pattern subscribers.
+//! adapter publish the same, so their events reach the clients of this cluster, too. The bridge does not reply
+//! to requests of those servers. The servers do not wait for a reply, because they do not count pattern
+//! subscribers.
 
 mod packed;
 

@@ -146,7 +146,8 @@ impl BridgeTask {
         Some(Receipt::new(id, Arc::clone(&self.hub)))
     }
 
-    /// Publishes a message, unless it would come back to the topic that it is from.
+    /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
+    /// from that same topic, because the topic already has it.
     async fn publish(&self, incoming: &Incoming) -> Result<Option<Receipt>, PublishError> {
         let Direction::Into(template) = &self.plan.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;
@@ -155,7 +156,8 @@ impl BridgeTask {
         if is_ours && topic.as_deref() == Some(target.as_str()) {
             return Ok(None);
         }
-        // A message of another cluster may come twice with different ids of the broker.
+        // The broker may deliver another cluster's message twice under different broker ids, so the key uses
+        // the message's original id.
         let key = match origin {
             Some(Origin { id, .. }) => format!("{MARK}{id}"),
             None => format!("{MARK}{}:{id}", self.plan.name),
@@ -184,7 +186,7 @@ fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
     topics.iter().map(|(_, topic)| &topic.name).filter(fits).cloned().collect()
 }
 
-/// Returns whether a message can be published later.
+/// Returns whether a failed publish may succeed on a retry.
 fn is_transient(error: &PublishError) -> bool {
     use PublishError::{ShuttingDown, TooManyTopics, TopicClosed};
     matches!(error, ShuttingDown | TooManyTopics | TopicClosed)
@@ -207,7 +209,7 @@ mod tests {
     };
 
     #[test]
-    fn lost_messages_may_have_been_for_any_topic_that_fits() {
+    fn a_gap_targets_every_topic_that_matches_the_template() {
         let (mut core, now) =
             (Core::new(NodeId::from_bits(1), CoreLimits::default()), clock::now());
         for name in ["/eu/a", "/eu/a/b", "/us/a", "/eu"] {
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_messages_are_remembered() {
+    fn the_keys_of_recently_published_messages_are_remembered() {
         let id = |seq| MessageId { origin: NodeId::from_bits(1), seq: Seq::new(seq) };
         let mut recent = Recent::default();
         (0..=MAX_RECENT as u64).for_each(|it| recent.insert(&it.to_string(), id(it)));

@@ -139,7 +139,7 @@ async fn consumer_of(
     if info.num_ack_pending > 0 {
         let first = stream.cached_info().state.first_sequence;
         let removed = first.min(info.delivered.stream_sequence + 1).saturating_sub(last + 1);
-        // A consumer without any acknowledgement does not say where it began.
+        // Until its first acknowledgement, a consumer does not report its start sequence.
         losses.before = if last > 0 { removed } else { removed.min(info.num_ack_pending as u64) };
         losses.message = info.delivered.stream_sequence;
     }
@@ -277,7 +277,7 @@ async fn leave_out(
     Ok(())
 }
 
-/// Returns whether no stream has the subject of a message, or another one has it.
+/// Returns whether a publish failed because its subject belongs to no stream, or to another stream.
 fn is_misplaced(error: &PublishError) -> bool {
     error.kind() == PublishErrorKind::StreamNotFound
         || code(error) == Some(ErrorCode::STREAM_NOT_MATCH)
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_that_went_to_another_node_are_no_loss() {
+    fn messages_delivered_to_another_node_do_not_count_as_lost() {
         let mut losses = Losses { message: 10, delivery: 3, ..Losses::default() };
         assert_eq!(losses.count(13, 6), 0, "11 and 12 went to the last node");
         assert_eq!(losses.count(11, 7), 0, "it comes again");

@@ -1,4 +1,4 @@
-//! Bridges to subjects of NATS, which keeps nothing: what nobody reads is lost.
+//! Bridges to plain NATS subjects. NATS stores no messages, so a message without a subscriber is lost.
 
 use std::{borrow::Cow, collections::VecDeque, convert::Infallible, sync::atomic::Ordering};
 
@@ -164,7 +164,7 @@ pub(super) fn subject_of(template: &str, topic: &TopicName) -> String {
     let name = topic.strip_prefix('/').unwrap_or(topic);
     let tokens = name.split('/').map(|it| utf8_percent_encode(it, SPECIAL).to_string());
     let name = tokens.collect::<Vec<_>>().join(".");
-    // Subjects that begin with an underscore are those of NATS itself.
+    // NATS reserves subjects that begin with an underscore.
     match name.strip_prefix('_') {
         Some(rest) => template.replace(TOPIC, &format!("%5F{rest}")),
         None => template.replace(TOPIC, &name),
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_stand_for_tokens() {
+    fn subject_wildcards_match_whole_tokens() {
         let subject = "chat.a.b";
         for (pattern, has) in [
             ("chat.a.b", true),

@@ -13,7 +13,8 @@ use crate::{
     proto::{Entry, Position, Reading, Selection, StartAt, SubscriptionKey},
 };
 
-/// The messages that a bridge has yet to send. The topics' logs keep them until they are read, or this is dropped.
+/// The messages that a bridge has yet to send. The topics' logs keep them until the bridge reads them, or the
+/// outbox is dropped.
 pub(super) struct Outbox {
     hub: Arc<Hub>,
     key: SubscriptionKey,
@@ -70,8 +71,8 @@ pub(super) struct Outgoing {
 /// Some messages for the broker, in order.
 pub(super) struct BrokerBatch {
     pub(super) messages: Vec<Outgoing>,
-    /// Everything before this is in this batch or in an earlier one. A batch of several topics can have messages
-    /// after this position.
+    /// Every message before this position is in this batch or in an earlier one. A batch of several topics can
+    /// have messages after this position.
     pub(super) position: Position,
     bytes: usize,
 }
@@ -101,7 +102,7 @@ impl BrokerBatch {
         }
     }
 
-    /// Returns whether the position covers the whole batch, or the batch must not grow.
+    /// Returns whether the batch is ready to send: its position covers all its messages, or it is full.
     fn is_complete(&self) -> bool {
         let is_full = self.messages.len() >= MAX_MESSAGES || self.bytes >= MAX_BYTES;
         is_full || self.messages.iter().all(|it| self.position.covers(it.id))

@@ -164,7 +164,8 @@ pub(super) fn topic_of(
     }
 }
 
-/// Parses a pattern. A name is one topic, whose position is more exact than that of several.
+/// Parses a topic pattern. A pattern without wildcards selects a single topic, because a position in one
+/// topic is more precise than a position across several.
 fn selection(pattern: &str) -> Result<Selection, InvalidBridge> {
     let invalid = |error: Failure| InvalidBridge::Topic(error);
     if pattern.contains(['*', '{']) {

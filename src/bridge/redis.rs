@@ -31,7 +31,7 @@ use crate::{
     proto::{Position, Selection},
 };
 
-/// Why entries are lost.
+/// The reason that the bridge reports when stream entries are lost.
 const TRIMMED: &str = "Redis trimmed the stream before the bridge had read them. Keep more entries";
 
 /// The fields of an entry. Names and values can be any bytes.
@@ -171,7 +171,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Returns how many entries were gone before the next one, which has this id.
+    /// Returns how many unread entries Redis removed before the entry `id`, which is the next to read.
     fn lost_before(&self, id: &str, info: &StreamInfo) -> u64 {
         let removed = info.removed_before(id).zip(self.count);
         removed.map_or(0, |(removed, count)| removed.saturating_sub(count))
@@ -232,12 +232,13 @@ impl StreamInfo {
         })
     }
 
-    /// Returns how many entries are gone.
+    /// Returns how many entries Redis has removed from the stream.
     fn removed(&self) -> Option<u64> {
         self.added.map(|added| added.saturating_sub(self.length))
     }
 
-    /// Returns how many entries are gone, if the stream begins with this entry. Then all of them came before it.
+    /// Returns how many entries Redis has removed, if `id` is the stream's first entry. In that case all removed
+    /// entries preceded `id`.
     fn removed_before(&self, id: &str) -> Option<u64> {
         self.removed().filter(|_| self.first_id.as_deref() == Some(id))
     }
@@ -481,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_a_message_or_an_object_of_its_fields() {
+    fn an_entry_without_the_message_field_becomes_a_json_object() {
         let own = [("message", "hi"), (TOPIC, "/a"), (CLUSTER, "eu"), (ID, "1-2")];
         let it = incoming("1-0".into(), fields(&own), "message");
         assert_eq!((it.message, it.topic.as_deref()), ("hi".into(), Some("/a")));

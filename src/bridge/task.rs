@@ -51,9 +51,9 @@ struct Status {
     has_moved: bool,
     /// How often in a row an answer of the broker took too long.
     timeouts: u32,
-    /// How far this node has read the broker's stream, since it runs the bridge.
+    /// How far this node has read the broker's stream since it took over the bridge.
     read: Option<String>,
-    /// Everything before this was sent, by any node. None if this node does not know yet.
+    /// The position up to which any node has sent the topics. `None` if this node does not know it yet.
     sent: Option<Position>,
     /// The counts and the last error.
     report: BridgeReport,
@@ -221,7 +221,8 @@ impl BridgeTask {
         }
     }
 
-    /// Reads topics from the position up to which they were sent. One that the broker has `stored` takes precedence.
+    /// Returns an outbox that reads `topics` from the last sent position. A position that the broker has `stored`
+    /// takes precedence over the one that this node knows.
     pub(super) fn outbox(&self, topics: &Selection, stored: Option<Position>) -> Outbox {
         if let Some(stored) = stored {
             self.status.lock().sent = None;
@@ -236,7 +237,7 @@ impl BridgeTask {
         self.status.lock().read = serde_json::to_string(cursor).ok();
     }
 
-    /// Returns how far this node has read, if it has read since it runs the bridge.
+    /// Returns how far this node has read. `None` if it has read nothing since it took over the bridge.
     pub(super) fn remembered<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_str(self.status.lock().read.as_ref()?).ok()
     }
@@ -246,8 +247,8 @@ impl BridgeTask {
         info!(bridge = self.plan.name, "bridge connected");
     }
 
-    /// Returns how long an answer of the broker may take. That doubles after each one that took too long, so
-    /// large messages get through.
+    /// Returns the timeout for the broker's responses. It doubles after each timeout, so that large messages get
+    /// through.
     pub(super) fn patience(&self) -> Duration {
         PATIENCE * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
     }
@@ -258,8 +259,8 @@ impl BridgeTask {
         self.status.lock().report.messages > 0
     }
 
-    /// Logs why a connection has ended or was never made, unless that is known already. Returns whether the
-    /// bridge has made progress since the last failure.
+    /// Logs why a connection has ended or was never made, unless the same error was just logged. Returns whether
+    /// the bridge has made progress since the last failure.
     fn handle_lost(&self, error: &Failure) -> bool {
         let text = chain(error);
         let mut status = self.status.lock();
@@ -295,7 +296,7 @@ impl BridgeTask {
         self.handle_position(position);
     }
 
-    /// Records that one side did not accept a message, which is left out.
+    /// Records that the broker or the topic rejected a message, which the bridge skips.
     pub(super) fn handle_refused(&self, id: &str, error: &dyn std::error::Error) {
         let text = format!("message {id} was left out: {error}");
         warn!(bridge = self.plan.name, "{text}");
@@ -346,8 +347,8 @@ fn is_timeout(error: &Failure) -> bool {
     false
 }
 
-/// Removes the origins of which a node has `applied` nothing: they have ended long ago. Positions with too many
-/// origins cannot be read back.
+/// Removes from `position` the origin nodes of which this node has `applied` no operation: those nodes ended long
+/// ago. A position with too many origins cannot be parsed again.
 fn shorten(position: &mut Position, applied: &Position) {
     let origins: Vec<_> = position.iter().map(|(origin, _)| origin).collect();
     let is_gone = |origin: &_| applied.get(*origin) == Seq::FIRST;
@@ -361,7 +362,7 @@ const MANY_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 /// How long an answer of a broker may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How often `PATIENCE` doubles at most: to about a minute.
+/// How many times the broker timeout `PATIENCE` may double, which caps it at about a minute.
 const MAX_DOUBLINGS: u32 = 5;
 
 /// How often a node releases the held messages that were sent. They are kept that much longer than needed.

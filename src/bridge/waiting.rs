@@ -24,7 +24,7 @@ struct State<T> {
     lost: u64,
 }
 
-/// A message, and how many before it are lost.
+/// A queued message, and how many messages were lost just before it.
 pub(super) struct Arrived<T> {
     pub(super) message: T,
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only topics get gaps"))]

@@ -138,7 +138,7 @@ mod tests {
     use crate::socketio::Arguments;
 
     #[test]
-    fn a_date_is_text_as_in_javascript() {
+    fn a_date_is_formatted_as_javascript_formats_it_in_json() {
         for (seconds, said) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400, "2000-02-29T00:00:00.000Z"),
