@@ -59,7 +59,7 @@ impl Backoff {
         self.next
     }
 
-    /// Returns whether every node has failed since one succeeded.
+    /// Returns whether every node has failed since the last successful connection.
     pub(super) const fn has_tried_all(&self) -> bool {
         self.failed >= self.nodes.get()
     }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_added_node_is_next_and_then_takes_its_turn() {
+    fn an_added_node_is_dialed_next_and_then_joins_the_rotation() {
         let listed = NonZeroUsize::new(2).unwrap();
         let (mut backoff, mut dice) = (Backoff::new(listed), Dice::new(1));
         for _another in 0..2 {

@@ -249,7 +249,7 @@ impl Connector {
         let host = HeaderValue::from_str(host).map_err(io::Error::other)?;
         request.headers_mut().insert(HOST, host);
         if let Some(length) = length {
-            // Some proxies refuse a POST without it, and hyper adds none for an empty body.
+            // Some proxies refuse a POST without `Content-Length`, and hyper adds none for an empty body.
             request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
         }
         Ok(request)

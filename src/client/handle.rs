@@ -313,7 +313,7 @@ pub enum ConnectError {
         /// The URL.
         url: String,
     },
-    /// There are no certificate authorities to verify nodes with. Another file helps.
+    /// There are no certificate authorities to verify nodes with. Set another CA file.
     #[error("cannot verify nodes over TLS: {reason}")]
     NoCertificates {
         /// A human-readable description of the file and its problem.

@@ -80,7 +80,8 @@ impl ReceiveQueue {
         self.seen.handle_new_session();
     }
 
-    /// Returns a position soon after the place at which the session began to read the route's topic.
+    /// Returns the position of the session's first mark in the route's topic, which is shortly after the
+    /// point where live delivery began.
     pub(super) fn live_since(&self) -> Option<&str> {
         self.live_since.as_deref()
     }

@@ -269,8 +269,9 @@ impl Machine {
         }
     }
 
-    /// Gives up the connection, and dials the same node at once with a new credential. A client that is connecting
-    /// does so after the hello. A client that waits has nothing to do: each dial gets a new credential.
+    /// Drops the connection, and redials the same node at once with a new credential. A client that is still
+    /// connecting renews after the node's hello. A client in backoff needs no renewal, because each dial gets a
+    /// new credential.
     pub(super) fn renew(&mut self, now: Instant) {
         match self.state {
             State::Live { .. } => {
@@ -406,7 +407,8 @@ impl Machine {
         (self.backoff.has_tried_all() || self.is_ended()).then_some(self.lost.as_str())
     }
 
-    /// Handles the hello of a new connection, or of one that continues on another node or again on the same.
+    /// Handles a node's hello. It arrives on a new connection, or when a connection resumes on the same or another
+    /// node.
     fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, now: Instant) {
         let is_new_connection = matches!(self.state, State::Greeting { .. });
         let is_renewed = self.renewal.finish();

@@ -211,7 +211,7 @@ impl<'a> Polls<'a> {
         });
         match is_connected {
             true => Ok(is_next_series && frames.len() > 1),
-            // Another poll would take the session back if another connection has taken it over.
+            // Stop polling: if another connection has taken the session over, a poll would take it back.
             false => Err(Lost::Closed),
         }
     }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_post_has_several_short_pushes_or_one_long_one() {
+    async fn a_post_batches_short_pushes_and_carries_a_long_one_alone() {
         let shared = Shared::dialing();
         let connector = Connector::new(&[], Vec::new(), None).unwrap();
         let address = Address::parse("ws://chat.example/chat").unwrap();

@@ -68,7 +68,7 @@ impl Questions {
         if bytes <= MAX_MESSAGE_BYTES {
             self.unstored.push_back((key, message, false));
         } else {
-            // A node would close each connection on which the client sends this.
+            // Never send an oversized answer: the node would close the connection on every resend.
             let reason = format!("the answer has {bytes} bytes; the limit is 1 MiB");
             self.unstored.push_back((PushKey::answer(id, true), reason.into(), false));
         }

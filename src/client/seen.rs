@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_new_once_for_each_topic_and_origin() {
+    fn duplicates_are_detected_per_topic_and_origin() {
         let mut seen = Seen::default();
         let (a, b) = (topic("a"), topic("b"));
         assert!(seen.record(&a, id(1, 5), None));

@@ -227,7 +227,7 @@ impl Drop for Asking<'_> {
     }
 }
 
-/// The most bytes that JSON needs for one byte of a message.
+/// The maximum size of one message byte after JSON escaping, in bytes.
 const MAX_ESCAPED_BYTES: usize = 6;
 
 /// Returns an error if a node would refuse this message for its length.

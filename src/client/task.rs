@@ -229,7 +229,7 @@ pub(super) enum Lost {
     Closed,
     #[error(transparent)]
     Failed(tungstenite::Error),
-    /// The machine gave it up, and knows the reason.
+    /// The client's state machine dropped the connection, and has recorded the reason.
     #[error("the connection was given up")]
     GivenUp,
     /// The node, or a proxy in front of it, refused a request.
