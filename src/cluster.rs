@@ -10,7 +10,7 @@
 //!   `address` finds the address that a node advertises.
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
 //!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
-//! - Members: [`gossip`] knows which ones are alive. `warden` keeps the node to its licences, and
+//! - Members: [`gossip`] knows which ones are alive. `warden` enforces the licensed node limit, and
 //!   `warnings` counts what other nodes do wrong.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
 //!   application or a test.

@@ -201,7 +201,7 @@ mod tests {
     /// Goal: a seed that is slow to resolve delays no other. The node waits for it only if there is no
     /// other.
     #[tokio::test(start_paused = true)]
-    async fn the_first_seed_that_resolves_decides() {
+    async fn the_first_seed_that_resolves_determines_the_advertised_address() {
         fn names(host: String) -> seeds::Addresses {
             Box::pin(async move {
                 let seconds = host.parse().map_err(io::Error::other)?;

@@ -90,7 +90,7 @@ impl Backplane {
     /// Returns whether only nodes of this machine can use the broker, as far as its URL shows.
     fn is_local(&self) -> bool {
         let Broker::Url(url) = &self.0 else { return false };
-        // Only NATS has several servers. A password of Redis can have a comma.
+        // Only a NATS URL lists several servers. In a Redis URL, a comma may be part of the password.
         let servers: Vec<_> =
             if url.starts_with("redis") { vec![url.as_str()] } else { url.split(',').collect() };
         servers.into_iter().all(|server| {
@@ -103,7 +103,7 @@ impl Backplane {
     }
 }
 
-/// Returns the hosts in a URL, each with its port, for people.
+/// Returns each `host:port` in a URL, for display.
 ///
 /// Leaves out everything that can belong to a password, however that is written. So it can miss a server that
 /// comes before one with a password.
@@ -198,8 +198,8 @@ pub trait Carrier: Send + Sync + 'static {
     /// Connects to the broker, subscribes to the [channels](Datagrams::channels) of `line`, and then carries
     /// datagrams in both directions for as long as the connection lasts.
     ///
-    /// The node calls this again after every return, with a pause of at most a second. It logs when the
-    /// broker is lost and found.
+    /// The node calls this again after every return, with a pause of at most a second. The node logs each loss
+    /// and recovery of the connection.
     ///
     /// # Errors
     ///
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_is_local_if_all_its_servers_are() {
+    fn a_broker_url_is_local_only_if_every_host_is_loopback() {
         let is_local = |url| Backplane::url(url).is_local();
         assert!(is_local("nats://127.0.0.1:4222"));
         assert!(is_local("redis://:secret@localhost/0"));

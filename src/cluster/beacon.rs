@@ -162,7 +162,8 @@ pub(crate) enum BeaconError {
     /// A node of another cluster sent it, which is quite usual.
     #[error("the beacon belongs to another cluster")]
     OtherCluster,
-    /// The sender knows the cluster's tag but not its secret, or the beacon was damaged.
+    /// Decryption failed: the sender knows the cluster's tag but not its secret, or the beacon was
+    /// damaged.
     #[error("the beacon is not sealed with the key of this cluster")]
     Forged,
     /// The sender knows the secret but does not keep to the format.
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beacon_is_read_as_it_was_sealed() {
+    fn a_beacon_round_trips_through_encryption() {
         let keys = keys(1, "chat");
         for kind in [Kind::Query, Kind::Announce, Kind::Bye] {
             for addr in ["127.0.0.1:5701", "[2001:db8::1]:65535"] {
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_beacon_of_a_member_is_refused() {
+    fn a_malformed_beacon_is_refused_even_with_the_right_key() {
         let keys = keys(1, "chat");
         let body = |proto: [u8; 4], family: u8, ip: &[u8], port: [u8; 2]| {
             sealed(&keys, &[&[0; 8], &proto[..], &[family], ip, &port].concat())

@@ -150,7 +150,7 @@ pub(crate) struct Sighting {
     pub(crate) node: Option<NodeId>,
     /// The address of the node's QUIC endpoint.
     pub(crate) addr: SocketAddr,
-    /// True if the node has just announced itself. Then it can be reached now, whatever came of earlier dials.
+    /// True if the node has just announced itself, and so is reachable now even if earlier dials failed.
     pub(crate) is_announced: bool,
 }
 

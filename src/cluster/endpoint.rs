@@ -159,7 +159,7 @@ const TLS_ALERTS: Range<u64> = 0x100..0x200;
 /// The answer to a node that wants to begin a handshake.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Admission {
-    /// Let it begin.
+    /// Accept the handshake.
     Accept,
     /// Make the other node prove first that its address is real. [`Incoming::retry`] costs it a round trip,
     /// and this node nothing.
@@ -367,8 +367,8 @@ mod tests {
         assert_eq!(echoed, None, "one end cannot use the proof of the other");
     }
 
-    /// Goal: while a secret is changed, nodes that show the new one and nodes that show the old one are one
-    /// cluster, as long as each accepts both.
+    /// Goal: while a secret is changed, nodes that present the new one and nodes that present the old one form
+    /// one cluster, as long as each accepts both.
     #[tokio::test]
     async fn a_secret_can_be_changed_while_nodes_run() {
         let binder = |secrets: &[u8]| {

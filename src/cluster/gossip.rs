@@ -131,7 +131,7 @@ impl Gossip {
     /// Begins to exchange messages with the member at `addr`, since there is a link to it now.
     pub(crate) fn meet(&self, addr: SocketAddr) {
         if addr != self.own.1 {
-            // It fails only if gossip has ended.
+            // The call fails only if gossip has already stopped.
             let _ = self.chitchat.gossip(addr);
         }
     }
@@ -140,8 +140,8 @@ impl Gossip {
     ///
     /// # Errors
     ///
-    /// The message breaks the rules, or too many wait. Nothing was changed. The peer repeats
-    /// whatever matters, so the message may be forgotten.
+    /// The message is invalid, or the queue of incoming messages is full. Nothing was changed. The peer
+    /// repeats whatever matters, so the message may be forgotten.
     pub(crate) fn handle(
         &self,
         from_addr: SocketAddr,
@@ -173,7 +173,7 @@ impl Gossip {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, some of it may not be sent.
+    /// If the future is dropped, part of the announcement may not be sent.
     pub(crate) async fn announce(&self, announcement: &Announcement) {
         self.set_entries(&announcement.entries()).await;
     }
@@ -182,12 +182,12 @@ impl Gossip {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, some of it may not be sent.
+    /// If the future is dropped, part of the announcement may not be sent.
     pub(crate) async fn present(&self, papers: &Papers) {
         self.set_entries(&papers.entries()).await;
     }
 
-    /// Announces that this node leaves, and waits until the others know, a moment at most.
+    /// Announces that this node is leaving, and waits briefly until the other members are notified.
     ///
     /// # Cancel safety
     ///
@@ -234,8 +234,8 @@ pub(crate) struct News {
 
 /// Starts chitchat in a thread of its own, whose subscriber is `log`.
 ///
-/// chitchat logs in a task that it spawns itself, to the subscriber of the thread. If that is the
-/// application's, and panics, it ends gossip, and the node with it.
+/// chitchat logs in a task that it spawns itself, to the subscriber of the thread. A panic in the
+/// application's subscriber would kill that task, and so stop the node.
 async fn start_in_thread(
     starting: impl Future<Output = ChitchatHandle> + Send + 'static,
     log: Dispatch,
@@ -291,9 +291,10 @@ impl Watcher {
                     roster.handle_alive(alive, news.left.clone(), clock::now());
                     send_if_changed(&self.news, &news);
                 }
-                // The node is awake then anyway, so the timer below never fires while there are rounds.
+                // A gossip round wakes the process anyway, so using it as the tick saves a timer wake-up.
                 () = activity.round.notified() => roster.handle_timeout(clock::now()),
-                // Rounds stop once chitchat has forgotten all others. The roster and `known` must follow.
+                // Rounds stop once chitchat has forgotten all other members. This timer then keeps the
+                // roster and `known` up to date.
                 () = tokio::time::sleep(pause) => roster.handle_timeout(clock::now()),
             }
             send_if_changed(&self.shown, roster.shown());
@@ -350,7 +351,8 @@ fn config((node, addr): Member, cluster: &str) -> ChitchatConfig {
             phi_threshold: 8.0,
             sampling_window_size: 100,
             max_interval: LONGEST_INTERVAL,
-            // Otherwise the first seconds of a member, in which little is known, would count for more.
+            // The failure detector assumes this interval for a new member. A larger value would skew its
+            // estimate while it has few samples.
             initial_interval: GOSSIP_INTERVAL,
             dead_node_grace_period: Duration::from_secs(10 * 60),
         },

@@ -233,7 +233,7 @@ fn leaf_params(cluster: &str) -> Result<CertificateParams, IdentityError> {
 }
 
 /// Makes a certificate valid at any time that a clock can show. Only the secret decides whether a node is a
-/// member, and a machine without a battery for its clock boots in 1970.
+/// member, and a machine without a clock battery boots in 1970.
 fn set_lifetime(params: &mut CertificateParams) {
     params.not_before = date_time_ymd(1970, 1, 1);
     params.not_after = date_time_ymd(9999, 12, 31);
@@ -276,7 +276,7 @@ pub(crate) enum IdentityError {
     /// There is neither a secret nor a certificate.
     #[error("there is no certificate")]
     Empty,
-    /// The certificate is for something else.
+    /// The certificate is not for a node of this cluster.
     #[error(transparent)]
     Role(#[from] PeerIdentityError),
     /// The certificates could not be used.
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn one_matching_role_among_several_is_enough() {
+    fn a_certificate_with_several_uris_needs_only_one_node_uri() {
         let leaf = |uris: &[&str]| {
             let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).unwrap();
             let names = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap()));

@@ -78,8 +78,8 @@ pub(super) async fn send(
     loop {
         let due = lanes.due(lane);
         let (frames, later) = hub.with(|core, now| {
-            // The core starts over for a new connection. If the old one took the first frames, later ones would
-            // overtake them, and the peer would drop those.
+            // The core resends from the start for a new connection. If the old connection took the first of
+            // those frames, later frames would overtake them, and the peer would drop the later ones.
             if *sending.borrow() != connection.stable_id() {
                 return (Vec::new(), None);
             }

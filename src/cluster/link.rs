@@ -39,7 +39,8 @@ pub(super) const FAILED: u32 = 0x12;
 /// The code with which a connection is closed if the peer sends an invalid frame.
 const MALFORMED: u32 = 0x30;
 
-/// The code with which a connection is closed if the peer is certified for something else.
+/// The code with which a connection is closed if the peer has no certificate for a node of this
+/// cluster.
 const NO_IDENTITY: u32 = 0x22;
 
 /// This node's end of all its links, which the tasks of the mesh share.
@@ -154,7 +155,7 @@ pub(super) async fn run(
                 return departure(&reason);
             }
             changed = sending.changed() => if changed.is_err() {
-                // The mesh has failed, and the node with it.
+                // The mesh task, which manages all links, has died. The node has therefore failed.
                 connection.close(FAILED.into(), b"failed");
                 return None;
             },
@@ -169,7 +170,8 @@ pub(super) async fn run(
             Ok(stream) = connection.accept_bi() => {
                 let local = Arc::clone(&local);
                 let answering = async move {
-                    // The peer sees each failure too, and then knows that there is no answer.
+                    // Ignore errors: the peer sees the failed stream too, and stops waiting for the
+                    // answer.
                     let _ = local.questions.answer(stream).await;
                     Ok(())
                 };
@@ -242,7 +244,7 @@ fn handle_end(
             warnings.note(Offence::Frame, connection.remote_address(), error);
             connection.close(MALFORMED.into(), b"malformed");
         }
-        Ok(Err(error)) => debug!(%error, "a stream failed"),
+        Ok(Err(error)) => debug!(%error, "peer stream failed"),
         Ok(Ok(())) => {}
         Err(error) if error.is_panic() => {
             tracing::error!(%error, "a link task panicked; closing its link");

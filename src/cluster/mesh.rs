@@ -197,12 +197,12 @@ impl MeshConfig {
 
     async fn credentials(&self) -> Result<Credentials, MeshError> {
         if self.network.is_some() {
-            // Virtual time does not wait for other threads.
+            // Load on this thread: a simulation's virtual clock would not wait for another thread.
             return Ok(self.security.load(&self.cluster)?);
         }
         let security = self.security.clone();
         let cluster = self.cluster.clone();
-        // Reading files takes time, and so does a passphrase.
+        // Reading files and stretching a passphrase both block, so use another thread.
         let loading =
             tokio::task::spawn_blocking(logging::guard_thread(move || security.load(&cluster)));
         Ok(loading.await.map_err(transport)??)
@@ -275,7 +275,7 @@ impl Mesh {
         if warden.is_some() {
             announcement.state = MemberState::Joining;
         }
-        // Virtual time does not wait for other threads.
+        // In a simulation, gossip gets no thread of its own: the virtual clock would not wait for it.
         let log = logging::guarded().filter(|_| config.network.is_none());
         let gossip = Gossip::start(id, &config.cluster, addr, &announcement, outgoing, tasks, log);
         let gossip = gossip.await.map_err(transport)?;
@@ -336,8 +336,8 @@ impl Mesh {
         self.security
     }
 
-    /// Returns the keys for the cookies of browsers, which are the same on every node. The first one seals,
-    /// and any of them opens. There are none if the nodes have no secret.
+    /// Returns the keys for the cookies of browsers, which are the same on every node. The first key encrypts,
+    /// and any of them decrypts. There are none if the nodes have no secret.
     pub(crate) fn cookie_keys(&self) -> &[[u8; 32]] {
         &self.cookie_keys
     }
@@ -389,8 +389,8 @@ impl Mesh {
         self.local.gossip.announce(&announcement).await;
     }
 
-    /// Accepts nothing more, hands over what peers lack, and announces that the node leaves. Handing over and
-    /// announcing take `patience` each at most.
+    /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves.
+    /// The last two steps each time out after `patience`.
     pub(crate) async fn leave(&self, patience: Duration) {
         let view = self.local.hub.with(|core, _| {
             core.begin_leaving();
@@ -486,7 +486,7 @@ async fn probe_awaited_peers(local: Arc<LocalNode>) {
         let asked = hub.look(Core::asked);
         for (peer, connection) in questions.links() {
             if asked.contains(&peer) && is_refused(connection.remote_address()).await {
-                debug!(peer = %peer.short(), "peer is gone, its clients continue here");
+                debug!(peer = %peer.short(), "peer port closed; taking over its clients");
                 hub.with(|core, _| core.handle_unreachable(peer));
             }
         }
@@ -517,7 +517,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_port_without_a_process_is_refused() {
+    async fn the_port_probe_reports_a_refusal_only_for_a_closed_port() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let addr = socket.local_addr().unwrap();
         assert!(!is_refused(addr).await);

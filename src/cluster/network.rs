@@ -85,7 +85,7 @@ impl AsyncUdpSocket for QuicSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // Hide the error from QUIC, which would end the connection or retry in a busy loop.
         if let Err(error) = self.0.send_to(transmit.contents, transmit.destination) {
-            trace!(%error, to = %transmit.destination, "lost a datagram");
+            trace!(%error, to = %transmit.destination, "datagram send failed");
         }
         Ok(())
     }

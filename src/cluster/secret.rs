@@ -144,7 +144,7 @@ impl Secret {
         Self::from_bytes(bytes).map_err(|source| SecretError::Invalid { path: path.into(), source })
     }
 
-    /// Creates the file, unless another process is faster.
+    /// Creates the secret file, unless another process creates it first.
     fn store(&self, path: &Path) -> Result<(), SecretError> {
         let create = |source| SecretError::Create { path: path.into(), source };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -192,7 +192,7 @@ pub(crate) enum InvalidSecret {
 /// Why there is no secret. The node was not started, and no secret was changed.
 #[derive(Debug, Error)]
 pub(crate) enum SecretError {
-    /// Trying again does not help.
+    /// The file does not hold a valid secret. Trying again does not help.
     #[error("the secret in {} is invalid", path.display())]
     Invalid { path: PathBuf, source: InvalidSecret },
     /// Trying again helps once HOME is set, or a secret or its path is configured.
@@ -200,7 +200,7 @@ pub(crate) enum SecretError {
         "this user has no home directory to keep a secret in: set HOME, or give the node a secret"
     )]
     NoHome,
-    /// Trying again does not help.
+    /// The path is not a regular file. Trying again does not help.
     #[error("{} is not a regular file, so it cannot hold a secret", path.display())]
     NotAFile { path: PathBuf },
     /// Trying again helps once only the user that runs the node can use the file. Others may know the
@@ -278,7 +278,7 @@ impl Access {
     }
 }
 
-/// Why others may know a secret. Trying again helps once that has changed.
+/// How a secret file is exposed to other users. Correct its mode or owner, and try again.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum Exposure {
     /// Others can read or write the file.
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_secret_is_made_and_then_found() {
+    fn a_missing_secret_file_is_created_and_then_reused() {
         let dir = dir();
         let path = dir.path().join("state/exosphere/chat.secret");
         let secret = Secret::load_or_create(&path).unwrap();
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn the_original_form_of_a_text_comes_first() {
+    fn the_forms_of_a_text_secret_list_its_exact_bytes_before_the_variants() {
         let text = "a secret of our own";
         let utf16 =
             format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn random_bytes_and_short_texts_have_no_other_form() {
+    fn random_and_short_secrets_have_no_white_space_variants() {
         assert_eq!(forms(&[7; 32]).len(), 1);
         assert_eq!(forms(b"\xfe0123456789abcdef\n").len(), 1);
         // Without its line end, this text would be too short.
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_home_directory_is_for_its_owner_alone() {
+    fn a_secret_file_in_a_home_directory_must_be_private_to_its_owner() {
         for reader in [ROOT, 1000] {
             for mode in [0o600, 0o400] {
                 assert_eq!(used(reader, mode, reader, false), "used", "{mode:o}");

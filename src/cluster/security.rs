@@ -239,7 +239,7 @@ pub(crate) enum SecurityError {
     /// Trying again helps once the files have changed.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The inner error says what helps.
+    /// The secret cannot be loaded. The inner error says how to fix that.
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// Trying again does not help.
@@ -247,15 +247,15 @@ pub(crate) enum SecurityError {
     TooMany { count: usize },
 }
 
-/// How many secrets a node may have: the one that it shows, and those that it accepts during a change.
+/// How many secrets a node may have: the one that it presents, and those that it accepts during a change.
 const MAX_SECRETS: usize = 4;
 
 /// The certificates that a node shows to its peers, and the keys that seal what it sends to everybody.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     pub(crate) identity: Identity,
-    /// The keys that all nodes have. The first one seals, and any of them opens. There are none if the node
-    /// has certificates and no secret.
+    /// The keys that all nodes have. The first key encrypts, and any of them decrypts. There are none if the
+    /// node has certificates and no secret.
     pub(crate) shared: Vec<Keys>,
     /// The keys for this node's QUIC endpoint.
     pub(crate) own: Keys,
@@ -264,8 +264,8 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Returns the credentials of a node that has these secrets, each in all its forms. It shows the first
-    /// one.
+    /// Returns the credentials of a node that has these secrets, each in all its forms. The node presents a
+    /// certificate of the first secret.
     fn of_secrets(secrets: &[Vec<Secret>], cluster: &str) -> Result<Self, SecurityError> {
         let (first, others) = secrets.split_first().expect("a node has at least one secret");
         let forms = derive(first, cluster);

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seed_is_reported_again_and_again_with_its_port_or_the_usual_ones() {
+    async fn a_seed_is_reported_repeatedly_with_its_own_port_or_the_default_ports() {
         for (text, addrs) in [
             ("127.0.0.9:7", &["127.0.0.9:7"][..]),
             ("[::1]:8", &["[::1]:8"]),

@@ -62,13 +62,13 @@ pub(super) struct Warden {
     warned: Option<(String, Instant)>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
     pub(super) heard: BTreeMap<NodeId, Papers>,
-    /// The last papers of each node that is still there, even if gossip has lost it for a moment.
+    /// The last licence claim and token of each current member, kept even if gossip briefly loses the member.
     told: BTreeMap<NodeId, Papers>,
     /// The current or last addresses of the nodes that matter to the limit.
     addrs: BTreeMap<NodeId, SocketAddr>,
     /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
-    /// The papers that this node has announced.
+    /// The licence claim and token that this node has announced.
     presented: Option<Papers>,
 }
 

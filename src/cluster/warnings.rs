@@ -19,8 +19,8 @@ use crate::hub::clock;
 pub(crate) enum Offence {
     /// Its beacon is forged or damaged.
     Beacon,
-    /// It has no certificate that this node accepts, or does not accept ours: mostly because of another
-    /// secret.
+    /// The TLS handshake failed because one side rejected the other's certificate. The usual cause is a
+    /// different secret.
     Handshake,
     /// It is on this machine, and has another cluster name or secret.
     Neighbor,

@@ -113,8 +113,8 @@ impl Health {
         }
     }
 
-    /// Logs why a connection has ended or was never made, unless that is known already. Returns whether the
-    /// connection has worked.
+    /// Logs why a connection has ended or was never made, unless that was already logged. Returns whether
+    /// the connection has worked.
     fn handle_lost(&self, error: &Failure, is_first: bool) -> bool {
         let (broker, error): (_, &(dyn Error + 'static)) = (&self.broker, &**error);
         let has_worked = self.heard.lock().take().is_some();
@@ -151,8 +151,8 @@ impl BrokerSocket {
         Datagram { channel, payload: payload.freeze() }
     }
 
-    /// Announces the node again and again: often at first, then seldom but for ever, so that nodes that have
-    /// lost each other meet again. Returns once the announcements have not come back for too long.
+    /// Announces the node periodically: often at first, then at a slow rate that never stops, so that nodes
+    /// that have lost each other meet again. Returns once the announcements have not come back for too long.
     async fn announce(&self, health: &Health, tasks: &Tasks) {
         let began = clock::now();
         let mut pauses = EAGER.into_iter();
@@ -257,7 +257,8 @@ impl Plane {
         let ending = CancellationToken::new();
         let guard = ending.clone().drop_guard();
         let span = info_span!(parent: Span::current(), "backplane");
-        // Not a task of the node: the node's last datagrams are sent after those have ended.
+        // Spawned outside the node's task set, because the node sends its last datagrams after those tasks
+        // have ended.
         Tasks::guarded().spawn(span, async move {
             tokio::select! {
                 () = ending.cancelled() => {}
@@ -308,13 +309,14 @@ const VERSION: u8 = 1;
 
 const HEAD_BYTES: usize = 9;
 
-/// How long the datagrams of QUIC may be. A broker needs as much time for a short message as for a long one.
+/// The maximum size of a QUIC datagram, in bytes. It is large because a broker's cost per message hardly
+/// depends on the size.
 const LONGEST_DATAGRAM: u16 = 16 << 10;
 
 const LONGEST_MESSAGE: usize = HEAD_BYTES + LONGEST_DATAGRAM as usize;
 
 /// How many datagrams may wait for the broker. At the limit, further ones are dropped, which makes QUIC send
-/// more slowly. A longer queue would delay the signs of life too much.
+/// more slowly. A longer queue would delay heartbeats too much.
 const MAX_OUTGOING: usize = 512;
 
 /// How many datagrams from the broker may wait for the node. At the limit, further ones are dropped.
@@ -345,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_stands_for_one_node() {
+    fn a_node_id_round_trips_through_its_synthetic_address() {
         let node = NodeId::from_bits(0x0198_c9c4_0000_00ff);
         let addr = address(node);
         assert_eq!(addr.to_string(), "[fd00::198:c9c4:0:ff]:5701");

@@ -66,7 +66,7 @@ impl Nats {
             .name("exosphere")
             .connection_timeout(PATIENCE)
             .ping_interval(PING_EVERY)
-            // A client that has lost its connection cannot be told to end: it ends once it has connected again.
+            // A disconnected NATS client cannot be stopped until it has reconnected, so slow down its retries.
             .reconnect_delay_callback(
                 move |attempts| if attempts <= servers { Duration::ZERO } else { ABANDONED },
             )

@@ -68,7 +68,7 @@ const SELDOM: Duration = Duration::from_secs(10);
 /// here is bounded. A query that finds it full is not answered, and its sender asks again.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// In the order of the queries.
+    /// When each pending answer is due and where it goes, in the order of the queries.
     owed: VecDeque<(Instant, SocketAddr)>,
     lately: BTreeMap<NodeId, Instant>,
 }

@@ -1,4 +1,5 @@
-//! The two sockets for beacons: one receives what is sent to the group, the other sends and is answered.
+//! The two sockets for beacons: one receives what is sent to the group, the other sends beacons and receives
+//! the replies.
 //!
 //! Every node of the machine listens on the same group and port. Each sends from a socket of its own,
 //! because a datagram to a single address reaches only one of several sockets.
@@ -143,7 +144,7 @@ impl network::Socket for UdpSocket {
     }
 
     fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        // Not through tokio, which sends only after it has seen the socket writable.
+        // Bypass tokio, which sends only after it has seen the socket become writable.
         SockRef::from(self).send_to(datagram, &to.into()).map(drop)
     }
 

@@ -28,8 +28,8 @@ use crate::{
 
 /// Starts to send and receive beacons, for `node` at `addr`, until the node ends.
 ///
-/// The first of `keys` seals. The node does not answer queries of members. Without multicast there are no
-/// beacons until a retry succeeds, which is logged.
+/// The first of `keys` encrypts outgoing beacons. The node does not answer queries of members. Without
+/// multicast there are no beacons until a retry succeeds, which is logged.
 pub(crate) fn start(
     node: NodeId,
     addr: SocketAddr,
@@ -47,7 +47,7 @@ pub(crate) fn start(
             warn!(every = ?RESCAN_EVERY, "no interface for beacons; checking again later");
         }
         Ok(_) => {}
-        // For example, another program may use the port for a while.
+        // The failure may be temporary: for example, another program may hold the port for a while.
         Err(error) => {
             warn!(%error, every = ?REOPEN_EVERY, "beacons unavailable; nodes need seeds until a retry succeeds");
         }
@@ -88,7 +88,8 @@ struct Beacons {
     rescan_at: Instant,
     schedule: Schedule,
     answers: Answers,
-    /// True once the node has logged that one on this machine has another cluster name or secret.
+    /// True once this node has warned that another node on this machine has a different cluster name or
+    /// secret.
     has_warned: bool,
 }
 
@@ -135,9 +136,9 @@ impl Beacons {
         let beacon = match self.open(datagram) {
             Ok(beacon) => beacon,
             Err(reason @ BeaconError::OtherCluster) => return self.handle_neighbor(from, reason),
-            // A later version sent it.
+            // A later version of exosphere sent this beacon.
             Err(reason @ (BeaconError::UnknownVersion(_) | BeaconError::UnknownKind(_))) => {
-                trace!(%from, %reason, "not a beacon for us");
+                trace!(%from, %reason, "ignored a beacon of another cluster or version");
                 return;
             }
             Err(reason) => return self.scout.warnings.note(Offence::Beacon, from, reason),
@@ -158,7 +159,7 @@ impl Beacons {
     /// Handles a beacon of another cluster name or secret, which is quite usual. But if this node has been
     /// alone for a while, and the other one is on the same machine, that is logged once as a likely mistake.
     fn handle_neighbor(&mut self, from: SocketAddr, reason: BeaconError) {
-        trace!(%from, %reason, "not a beacon for us");
+        trace!(%from, %reason, "ignored a beacon of another cluster or version");
         let is_lonely = !self.schedule.is_young() && self.is_alone();
         if is_lonely && from.ip().is_loopback() && !self.has_warned {
             self.has_warned = true;
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_ends_says_goodbye() {
+    async fn a_node_sends_a_bye_beacon_when_it_ends() {
         let secret = random_bytes();
         let keys = keys(&secret);
         let listening = Sockets::open(Interfaces::Loopback, None).unwrap();

@@ -53,7 +53,7 @@ impl Channels {
     fn enqueue(&self, to: SocketAddr, message: Vec<u8>) -> bool {
         let bytes = message.len() as u64;
         if self.outgoing.try_send((to, message.into())).is_err() {
-            trace!(%to, "gossip message dropped: no room");
+            trace!(%to, "gossip message dropped: send queue full");
             return false;
         }
         let mut traffic = self.activity.traffic.lock();
@@ -72,7 +72,7 @@ impl Socket for Channels {
         let bytes = message.serialize_to_vec();
         // In an idle cluster each third message is such an `Ack`, and chitchat does not wait for it.
         let is_sent = bytes == EMPTY_ACK || self.enqueue(to, bytes);
-        // These two contain all that the receiver lacks of this node's own state.
+        // Both of these message kinds carry all of this node's own state that the receiver lacks.
         if is_sent
             && matches!(message, ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. })
         {
@@ -84,7 +84,7 @@ impl Socket for Channels {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         match self.incoming.recv().await {
             Some(incoming) => Ok(incoming),
-            // An error would stop chitchat, whose task ends in its own time.
+            // Do not return an error, which would stop chitchat. Its task is shut down separately.
             None => pending().await,
         }
     }

@@ -38,7 +38,8 @@ pub(super) fn digest(members: &[(u64, u64)]) -> Vec<u8> {
     [(members.len() as u16).to_le_bytes().to_vec(), entries.collect::<Vec<_>>().concat()].concat()
 }
 
-/// Begins the operations about this member, whose entries were collected up to `collected`.
+/// Returns the delta operation that starts a member's section. `collected` is the version up to
+/// which the member's entries were garbage-collected.
 pub(super) fn about(id: u64, collected: u64) -> Vec<u8> {
     let member = member_at(id, &member(id).1.to_string());
     [&[0], &member[..], &collected.to_le_bytes(), &[0; 8]].concat()
@@ -48,7 +49,7 @@ pub(super) fn entry(key: &str, value: &str, version: u64) -> Vec<u8> {
     [&[1], &text(key)[..], &text(value), &version.to_le_bytes(), &[0]].concat()
 }
 
-/// Returns the version of a member without entries.
+/// Returns the delta operation that sets a member's version without any entry.
 pub(super) fn bare(version: u64) -> Vec<u8> {
     [&[2], &version.to_le_bytes()[..]].concat()
 }

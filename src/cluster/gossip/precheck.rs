@@ -138,7 +138,7 @@ impl Precheck {
                 }
                 (operation::BARE_VERSION, Last::Member) => {
                     reader.counter()?;
-                    // Only another member may follow.
+                    // After a bare version, the next operation must start another member's section.
                     Last::None
                 }
                 _ => return Err(Refusal::Malformed),
@@ -237,10 +237,10 @@ pub(crate) enum Refusal {
     Absurd,
     #[error("the message, or a part of it, is too large")]
     Oversized,
-    /// Sending it again helps once dead members have been forgotten, after some minutes.
+    /// A resend can succeed after some minutes, once dead members have been forgotten.
     #[error("the message names more members than this node keeps track of")]
     TooManyMembers,
-    /// Sending it again helps in a moment.
+    /// The queue of incoming messages is full. A resend can succeed shortly.
     #[error("too many gossip messages are waiting")]
     Busy,
 }
@@ -259,7 +259,7 @@ const VERSION: u8 = 0;
 pub(super) const EMPTY_ACK: [u8; 5] =
     [MAGIC.to_le_bytes()[0], MAGIC.to_le_bytes()[1], VERSION, kind::ACK, block::END];
 
-/// The highest heartbeat or version. At a thousand a second, a counter comes here in 34 years.
+/// The highest heartbeat or version. At a thousand a second, a counter reaches this limit in 34 years.
 const MAX_NUMBER: u64 = 1 << 40;
 
 /// How many bytes the blocks of a message may have when they are inflated.
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_names_its_sender_under_its_own_address() {
+    fn a_digest_must_list_its_sender_once_with_the_right_address() {
         let syn = |digest: Vec<u8>| check(&message(kind::SYN, &[digest, text("chat")]));
         assert_eq!(syn(digest(&[])), Err(Refusal::Anonymous));
         assert_eq!(syn(digest(&[(3, 9)])), Err(Refusal::Anonymous));
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_has_one_name_and_can_be_reached() {
+    fn a_member_needs_a_canonical_id_and_a_dialable_address() {
         let good = (format!("{:016x}", 0xab), 0, "127.0.0.1:1");
         for (name, generation, addr) in [
             ("00000000000000AB".to_owned(), 0, good.2),

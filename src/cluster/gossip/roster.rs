@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_is_shown_at_once() {
+    fn a_dead_member_is_removed_from_the_roster_at_once() {
         let mut now = clock::now();
         let mut roster = Roster::new(member(1), GAP, now);
         assert_eq!(*roster.shown(), members(&[1]));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_node_ignores_deaths_for_a_while() {
+    fn a_node_ignores_deaths_for_a_while_after_its_process_was_paused() {
         let mut now = clock::now();
         let mut roster = Roster::new(member(1), GAP, now);
         roster.handle_alive(members(&[1, 2, 3]), left(&[]), now);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_left_is_gone_even_after_a_gap() {
+    fn a_member_that_left_is_removed_even_after_a_process_pause() {
         let mut now = clock::now();
         let mut roster = Roster::new(member(1), GAP, now);
         roster.handle_alive(members(&[1, 2, 3]), left(&[]), now);

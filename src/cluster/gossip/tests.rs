@@ -71,7 +71,7 @@ fn now() -> Instant {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_meet_one_learn_of_all() {
+async fn nodes_that_contact_one_member_discover_all_members() {
     let (net, start) = (Net::default(), now());
     net.start_all(5).await;
     let took = now() - start;
@@ -135,7 +135,7 @@ async fn leaving_takes_two_rounds_at_most() {
 ///
 /// Method: let the time jump, which stops all nodes alike, and watch one of them.
 #[tokio::test(start_paused = true)]
-async fn a_stopped_node_does_not_declare_the_others_dead() {
+async fn a_paused_node_does_not_declare_the_others_dead_when_it_resumes() {
     let net = Net::default();
     let nodes = net.start_all(3).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
@@ -174,14 +174,14 @@ async fn harmful_messages_are_refused_and_gossip_goes_on() {
         // Without the check, the node would answer these nine bytes with all that it knows.
         (message(0, &[digest(&[]), text("c")]), Refusal::Anonymous),
         (message(0, &[digest(&[(2, 9)]), text("c")]), Refusal::OtherCluster),
-        // The next change of our own state would fail an assertion.
+        // Without the check, this node's next state change would fail an assertion in chitchat.
         (message(2, &[plain_delta(&own)]), Refusal::AboutUs),
         (message(1, &[digest(&[(2, 1)]), zstd_delta(&own)]), Refusal::AboutUs),
-        // Applying it would fail an assertion.
+        // A delta that lowers a version would fail an assertion in chitchat.
         (message(2, &[plain_delta(&back)]), Refusal::Malformed),
         // A hundred megabytes of operations.
         (message(2, &[bomb, vec![0]]), Refusal::Oversized),
-        // A member that would be dead for ever.
+        // No heartbeat can exceed this one, so the member would count as dead for ever.
         (message(0, &[digest(&[(2, u64::MAX)]), text("chat")]), Refusal::Absurd),
     ] {
         assert!(attack.len() <= MAX_MESSAGE_BYTES);
@@ -195,7 +195,7 @@ async fn harmful_messages_are_refused_and_gossip_goes_on() {
 
 /// Goal: invented members cannot make digests so long that chitchat fails.
 #[tokio::test(start_paused = true)]
-async fn invented_members_are_limited() {
+async fn the_number_of_members_that_a_peer_can_invent_is_limited() {
     let net = Net::default();
     let nodes = net.start_all(2).await;
     let (from, addr) = member(2);
@@ -284,7 +284,7 @@ async fn all_nodes_learn_what_a_member_announces() {
     assert!(!nodes[0].news().borrow().told.contains_key(&member(2).0));
 }
 
-/// Goal: a node does not live on if it can no longer notice deaths.
+/// Goal: a node fails if its gossip stops, because it could no longer detect dead members.
 #[tokio::test(start_paused = true)]
 async fn a_node_fails_once_its_gossip_has_ended() {
     let (net, tasks) = (Net::default(), Tasks::default());

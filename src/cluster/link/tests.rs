@@ -56,7 +56,7 @@ impl Place {
         self.certified(to, |_| {}).await
     }
 
-    /// Returns the same, with a change in the peer's certificate.
+    /// Returns a connected peer that has sent nothing yet, with `change` applied to its certificate.
     async fn certified(&self, to: &Mesh, change: impl FnOnce(&mut CertificateParams)) -> Peer {
         let security = Security::secret_file(self.secret());
         let Credentials { own, .. } = security.load(CLUSTER).unwrap();
@@ -70,7 +70,7 @@ impl Place {
         Peer { _endpoint: endpoint, connection, key, hello, open: Vec::new() }
     }
 
-    /// Returns the same, after both have said hello.
+    /// Returns a connected peer that has exchanged greetings with the node.
     async fn greeted(&self, to: &Mesh) -> Peer {
         let mut peer = self.peer(to).await;
         let hello = Encoded::hello(&peer.hello).to_bytes();
@@ -194,7 +194,7 @@ async fn a_peer_with_an_invalid_greeting_is_rejected_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_peer_certified_for_something_else_is_rejected() {
+async fn a_peer_without_a_node_certificate_for_this_cluster_is_rejected() {
     let place = Place::new();
     let (_hub, mesh) = place.node().await;
     for uri in [None, Some("exo://link/admin"), Some("exo://other/node"), Some("https://link/node")]
@@ -212,7 +212,7 @@ async fn a_peer_certified_for_something_else_is_rejected() {
     assert_eq!(mesh.roster().borrow().members().len(), 1);
 }
 
-/// A false claim in a greeting. The peer knows the greeting of another one, and the node's address.
+/// Puts a false claim into a greeting, given another peer's greeting and the node's address.
 type Lie = fn(&mut Hello, &Hello, SocketAddr);
 
 /// Goal: no peer can take the place of another one that is there, whatever certificate it has.
@@ -273,7 +273,7 @@ async fn an_invalid_frame_ends_only_its_own_link() {
 
 /// Goal: neither what a later version may send nor invalid gossip ends a link.
 ///
-/// Method: send both, then send what must end the link, and check that only this did.
+/// Method: send both, then an invalid frame, and check that only the invalid frame closed the link.
 #[tokio::test]
 async fn unknown_frames_are_skipped() {
     let place = Place::new();

@@ -56,8 +56,8 @@ impl Dials {
         true
     }
 
-    /// Handles that a node has just announced itself at `addr`. Earlier dials may have failed, or still wait for
-    /// an answer, only because nobody could be reached.
+    /// Resets the backoff for `addr`, where a node has just announced itself. Earlier dials may have failed or
+    /// stalled only because that node was not reachable yet.
     pub(super) fn handle_announced(&mut self, addr: SocketAddr, now: Instant) {
         if let Some(dial) = self.0.get_mut(&addr) {
             dial.failures = 0;

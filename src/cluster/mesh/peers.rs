@@ -40,7 +40,7 @@ pub(super) enum Next {
     Unlinked,
 }
 
-/// How many connections there may be to one peer. At the limit, the last in order is dropped.
+/// How many connections there may be to one peer. At the limit, the least preferred one is dropped.
 const MAX_CONNECTIONS: usize = 4;
 
 impl<C> Default for Peers<C> {

@@ -154,8 +154,8 @@ struct MeshTask {
     dials: Dials,
     /// The members that gossip believes to be alive.
     live: BTreeMap<NodeId, SocketAddr>,
-    /// The peers that gossip has believed to be alive at some time. Others are members while they have a
-    /// link.
+    /// The peers that gossip has believed to be alive at some time. Any other peer counts as a member only
+    /// while it has a link.
     known: BTreeSet<NodeId>,
     /// The nodes that are gone for certain, since when, and how.
     departed: BTreeMap<NodeId, (Instant, Departure)>,
@@ -282,8 +282,8 @@ impl MeshTask {
         }
         members.retain(|node, _| !self.departed.contains_key(node));
         let before = std::mem::replace(&mut self.live, members);
-        // A node that still has a link is there, and keeps its sessions until the link is gone too. Gossip
-        // can be late, and two nodes that claim the same sessions in turn make that worse.
+        // A node that still has a link counts as alive, and keeps its sessions until the link is gone too.
+        // Gossip can lag, and two nodes that take the same sessions from each other would make it lag more.
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
         self.known.extend(self.live.keys());
@@ -388,7 +388,7 @@ impl MeshTask {
         self.local.hub.tasks().spawn(Span::current(), dial);
     }
 
-    /// Returns whether all members have a link, and none needs a licence.
+    /// Returns whether all members have a link, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
         self.warden.is_none() && self.live.keys().all(|&it| it == own || self.peers.has(it))
@@ -424,7 +424,7 @@ impl MeshTask {
     }
 
     fn refuse(&mut self, node: NodeId) {
-        warn!(peer = %node.short(), "node limit exceeded; closed the links to the node that is one too many");
+        warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
         let connections = self.peers.active(node).into_iter().chain(self.peers.spare(node));
         for established in connections {
             established.connection.close(ONE_TOO_MANY.into(), b"one node too many");

@@ -77,10 +77,10 @@ impl UserDirs {
     }
 }
 
-/// Stores a secret where earlier versions look for it. If one of them has just made another secret there,
-/// both are returned, that one first.
+/// Stores a secret where earlier versions look for it. If a node of such a version has just created a
+/// different secret there, returns that secret first, then `kept`.
 fn share(kept: Secret, path: &Path) -> Vec<Secret> {
-    // `su` does not change the variable, which then names a directory of another user.
+    // `su` keeps `XDG_RUNTIME_DIR`, which then names another user's directory.
     let dir = path.parent().and_then(Path::parent).and_then(|dir| fs::metadata(dir).ok());
     if dir.is_some_and(|dir| dir.uid() != geteuid().as_raw()) {
         return vec![kept];
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn two_secrets_of_earlier_versions_are_both_known() {
+    fn a_node_loads_the_secrets_from_both_locations_of_earlier_versions() {
         let user = User::new();
         let (by_terminal, by_cron) = (user.released(true), user.released(false));
         assert_eq!(user.terminal(), [by_terminal, by_cron.clone()]);

@@ -69,7 +69,7 @@ async fn one_licence_is_enough_for_all_nodes() {
     assert_eq!(nodes.pop().map(|late| late.permit()), Some(denied));
     assert!(nodes.iter().all(|node| node.permit() == Permit::Granted));
 
-    // Two more nodes start once there is a place, and one of them takes it.
+    // Two more nodes start once a licence slot is free, and one of them gets the slot.
     nodes.pop().expect("there are 27").gossip.leave().await;
     for id in [29, 30] {
         nodes.push(Licensed::start(&net, id, None).await);
