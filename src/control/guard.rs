@@ -167,7 +167,8 @@ impl Token {
         Self { name, role, hash: hash(token), queue: RequestQueue::default() }
     }
 
-    /// Finds the token that a request carries. The time this takes does not depend on which one matches.
+    /// Finds the token that a request carries. The comparison takes constant time, whichever token
+    /// matches.
     pub(super) fn find<'a>(tokens: &'a [Self], shown: &str) -> Option<&'a Self> {
         let shown = hash(shown);
         let is_it = |token: &&Self| bool::from(token.hash.as_ref().ct_eq(shown.as_ref()));

@@ -104,7 +104,7 @@ impl Base {
         &self.0
     }
 
-    /// Returns the URI without this path. Many servers have removed it already.
+    /// Strips this path prefix from `uri`, unless the outer server has already stripped it.
     fn below(&self, uri: Uri) -> Uri {
         let Some(rest) = uri.path().strip_prefix(&*self.0) else { return uri };
         let is_ours = rest.is_empty() || rest == "/" || ROOTS.iter().any(|it| rest.starts_with(it));
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_removed_once_whether_or_not_the_server_has_removed_it() {
+    fn the_base_path_is_stripped_unless_the_outer_server_already_stripped_it() {
         let below = |base: &str, uri: &str| {
             Base::parse(base).unwrap().below(uri.parse().unwrap()).to_string()
         };

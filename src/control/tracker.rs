@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_four_sessions_take_turns() {
+    fn tracked_sessions_are_checked_round_robin_four_at_a_time() {
         let tracker = Tracker::default();
         let turn = || tracker.turn().into_iter().map(|(id, _)| id.to_bits()).collect::<Vec<_>>();
         assert!(turn().is_empty());

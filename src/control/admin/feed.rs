@@ -157,7 +157,7 @@ fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
                 "uuid": session.to_string(), "broadcaster": path, "node": node.to_string(),
             }),
         ),
-        // The end of its connection was reported already.
+        // An earlier event already reported the end of this session's connection.
         NodeEvent::SessionClosed { reason: CloseReason::Abandoned(_), .. } => Vec::new(),
         NodeEvent::SessionClosed { session, reason, .. } => {
             let is_ours = *reason == CloseReason::Application;
