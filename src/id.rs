@@ -177,7 +177,7 @@ impl Seq {
         Self(value)
     }
 
-    /// Returns the number after this one. The highest number is its own successor, but no journal reaches it.
+    /// Returns the number after this one. Saturates at the highest number, which no journal reaches.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

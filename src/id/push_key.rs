@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_displayed_form_is_a_counted_key() {
+    fn only_the_canonical_text_parses_as_a_counted_key() {
         let key = |text: &str| text.parse::<PushKey>();
         let counted = PushKey::Counted { epoch: 0xab, number: 7 };
         assert_eq!(key("00000000000000ab.7"), Ok(counted));
