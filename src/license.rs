@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_as_it_was_issued() {
+    fn an_issued_token_verifies_and_keeps_its_grant() {
         let (license, vendor) = issue();
         let read = License::verify(format!("\n {license}\r\n"), &[vendor]).unwrap();
         assert_eq!(read, license);
@@ -319,7 +319,7 @@ mod tests {
 
     /// Goal: a licence is read as mail programs, editors, Windows and clipboards save it.
     #[test]
-    fn a_token_may_have_passed_through_mail_and_editors() {
+    fn a_token_still_verifies_after_mail_or_an_editor_reformats_it() {
         let (license, vendor) = issue();
         let token = license.to_string();
         let lines: Vec<_> =
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_in_the_notes_is_valid() {
+    fn the_example_token_in_the_protocol_notes_is_valid() {
         let notes = include_str!("../proto-notes.md");
         let line = |begin: &str| {
             notes.lines().find_map(|line| line.strip_prefix(begin)).expect("the notes have it")
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bit_of_a_token_can_be_changed() {
+    fn a_token_with_a_flipped_bit_or_a_missing_end_is_refused() {
         let (license, vendor) = issue();
         let token = license.to_string();
         for place in 0..token.len() {

@@ -165,7 +165,7 @@ pub(crate) struct Terms {
     pub(crate) vendors: Vec<PublicKey>,
     /// How many nodes may be active without a licence. With neither this nor a licence, any number may be.
     pub(crate) unlicensed: Option<NonZeroU32>,
-    /// True if the node waits on standby when the node limit is reached.
+    /// True if the node waits on standby, instead of failing to start, when the node limit is reached.
     pub(crate) waits: bool,
 }
 

@@ -20,7 +20,8 @@ pub(crate) struct Licenses {
     unlicensed: NonZeroU32,
     /// The node's own licence, or a better one, which is kept even if the node that sent it is gone.
     best: Option<License>,
-    /// How many active nodes may stay active. This never decreases while the node runs.
+    /// How many already active nodes may keep running, even after the licence has ended. This never
+    /// decreases while the node runs.
     staying: NonZeroU32,
     /// The tokens that other nodes send, each with its licence if that is valid.
     shown: BTreeMap<Arc<str>, Option<License>>,
@@ -113,7 +114,7 @@ impl Licenses {
         self.best = all.max_by_key(worth).cloned();
     }
 
-    /// Returns whether a licence applies, or has applied.
+    /// Returns whether a licence is in force for this cluster, or was in force and has expired.
     fn has_begun(&self, license: &License, now: SystemTime) -> bool {
         matches!(license.check(&self.cluster, now), Ok(()) | Err(NotInForce::Expired { .. }))
     }
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_licence_lets_only_the_first_node_join_and_all_nodes_stay() {
+    fn an_expired_licence_lets_only_one_node_start_but_keeps_running_nodes() {
         let licenses = licenses(Some(license(4)), None);
         assert_eq!(allowed(&licenses, 100), (4, 4));
         assert_eq!(allowed(&licenses, 215), (4, 4), "half a day of grace is left");
