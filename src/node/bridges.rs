@@ -1,8 +1,8 @@
 //! The bridges of a node, and the choice of the node that runs each of them.
 //!
 //! Of the active nodes that have a bridge, the one with the highest weight runs it. A node that takes over from
-//! one that is still alive waits until that one has stopped. A bridge from a broker that keeps nothing stays on its
-//! node for as long as that is active.
+//! one that is still alive waits until that one has stopped. A bridge from a broker that stores no messages stays
+//! on its node while that node is active.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -111,9 +111,9 @@ struct Election {
     tasks: Vec<Arc<BridgeTask>>,
     /// The last answer of each other live node.
     others: BTreeMap<NodeId, Vec<BridgeReport>>,
-    /// The other nodes that are to run a bridge, or may do so.
+    /// The other nodes that are elected to run a bridge, or may be running one.
     chosen: BTreeSet<NodeId>,
-    /// Since when this node waits for another one to stop.
+    /// When this node began to wait for another node to stop a bridge.
     waiting: Option<Instant>,
 }
 
@@ -126,7 +126,7 @@ async fn elect(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sende
     let chosen = BTreeSet::new();
     let mut election = Election { node, tasks, others, chosen, waiting: None };
     let choosing = async {
-        // Nobody is chosen before the others have answered, or failed to.
+        // Start no bridge until the peers have reported their bridges, or have timed out.
         let since = clock::now();
         while !election.ask().await && clock::now() - since < PEER_TIMEOUT {
             sleep(RETRY_EVERY).await;
@@ -155,8 +155,8 @@ async fn elect(node: Node, tasks: Vec<Arc<BridgeTask>>, informed: oneshot::Sende
 }
 
 impl Election {
-    /// Asks each node that has not answered yet, and those that run a bridge or are to. Returns whether all were
-    /// reached.
+    /// Requests bridge reports from each peer that has not answered yet, runs a bridge or is elected to run one.
+    /// Returns whether all of them were reached.
     async fn ask(&mut self) -> bool {
         let runs = |reports: &Vec<BridgeReport>| reports.iter().any(|it| it.node.is_some());
         let is_due =

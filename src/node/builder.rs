@@ -386,11 +386,11 @@ impl Builder {
         self
     }
 
-    /// Sets whether a node waits for a free place if the licence does not allow it to be active, instead of
-    /// failing to start. [`start`](Self::start) then takes as long as that. Defaults to false.
+    /// Sets whether a node waits for a free licence slot if the licence does not allow it to be active,
+    /// instead of failing to start. [`start`](Self::start) then takes as long as that. Defaults to false.
     ///
-    /// A waiting node is a member that keeps a copy of everything and has no clients. A place becomes free
-    /// at once when a node leaves, and after a minute when a node dies. If further nodes fail to start, the
+    /// A waiting node is a member that keeps a copy of everything and has no clients. A slot becomes free at
+    /// once when a node leaves, and after a minute when a node dies. If further nodes fail to start, the
     /// cluster is lost when its active nodes die. If they wait, the cluster goes on.
     pub fn standby(mut self, waits: bool) -> Self {
         self.mesh.licensing.waits = waits;
@@ -416,9 +416,9 @@ impl Builder {
 
     /// Starts the node: binds its socket, and looks for its peers.
     ///
-    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or
-    /// three with a [`license`](Self::license). Only a node on [`standby`](Self::standby) takes longer. A node
-    /// that has peers then waits until it knows what they know, for two more seconds at most.
+    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or three
+    /// with a [`license`](Self::license). Only a node on [`standby`](Self::standby) takes longer. A node that
+    /// has peers then waits until it has caught up with them, for two more seconds at most.
     ///
     /// # Errors
     ///

@@ -97,12 +97,13 @@ impl Node {
     pub(super) fn drain_later(&self, per_second: Option<NonZeroU32>) {
         let pace = per_second.map(Pace::PerSecond).unwrap_or_default();
         let node = self.clone();
-        // Not a task of the node: a shutdown waits for those to end, and this task runs the shutdown.
+        // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
         Tasks::guarded().spawn(Span::current(), async move { node.drain(pace).await });
     }
 }
 
-/// Returns the close that sends client `number` away. Nodes with a public URL are named round-robin.
+/// Returns the close frame that redirects client `number`. Its target rotates through the active nodes that
+/// have a public URL.
 fn farewell(roster: &Roster, number: usize) -> Close {
     let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
     let hosts = roster.members().iter().filter(is_host).filter_map(|member| member.url());
@@ -124,7 +125,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// nothing over: what it acknowledged is stored elsewhere, as if the process had been killed.
 pub(super) fn watch_for_failure(node: &Node, span: Span) {
     let node = node.clone();
-    // Not a task of the node: a shutdown waits for those to end, and this task ends only after it.
+    // Spawned outside the node's task set: the shutdown waits for that set, and this task outlives it.
     Tasks::guarded().spawn(span, async move {
         tokio::select! {
             biased;

@@ -269,13 +269,13 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
 /// at most a fifth of a node's time, however many there are.
 const PERIOD: u32 = 5;
 
-/// The longest duration that counts for an inspection: a longer one was probably interrupted.
+/// The cap on an inspection's measured duration. A longer one probably means that the process was paused.
 const MAX_LOOK: Duration = Duration::from_millis(500);
 
 /// A pause up to this length is skipped, and added to the next one.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
-/// When the next inspection may begin. Its caller holds the lock until then.
+/// When the next inspection may begin. The caller that is next in line holds the lock until then.
 #[derive(Debug, Default)]
 pub(super) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
 
@@ -320,7 +320,7 @@ mod tests {
         let start = clock::now();
         let (mut now, mut due, mut looked) = (start, None, Duration::ZERO);
         for _ in 0..10_000 {
-            // Pauses that are too short to be made add up.
+            // Pauses that are too short to sleep accumulate.
             now = due.filter(|&due| due > now + MIN_PAUSE).unwrap_or(now);
             due = Some(next_turn(due, now, now + LOOK));
             now += LOOK;

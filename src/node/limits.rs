@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_limit_is_named() {
+    fn the_error_for_an_invalid_limit_names_the_field() {
         let check = |change: fn(&mut Limits)| {
             let mut limits = Limits::default();
             change(&mut limits);

@@ -99,7 +99,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
 async fn admit(node: &Node) -> Result<(), StartError> {
     let Some(licensed) = node.inner.mesh.licensed() else { return Ok(()) };
     let mut permits = licensed.permits.clone();
-    // There is no decision if the mesh ends before it.
+    // `None` if the mesh task ends before the licence decision is made.
     let decided = permits.wait_for(|it| *it != Permit::Pending).await.ok().map(|it| it.clone());
     match decided {
         Some(Permit::Denied(Denied { max, active, reason })) => {
@@ -111,7 +111,7 @@ async fn admit(node: &Node) -> Result<(), StartError> {
         }
         _ => {
             node.inner.mesh.announce(MemberState::Active).await;
-            // Not a task of the node: a shutdown waits for those to end, and this task runs the shutdown.
+            // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
             Tasks::guarded().spawn(Span::current(), drain_when_denied(node.clone(), permits));
             Ok(())
         }
@@ -143,8 +143,8 @@ async fn drain_when_denied(node: Node, mut permits: watch::Receiver<Permit>) {
     node.drain(Pace::Within(MARGIN)).await;
 }
 
-/// Returns the error of a node that the licence does not allow to be active. It ends with the words that
-/// operators of Atmosphere know.
+/// Returns the error of a node that the licence does not allow to be active. The text ends with Atmosphere's
+/// wording for this error, which its operators recognize.
 pub(super) fn too_many(max: u32, active: u32) -> String {
     let running = match (max, active) {
         (1, 1) => "the one licensed node is running".to_owned(),

@@ -71,7 +71,8 @@ pub enum StartError {
         reason: NotInForce,
     },
     /// As many nodes are active as the licence allows. Stop a node, or install a licence for more nodes on
-    /// any node. The place of a node that died is kept for a minute, or until a node starts at its address.
+    /// any node. The licence slot of a node that died is kept for a minute, or until a node starts at its
+    /// address.
     #[error("{}", too_many(*.max, *.active))]
     MaxLicenses {
         /// How many nodes may be active.

@@ -184,8 +184,8 @@ impl Node {
         Ok(())
     }
 
-    /// Removes the sessions of this node from a topic. Each node removes only its own sessions, because the
-    /// decision of a session's own node always counts.
+    /// Removes the sessions of this node from a topic. Each node removes only its own sessions, because a
+    /// change by the node that owns a session always takes effect.
     fn empty(&self, topic: &TopicName) -> Result<(), JoinError> {
         let members = self.topic(topic.as_str())?.members();
         for session in members {

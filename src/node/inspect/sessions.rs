@@ -25,7 +25,8 @@ use crate::{
     },
 };
 
-/// How many sessions are searched for one page, and how many if their nodes must be asked about them.
+/// How many sessions are scanned for one page. `MAX_ASKED_ABOUT` applies instead if the filter needs a request to
+/// each session's node.
 const MAX_LOOKED_AT: usize = 200_000;
 const MAX_ASKED_ABOUT: usize = 20_000;
 

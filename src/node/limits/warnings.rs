@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_limit_that_is_near_is_logged_as_it_is_reported() {
+    async fn a_nearly_reached_limit_has_the_same_warning_in_the_log_and_the_report() {
         let log = BrokenLog::default();
         let _log = log.install();
         let limits = CoreLimits { topics: 5, ..CoreLimits::default() };
