@@ -361,8 +361,8 @@ impl Endpoint {
         self.hub.with(|core, _| core.replica().applied().get(core.id()))
     }
 
-    /// Waits until the other nodes have stored everything that this node has done, for a second at most. A
-    /// client that then learns its `pid` can resume its session on any of them.
+    /// Waits up to a second until the other nodes have replicated all of this node's operations. A client that
+    /// then learns its `pid` can resume its session on any of them.
     async fn until_replicated(&self) {
         let last = Seq::new(self.next_operation().get().saturating_sub(1));
         let last = MessageId::new(self.hub.id(), last);

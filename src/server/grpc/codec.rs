@@ -121,7 +121,7 @@ impl Answer {
 
     fn end(&mut self, status: &Status) -> Poll<Option<Frame<Bytes>>> {
         self.is_over = true;
-        // The status message may be invalid as a header. The code never is.
+        // The status message may not be a valid header value, but the status code always is.
         let mut trailers = HeaderMap::new();
         let _ = status.add_header(&mut trailers);
         Poll::Ready(Some(Frame::trailers(trailers)))

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_a_path() {
+    fn a_namespace_maps_to_a_valid_topic_path_or_is_refused() {
         let path = |namespace| path_of(namespace).map(|path| path.to_string());
         assert_eq!(path("/").unwrap(), "/socket.io");
         assert_eq!(path("/chat/lobby").unwrap(), "/chat/lobby");

@@ -179,7 +179,7 @@ impl Endpoint {
             let knows_events = self.front.knows_events(path.as_str());
             let offsets = offset.map(|_| offsets);
             let mut channel = Channel::new(namespace, feed, knows_events, offsets, greeting);
-            // This node has stored these events, as it has all operations of the other node.
+            // Mark these events as stored: this node has replicated all operations of the previous node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
             asides.into_iter().for_each(|direct| channel.push(direct.into()));
             conn.add(channel);
