@@ -288,7 +288,8 @@ impl State {
         (!is_cut).then(|| (one.id(), other.id()))
     }
 
-    /// Returns, for each place, the first place that it reaches, directly or through others.
+    /// Returns a partition id for each node index: the lowest index that the node reaches, directly or
+    /// through others.
     fn groups(&self) -> Vec<usize> {
         let mut groups: Vec<_> = (0..self.machines.len()).collect();
         for _ in 0..groups.len() {

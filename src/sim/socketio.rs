@@ -208,7 +208,7 @@ impl SocketIoClient {
         while !self.state.lock().is_dismissed
             && let Some(machine) = dialer.dial().await
         {
-            // Without a limit, so that the client keeps reading while the node does not.
+            // The pipe is unbounded, so that the client never blocks on a write and keeps reading.
             let (near, far) = tokio::io::duplex(usize::MAX);
             let request = ClientRequest::new(&uri, &HeaderMap::new(), None, clock::calendar());
             let endpoint = machine.socket_io.clone().expect("all nodes serve Socket.IO");
