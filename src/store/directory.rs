@@ -21,7 +21,7 @@ const NEW_IDENTITY: &str = "exosphere.store.new";
 /// The file that is locked.
 const LOCK: &str = "lock";
 
-/// A directory that a file system has at its root.
+/// The directory that some file systems create at their root. It does not count as a foreign file.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The prefix of the identity file, before the version.

@@ -11,7 +11,7 @@ use crate::{id::NodeId, proto::wire::Encoded};
 /// How many bytes are buffered before they are written with one call.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// How much of a checkpoint is written and synced before the journal has its turn again.
+/// How much of a checkpoint is written and synced before journal writes resume.
 const SLICE_BYTES: u64 = 4 << 20;
 
 /// A directory in which a node's operations outlive its process.

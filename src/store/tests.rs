@@ -336,7 +336,7 @@ fn an_empty_directory_recovers_nothing() {
 
 /// Goal: the example file in `proto-notes.md` is, byte for byte, what a store writes.
 #[test]
-fn a_file_is_as_the_notes_describe_it() {
+fn a_store_file_matches_the_example_in_the_protocol_notes() {
     let notes = include_str!("../../proto-notes.md");
     let block = notes.split("```store\n").nth(1).and_then(|rest| rest.split("```").next());
     let hex = block.and_then(|block| block.split("hex:").nth(1)).unwrap();
