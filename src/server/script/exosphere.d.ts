@@ -1,4 +1,4 @@
-// What `exosphere.js` declares, as a global and as a module.
+// Type declarations for `exosphere.js`, as a global and as a module.
 
 /** Where a push is stored: in the memory of one node, in that of several nodes, or on a disk. */
 export type Level = "local" | "replicated" | "disk";
@@ -9,7 +9,7 @@ export type Level = "local" | "replicated" | "disk";
  */
 export type Transport = "websocket" | "sse" | "long-polling";
 
-/** Text, bytes, or anything that JSON can express. The handler receives that as JSON text. */
+/** Text, bytes, or any value that JSON can express. The handler receives such a value as JSON text. */
 export type Outgoing = string | ArrayBuffer | ArrayBufferView | object | number | boolean | null;
 
 export interface Info {
@@ -36,7 +36,7 @@ export interface Failed {
   message: Outgoing;
   /** How often the push was sent again. */
   attempts: number;
-  /** Why the client gave the push up. Missing while the client goes on sending it. */
+  /** Why the client gave up on the push. Absent while the client is still retrying. */
   error?: Error;
 }
 
@@ -68,18 +68,18 @@ export interface History {
 export interface Person {
   /** The principal, if the application has authenticated the person. */
   principal?: string;
-  /** For others, a name that means nothing. It stays the same while the session lasts. */
+  /** An opaque name for an unauthenticated person. It stays the same while the session lasts. */
   guest?: string;
   /** The attributes that the application shares. */
   attributes?: Record<string, any>;
 }
 
-/** Who is in the topic of the client's path. */
+/** The people who are present in the topic of the client's path. */
 export interface Presence {
   topic: string;
   /** How many people are there. Someone with several windows counts once. */
   count: number;
-  /** Who is there, or null if they are too many to be listed. */
+  /** The people who are present, or null if there are too many to list. */
   people: Person[] | null;
 }
 
@@ -111,9 +111,10 @@ export interface PostmanOptions {
    */
   onMessage?(message: string | Uint8Array, info: Info): void | Promise<unknown>;
   /**
-   * Answers a question that the application on the node asks with `Session::ask`: with what this returns, or its
-   * promise. If it throws, the question is refused, with the error's message as the reason. The next messages do not
-   * wait for the answer. Without this, questions are ordinary messages, and nobody answers them.
+   * Answers a question that the application on the node asks with `Session::ask`. The return value, or the
+   * value of a returned promise, is the answer. If this throws, the question is refused, with the error's
+   * message as the reason. Later messages do not wait for the answer. Without this callback, questions arrive
+   * as ordinary messages and stay unanswered.
    */
   onQuestion?(question: string | Uint8Array): Outgoing | void | Promise<Outgoing | void>;
   /**
@@ -121,17 +122,17 @@ export interface PostmanOptions {
    * overtake other messages.
    */
   onFleeting?(message: string | Uint8Array, info: { topic: string }): void;
-  /** Called when the nodes dropped messages for this client at a limit. */
+  /** Called when the nodes dropped messages for this client because a limit was reached. */
   onGap?(gap: Gap): void;
   /**
-   * Called with who is in the topic, at first and after each change, if the application shares that with
-   * `Builder::share_presence`. `joined` and `left` compare it with the last call that had a list.
+   * Called with the people in the topic, initially and after each change, if the application enables
+   * `Builder::share_presence`. `joined` and `left` are the changes since the last call that had a list.
    */
   onPresence?(presence: Presence & { joined: Person[]; left: Person[] }): void;
   /**
-   * The principals that `onPresence` is told of, such as the buddies of the user: at most 100, with 4,096 characters as
-   * JSON. It then lists and counts those of them who are in the topic, however many others there are. By
-   * default everybody.
+   * Restricts `onPresence` to these principals, such as the user's contacts: at most 100, and at most 4,096
+   * characters as JSON. `onPresence` then lists and counts those of them who are in the topic, however many
+   * other people are there. Defaults to everybody.
    */
   watch?: string[];
   /** Called when the session continues on another node. */
@@ -184,9 +185,9 @@ export interface Options extends PostmanOptions {
 
 export interface Client {
   /**
-   * Sends a message to the handler of the path, again and again until it is acknowledged. What the handler
-   * publishes for it appears once. Resolves when the message is stored. Rejects if the node refuses it, if
-   * it is too long, or if the client is closed.
+   * Sends a message to the handler of the path, and retries until it is acknowledged. Messages that the
+   * handler publishes in response appear only once. Resolves when the message is stored. Rejects if the node
+   * refuses the message, if the message is too long, or if the client is closed.
    */
   push(message: Outgoing): Promise<Acknowledged>;
   /**
@@ -198,15 +199,16 @@ export interface Client {
    */
   ask(message: Outgoing, options?: { timeout?: number }): Promise<string | Uint8Array | undefined>;
   /**
-   * Sends a message that only the moment needs, such as a typing indicator, to the handler of the path. It is
-   * neither stored nor sent again, and dropped if the handler is busy. Returns whether there is a connection.
-   * Throws if the message is too long.
+   * Sends an ephemeral message, such as a typing indicator, to the handler of the path. The message is
+   * neither stored nor sent again, and is dropped if the handler is busy. Returns whether there is a
+   * connection. Throws if the message is too long.
    */
   pushFleeting(message: Outgoing): boolean;
   /**
-   * Reads the last older messages of the topic, at most `limit` (1 to 1,000, by default 50), or those before the `start` of
-   * another page. Each message comes once, on a page or by `onMessage`, and none is missing between them. After the state
-   * `expired`, begin with the last page again.
+   * Reads a page of the topic's history: at most `limit` messages (1 to 1,000, by default 50). Returns the
+   * newest page, unless `before` is the `start` of another page. Each message arrives once, on a page or
+   * through `onMessage`, with no gap between the two. After the state `expired`, start again from the newest
+   * page.
    */
   history(options?: { limit?: number; before?: string }): Promise<History>;
   /**
@@ -231,7 +233,7 @@ export interface Client {
   readonly node: string | null;
   /** How many pushes are not acknowledged. */
   readonly pending: number;
-  /** Who is in the topic, as `onPresence` was told last, or null. */
+  /** The people in the topic, as last passed to `onPresence`, or null. */
   readonly presence: Presence | null;
 }
 

@@ -1,4 +1,4 @@
-// What a page uses: `connect` and `plug`, in the global `exosphere`.
+// The public API: `connect` and `plug`, in the global `exosphere`.
 
 import { Client } from "./client.js";
 import { Postman, VERSION, viewed } from "./postman.js";
@@ -9,8 +9,8 @@ function connect(urls, options = {}) {
 }
 
 /**
- * Subscribes with a stock atmosphere.js of generation 2, 3 or 5 and the given `request`, and speaks
- * postman over its connection.
+ * Subscribes with a stock atmosphere.js of generation 2, 3 or 5 and the given `request`, and runs the
+ * acknowledged protocol (postman) over its connection.
  */
 function plug(atmosphere, request, options = {}) {
   const { handlers = {}, ...rest } = options;

@@ -10,7 +10,7 @@ const LONGEST_DELAY_MS = 5000;
 const CONNECT_LIMIT_MS = 5000;
 // How often the client must fail to reach all nodes before it leaves a transport that has worked.
 const ROUNDS_UNTIL_BLOCKED = 4;
-// How often a node is asked to send something, and how long it may be silent.
+// The heartbeat interval that the client requests, and how long a node may be silent.
 const HEARTBEAT_S = 25;
 const SILENCE_LIMIT_MS = 65_000;
 const LOOK_EVERY_MS = 5000;
@@ -33,7 +33,7 @@ export class Client {
   /** @type {import("../exosphere.js").State} */
   #state = "connecting";
   #at = 0;
-  /** The URL that a node has sent this client to last. It need not be among `#urls`. */
+  /** The URL to which a node last redirected this client. It need not be among `#urls`. */
   #elsewhere = null;
   #by = 0;
   // The best transport that has worked.
@@ -42,19 +42,19 @@ export class Client {
   #retry = null;
   #limit = null;
   #look = null;
-  /** When the node was last heard, by the steady clock, and by the one that goes on during a sleep. */
+  /** When the node last sent data: by the monotonic clock, and by the wall clock, which runs during system sleep. */
   #heard = 0;
   #heardAt = 0;
   /** The last error that was reported since the last connection. */
   #complaint = null;
   #slot = null;
   #unlisten = () => {};
-  /** What the application adds to the URL's query, for the current connection. */
+  /** The query parameters that the application supplied for the current connection. */
   #parameters = {};
-  /** The timer that renews the client's credential, and when the one expires that it has renewed last. */
+  /** The timer that renews the credential, and the expiry time of the last credential that it replaced. */
   #renewal = null;
   #renewed = -Infinity;
-  /** Whom the last connection has asked to see. */
+  /** The presence watch list that the last connection requested, as `viewed` encodes it. */
   #viewed = null;
 
   constructor(urls, options) {
@@ -119,7 +119,7 @@ export class Client {
           why = error.message;
         }
       }
-      // A node may have yet to hear of the session, or of messages that the client has.
+      // The node may not yet have replicated the session, or messages that the client already has.
       await sleep(wait);
     }
     throw new Error(`no older messages can be read: ${why}`);
@@ -135,7 +135,7 @@ export class Client {
     this.#dial();
   }
 
-  /** Shows these people to `onPresence` from now on, and nobody else. */
+  /** Restricts `onPresence` to these people from now on. */
   watch(people) {
     this.#postman.watched = people;
     return this.renew();
@@ -168,7 +168,7 @@ export class Client {
     return this.#postman.outbox.pushes.length;
   }
 
-  /** Who is in the topic, as `onPresence` was told last, or null. */
+  /** The people in the topic, as last passed to `onPresence`, or null. */
   get presence() {
     return this.#postman.presence;
   }
@@ -275,7 +275,7 @@ export class Client {
   #planRenewal(left) {
     clearTimeout(this.#renewal);
     const expires = now() + left;
-    // Without a later credential, the client would only connect again and again.
+    // If renewing did not extend the expiry, further renewals would only reconnect in a loop.
     if (left === undefined || expires < this.#renewed + LATER_MS) return;
     const wait = Math.min(LONGEST_TIMER_MS, left * (0.8 + Math.random() / 10));
     this.#renewal = setTimeout(() => {
@@ -300,7 +300,7 @@ export class Client {
     this.#comeBack(code !== 1001, code === 1001 ? this.#destination(reason) : null);
   }
 
-  /** The URL of the same path on the node that the reason of a close names, or null. */
+  /** Returns the URL of the same path on the node named in a close reason, or null. */
   #destination(reason) {
     const origin = /^go to (https?:\/\/\S+)$/.exec(reason ?? "")?.[1];
     if (origin === undefined) return null;
@@ -375,7 +375,7 @@ export class Client {
   }
 
   #hide({ persisted }) {
-    // Without its id, nobody can continue the session.
+    // End the session: its id is not persisted, so no later page load could resume it.
     if (!persisted && this.#slot === null) this.#wire?.close(1000);
   }
 
@@ -385,12 +385,12 @@ export class Client {
   }
 
   #checkSilence() {
-    // After a sleep, the connection may be lost without a sign.
+    // After system sleep, the connection may be dead without any close event.
     const silence = Math.max(now() - this.#heard, Date.now() - this.#heardAt);
     if (this.#wire !== null && silence > SILENCE_LIMIT_MS) this.#abandon(true);
   }
 
-  /** Reports a probable mistake of the developer once. The client goes on trying: the route may come. */
+  /** Reports a probable developer mistake once. The client keeps retrying, because the route may be added later. */
   #complain(text) {
     if (this.#complaint === text) return;
     this.#complaint = text;

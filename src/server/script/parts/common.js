@@ -1,4 +1,4 @@
-// What several parts need: the encoding of messages, random ids, events and time.
+// Shared helpers: message encoding, random ids, events and time.
 
 // The longest frame that a node accepts, in bytes.
 const FRAME_LIMIT_BYTES = 1 << 20;

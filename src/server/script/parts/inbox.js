@@ -1,4 +1,4 @@
-// What a client receives: the queue for the application, and the detection of repeated messages.
+// Incoming messages: the queue for the application, and duplicate detection.
 
 // How many messages may wait for the application. At the limit the client disconnects until the
 // application has received them: the node sends again what was not confirmed.
@@ -9,7 +9,7 @@ const CAUSES_LIMIT = 16384;
 // How many causes are kept across a reload. They are written after each message.
 const CAUSES_KEPT = 64;
 
-/** What arrived, in order, until the application has received it. */
+/** Queues incoming items, in order, until the application has received them. */
 export class Inbox {
   #items = [];
   #handle;
@@ -17,8 +17,8 @@ export class Inbox {
   #busy = false;
 
   /**
-   * `handle` may return a promise: the next item waits for it. `rest` is called when nothing is left, and
-   * when an item takes time.
+   * `handle` may return a promise: the next item waits for it. `rest` is called when the queue is empty, and
+   * whenever `handle` returns a promise.
    */
   constructor(handle, rest) {
     this.#handle = handle;
@@ -61,11 +61,11 @@ export class Marks {
     this.#marks = new Map(entries);
   }
 
-  /** Notes a message. Returns whether it is newer than the last one. */
+  /** Records a message. Returns whether it is newer than the last one of its topic and origin. */
   advance(frame) {
     const { name, number } = splitId(frame);
     if (number <= (this.#marks.get(name) ?? -1)) return false;
-    // The pair without news for the longest time goes first.
+    // Evict the least recently updated pair first.
     this.#marks.delete(name);
     this.#marks.set(name, number);
     if (this.#marks.size > MARKS_LIMIT) this.#marks.delete(this.#marks.keys().next().value);
@@ -77,11 +77,11 @@ export class Marks {
   }
 }
 
-/** Tells new messages from repeated ones. */
+/** Detects duplicate messages. */
 export class Seen {
   #marks;
   #causes;
-  /** The first message of each topic and origin that came by itself. From there on, all do. */
+  /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
   #live = new Map();
 
   constructor(marks = [], causes = []) {
@@ -98,8 +98,8 @@ export class Seen {
   }
 
   /**
-   * Whether the application gets a message from a page of older ones only. If it is still on its way, it is not new any
-   * more when it comes.
+   * Returns whether a history page should include this message, because it is not delivered live. If a live
+   * copy is still in flight, that copy will count as a duplicate.
    */
   isOlder(frame) {
     const { name, number } = splitId(frame);
@@ -128,7 +128,7 @@ export class Seen {
   }
 }
 
-/** The topic and the origin of a message as one text, and its number there. */
+/** Splits a message's id into a key for its topic and origin, and its sequence number. */
 function splitId({ id, topic }) {
   const dash = id.lastIndexOf("-");
   return { name: `${id.slice(0, dash)} ${topic}`, number: Number(id.slice(dash + 1)) };

@@ -1,4 +1,4 @@
-// What a client sends: pushes until they are acknowledged, and questions until they are answered.
+// Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
 import { bodyOf, fromBase64, isTooLong, now, randomEpoch, readMessage } from "./common.js";
 
@@ -27,7 +27,7 @@ export class Outbox {
     this.#hooks = hooks;
   }
 
-  /** Queues a message for the handler. Only questions and answers have a key of their own. */
+  /** Queues a message for the handler. Only questions and answers pass `name`, which replaces the generated key. */
   push(message, name) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length >= PUSHES_LIMIT) {
@@ -67,12 +67,12 @@ export class Outbox {
     this.#setTimer();
   }
 
-  /** Gives pushes up. Their promises stay as they are. */
+  /** Removes the pushes whose keys match, without settling their promises. */
   forget(isMeant) {
     this.#take(({ key }) => isMeant(key));
   }
 
-  /** A push is stored, and so are all earlier ones of the same load of the page. */
+  /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
   acknowledge({ ack, level, nodes }) {
     const { epoch, number } = splitKey(ack);
     const has = ({ key }) => {
@@ -164,7 +164,7 @@ export class Questions {
     const key = `ask:${this.#epoch}.${this.#number}`;
     return new Promise((resolve, reject) => {
       const late = Object.assign(new Error(`no answer came within ${timeout} ms`), { name: "TimeoutError" });
-      // A longer time, such as Infinity, would end at once.
+      // `setTimeout` fires immediately for a longer delay, such as Infinity.
       const timer = setTimeout(() => this.#settle(key, late), Math.min(timeout, 2 ** 31 - 1));
       const question = { resolve, reject, timer, isStored: false };
       this.#open.set(key, question);
@@ -177,7 +177,7 @@ export class Questions {
     this.#settle(answer, error === undefined ? null : new Refusal(error), readMessage(frame));
   }
 
-  /** Gives up all questions, or only those that a node has stored, and that it may have handled. */
+  /** Rejects all open questions, or only those that a node has stored and so may have handled. */
   fail(error, onlyStored = false) {
     for (const [key, { isStored }] of this.#open) if (isStored || !onlyStored) this.#settle(key, error);
   }
@@ -207,7 +207,7 @@ function splitKey(key) {
   return { epoch: key.slice(0, dot), number: Number(key.slice(dot + 1)) };
 }
 
-/** Whether a push is a question or an answer, and not counted. */
+/** Returns whether a key belongs to a question or an answer, rather than to a numbered push. */
 export function isNamed(key) {
   return key.includes(":");
 }

@@ -1,4 +1,4 @@
-// The protocol on any connection. `postman.rs` describes the frames.
+// The acknowledged protocol (postman), on any connection. `postman.rs` describes the frames.
 
 import { bodyOf, isTooLong, randomEpoch, readMessage } from "./common.js";
 import { Inbox, Marks, Seen } from "./inbox.js";
@@ -18,20 +18,20 @@ export class Postman {
   node = null;
   /** The position that was last confirmed to the node. */
   position = null;
-  /** The first position that came in this session. */
+  /** The first position received in this session. History pages end here by default. */
   liveSince = null;
-  /** Who is in the topic, as the application was told last. */
+  /** The people in the topic, as last passed to `onPresence`. */
   presence = null;
-  /** The principals that the application wants to see there. Without a list, everybody. */
+  /** The principals whose presence the application watches. Undefined means everybody. */
   watched;
-  /** Counts connections. What came on an older one cannot be confirmed. */
+  /** Counts connections. Frames received on an earlier connection cannot be confirmed. */
   connection = 0;
   isOpen = false;
   #options;
   #wire;
   #store = null;
   #isDirty = false;
-  /** Whether the node is of an earlier version. To its handler, questions and answers would be messages. */
+  /** Whether the node is of an earlier version, whose handler would see questions and answers as ordinary messages. */
   #isOldNode = false;
 
   constructor(options, wire) {
@@ -57,9 +57,9 @@ export class Postman {
     return this.#isOldNode ? refusal(new Error(OLD_NODE)) : this.questions.ask(message, timeout);
   }
 
-  /** Sends a message once, if there is a connection. Returns whether there is. */
+  /** Sends a message once, without retries. Returns whether there is a connection. */
   pushFleeting(message) {
-    // Nodes of earlier versions take it for a push, so it has a key of its own.
+    // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
     const id = `fleeting ${randomEpoch()}`;
     const text = JSON.stringify({ id, fleeting: true, ...bodyOf(message) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
@@ -89,7 +89,7 @@ export class Postman {
     this.connection += 1;
   }
 
-  /** Returns the messages of a page of older ones that the application does not get by `onMessage`. */
+  /** Returns the messages of a history page, except those that the application gets through `onMessage`. */
   joinHistory(frames) {
     const older = frames.filter((frame) => this.seen.isOlder(frame));
     return older.map((frame) => ({ message: readMessage(frame), id: frame.id, topic: frame.topic }));
@@ -112,7 +112,7 @@ export class Postman {
     this.#store = null;
   }
 
-  /** Continues from what the last load of the page has stored, and stores everything from now on. */
+  /** Resumes from the state that the previous page load stored, and persists all changes from now on. */
   async restore(store) {
     const { state, pushes } = await store.load();
     if (state !== undefined) {
@@ -161,7 +161,7 @@ export class Postman {
     this.seen.beginAgain();
   }
 
-  /** Tells the application who is present. Only the latest state counts, so this waits for no message. */
+  /** Calls `onPresence`. Only the latest state matters, so presence bypasses the message queue. */
   #see({ presence: topic, count, people = null, error }) {
     if (error !== undefined) {
       this.fail(new Error(error));
@@ -169,9 +169,10 @@ export class Postman {
     }
     let before = this.presence?.people ?? [];
     if (this.watched !== undefined) {
-      // Nodes of earlier versions list everybody, and only count them in a large topic: that says nothing of these people.
+      // Nodes of earlier versions ignore the watch list. For a large topic they send only a total, which is
+      // of no use here.
       if (people === null) return;
-      // The list may be another one than before.
+      // The watch list may have changed since the last call.
       const isWatched = ({ principal }) => this.watched.includes(principal);
       before = before.filter(isWatched);
       people = people.filter(isWatched);
@@ -183,7 +184,7 @@ export class Postman {
     this.#tell("onPresence", { ...this.presence, joined, left });
   }
 
-  /** Hands an item to the application. Returns a promise if the application does. */
+  /** Hands an item to the application. Returns a promise if `onMessage` returns one. */
   #handle(item) {
     if (item.mark !== undefined) {
       if (item.position !== undefined) {
@@ -205,7 +206,7 @@ export class Postman {
       this.#isDirty = true;
     };
     if (ask !== undefined && this.#options.onQuestion !== undefined) {
-      // The next message does not wait for the answer, which may take a person's time.
+      // The next message does not wait for the answer, which may need input from the user.
       this.#answer(ask, message);
       finish();
       return undefined;
@@ -237,7 +238,7 @@ export class Postman {
     if (!this.#isOldNode) this.outbox.push(said, key).catch((error) => this.fail(error, question));
   }
 
-  /** Stores the progress, as the application has received everything, or is busy. */
+  /** Saves the progress. Called when the inbox is empty or is waiting for the application. */
   #rest() {
     if (this.#isDirty) this.#save();
   }
@@ -259,7 +260,7 @@ export class Postman {
   }
 }
 
-/** Whom a client asks to see: these principals as JSON in ASCII, or everybody. */
+/** Encodes a watch list for `X-Exosphere-Presence`: the principals as ASCII JSON, or "1" for everybody. */
 export function viewed(people) {
   const escape = (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
   return people === undefined ? "1" : JSON.stringify(people).replace(/[^ -~]/g, escape);

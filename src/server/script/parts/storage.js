@@ -1,13 +1,13 @@
-// What a page keeps across a reload.
+// Persists the session and unacknowledged pushes across a page reload.
 
 import { randomEpoch } from "./common.js";
 
-// How long a page that is loaded again waits for its former self to release its lock.
+// How long a reloaded page waits for the previous page load to release its lock.
 const RELOAD_PATIENCE_MS = 1000;
 const ELECTION_MS = 150;
 const SLOTS = 16;
 
-/** The place of one tab among the tabs that use the same `persist` name. */
+/** The storage slot of one tab, among the tabs that use the same `persist` name. */
 export class Slot {
   #release;
 
@@ -16,11 +16,11 @@ export class Slot {
     this.#release = release;
   }
 
-  /** Takes the place that this tab had before it was loaded again, or the first free one. */
+  /** Takes the slot that this tab had before the reload, or else the first free one. */
   static async take(name) {
     const hint = `exosphere.slot.${name}`;
     const had = recall(hint);
-    // A duplicated tab remembers the place of its original, but cannot take it.
+    // A duplicated tab remembers the original tab's slot, but cannot lock it.
     const release = had === null ? null : await lock(`exosphere ${name} ${had}`, RELOAD_PATIENCE_MS);
     if (release !== null) return new Slot(`${name} ${had}`, release);
     for (let index = 0; index < SLOTS; index++) {
@@ -37,7 +37,7 @@ export class Slot {
   }
 }
 
-/** Takes a lock among the tabs of this origin. Returns its release, or null if another tab has it. */
+/** Takes a lock among this origin's tabs. Resolves to a release function, or to null if another tab holds it. */
 function lock(name, patience) {
   if (globalThis.navigator?.locks !== undefined) return webLock(name, patience);
   if (globalThis.BroadcastChannel !== undefined) return election(name);
@@ -132,7 +132,7 @@ class Store {
     }
   }
 
-  /** Stores a push behind the others. Returns its place. */
+  /** Stores a push after the others. Returns its sequence number. */
   keep(push) {
     const order = this.#order++;
     this.#put(order, push);

@@ -1,19 +1,19 @@
-// Connections. Each is used once. It calls `heard` whenever something arrives, `receive` for each frame,
-// and `lost` once with a code and a reason, unless the client closed it before.
+// The transports. Each connection object is used once. It calls `heard` whenever data arrives, `receive` for
+// each frame, and `lost` once with a code and a reason, unless the client closed it first.
 
 import { sleep } from "./common.js";
 import { TURN_S, Turns } from "./turns.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
 const BATCH_LIMIT = 1 << 16;
-// How long a confirmation waits for a push to be posted with, how long a POST may take, and how long the
-// client waits before it posts again what was not accepted.
+// How long a confirmation waits to share a POST with a push, how long a POST may take, and how long the
+// client waits before it retries a POST that was not accepted.
 const CONFIRM_AFTER_MS = 100;
 const POST_LIMIT_MS = 15_000;
 const POST_AGAIN_MS = 50;
 const LONGEST_POST_AGAIN_MS = 1000;
 
-// The code of a connection that broke, and the codes that the statuses of answers stand for.
+// The close code of a broken connection, and the close code for each HTTP status.
 const BROKEN = 1006;
 const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
 
@@ -21,7 +21,7 @@ class Socket {
   #socket;
 
   constructor(address, { heard, receive, lost }) {
-    // With Atmosphere's protocol, a node without news sends heartbeats.
+    // With Atmosphere's protocol, the node sends heartbeats on an idle connection.
     const url = address({ "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true" });
     url.protocol = url.protocol.replace("http", "ws");
     this.#socket = new WebSocket(url.href);
@@ -30,7 +30,7 @@ class Socket {
       // The handshake and the heartbeats of that protocol are not frames.
       if (typeof data === "string" && data.startsWith("{")) receive(data);
     };
-    // A close event follows and says more.
+    // A close event follows, with more detail.
     this.#socket.onerror = () => {};
     this.#socket.onclose = ({ code, reason }) => lost(code, reason);
   }
@@ -57,16 +57,16 @@ class Requests {
   #address;
   #hooks;
   #ending = new AbortController();
-  // The node's name for the requests that belong together, and how many polls it has answered.
+  // The node's id for the series of requests that form this connection, and how many polls it has answered.
   #series = null;
   #had = 0;
-  // What is to be posted: the pushes that are not acknowledged, and the last confirmation.
+  // Waiting to be posted: the unacknowledged pushes, and the last confirmation.
   #pushes = [];
   #confirmation = null;
   #posting = null;
   #timer = null;
   #turns;
-  /** Aborts the request that listens. */
+  /** Aborts the current poll or event stream. */
   #listening = new AbortController();
   /** Whether that request was aborted before its answer. Then the node begins a new series. */
   #isCut = false;
@@ -81,7 +81,7 @@ class Requests {
     this.#listen(isStreamed).catch((error) => this.#lose(BROKEN, error.message));
   }
 
-  /** Sends a push, or without a key a confirmation. The key of a fleeting message is null. */
+  /** Sends a push if `key` is a string, a confirmation if it is undefined, or a fleeting message if it is null. */
   send(text, key) {
     if (key === null) this.#hurry(text);
     else if (key === undefined) {
@@ -95,7 +95,7 @@ class Requests {
     return true;
   }
 
-  /** The node has begun a series. */
+  /** Switches to the new series of requests that the node has begun. */
   join(series) {
     this.#series = series;
     this.#had = 0;
@@ -178,7 +178,7 @@ class Requests {
     return this.#address({ ...query, ...(this.#series !== null && { "X-Exosphere-Series": `${this.#series}.${this.#had}` }) });
   }
 
-  /** Reads the lines of events, one line for each. Returns whether there were any. */
+  /** Passes each `data:` line on as one frame. Returns whether there were any. */
   #read(lines) {
     this.#hooks.heard();
     const events = lines.filter((line) => line.startsWith("data:"));
@@ -198,7 +198,7 @@ class Requests {
     this.#hooks.lost(code, reason);
   }
 
-  /** Posts a fleeting message. While an earlier one is on its way, only the latest waits. */
+  /** Posts a fleeting message. While an earlier one is in flight, only the latest is queued. */
   async #hurry(text) {
     this.#fleeting = text;
     if (this.#isHurrying) return;

@@ -5,8 +5,8 @@ import { listen, now, randomEpoch, sleep } from "./common.js";
 // How many tabs may listen to a host at once. A browser's other two connections are for pushes, and for
 // everything else that a page loads.
 const LISTENERS_LIMIT = 4;
-// How long a tab listens where there are more tabs, and when it stops if the node has not answered by
-// then. No tab waits longer than the last: a node gives up a client that does not ask for 10 s.
+// When tabs must take turns: the length of a turn, the cutoff if the node has not answered, and the longest
+// wait for a turn. The wait is bounded because a node gives up on a client that sends no request for 10 s.
 export const TURN_S = 1;
 const LONGEST_TURN_MS = 1500;
 const LONGEST_WAIT_MS = 8000;
@@ -15,7 +15,7 @@ const ANSWERS_MS = 50;
 const GONE_AFTER_MS = 70_000;
 
 /**
- * The turns by which the tabs of an origin listen to a host.
+ * Schedules the tabs of an origin so that they take turns listening to a host.
  *
  * Over HTTP/1.1 a browser has six connections to a host, for all tabs together, and each tab that
  * listens keeps one busy. So only a few tabs listen at once, and the one that has waited longest is next.
@@ -34,7 +34,7 @@ export class Turns {
   #isOver = false;
   #unlisten;
 
-  /** The turns at a host, or null if connections are not scarce or tabs cannot reach each other. */
+  /** Returns the scheduler for a host, or null if connections are not scarce or tabs cannot reach each other. */
   static at(host) {
     if (globalThis.BroadcastChannel === undefined || globalThis.location === undefined) return null;
     /** @type {any[]} */
