@@ -1,9 +1,9 @@
-// What a node is asked, and what it answers.
+// The client for a node's HTTP API.
 
 const KEY = "exosphere.control.token";
 const PATIENCE_MS = 5_000;
 
-/** Why something was not done, as the node says (RFC 9457), or that there was no answer. */
+/** A failed request: the node's problem details (RFC 9457), or no response at all. */
 export class Problem extends Error {
   constructor(status, title, detail) {
     super(detail || title);
@@ -11,12 +11,12 @@ export class Problem extends Error {
     this.title = title;
   }
 
-  /** Nobody answered. */
+  /** Whether the request got no response. */
   get isSilence() {
     return this.status === 0;
   }
 
-  /** The node does not have that, or not yet. */
+  /** Whether the node lacks the resource or does not support the request. */
   get isAbsent() {
     return this.status === 404 || this.status === 405 || this.status === 501;
   }
@@ -25,7 +25,7 @@ export class Problem extends Error {
 let token = null;
 let refused = () => {};
 
-/** Takes the token out of the address, where it has no reason to stay; or else the one of before. */
+/** Returns the token from the URL, and removes it from the address bar. Falls back to the stored token. */
 export function findToken() {
   const url = new URL(location.href);
   const given = url.searchParams.get("token");
@@ -44,7 +44,7 @@ export function setToken(given) {
   else sessionStorage.setItem(KEY, given);
 }
 
-/** Has `listen` told when a node does not take the token. */
+/** Registers `listen` to be called when a node rejects the token. */
 export function whenRefused(listen) {
   refused = listen;
 }
@@ -52,7 +52,7 @@ export function whenRefused(listen) {
 /** The path of the API. A server may have Tower Control below a path of its own. */
 const API = new URL("../api/v1/", import.meta.url).pathname;
 
-/** Where something is: what is in the parts becomes part of no path but its own. */
+/** Builds an API path. Each part is percent-encoded, so that it stays a single path segment. */
 export function path(...parts) {
   return `${API}${parts.map((part) => encodeURIComponent(part)).join("/")}`;
 }
@@ -111,8 +111,8 @@ function parse(text) {
 }
 
 /**
- * Reads what happens until `signal` is aborted or the stream ends. By `fetch`, since an `EventSource`
- * could not show the token.
+ * Reads the event stream until `signal` is aborted or the stream ends. Uses `fetch`, because an `EventSource`
+ * cannot send the token in a header.
  */
 export async function follow(where, after, signal, onOpen, onEvent) {
   const headers = { Authorization: `Bearer ${token}`, Accept: "text/event-stream" };

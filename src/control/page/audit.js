@@ -1,4 +1,4 @@
-// Who did what, to what, and what came of it.
+// The audit log: each action's operator, target and result.
 
 import { get, path, query } from "./api.js";
 import { h } from "./dom.js";

@@ -1,11 +1,11 @@
-// Figures over time, drawn by hand: a small line without words, and a chart with axes.
+// Time series, drawn without a chart library: an unlabelled sparkline, and a chart with axes.
 
 import { fill, h, keep, mark, s, say } from "./dom.js";
 import { fresh } from "./parts.js";
 
 const LINE = { width: 120, height: 34 };
 
-/** A line that says by its shape how something went. What it shows is said elsewhere in words. */
+/** Creates a sparkline. It is hidden from screen readers, because its figure also appears as text. */
 export function sparkline() {
   const area = s("path", { class: "spark-area" });
   const line = s("path", { class: "spark-line" });
@@ -26,8 +26,8 @@ export function sparkline() {
 const BOX = { height: 190, left: 46, right: 10, top: 12, bottom: 22 };
 
 /**
- * A chart of several series over time. A series is `{ name, tint, of(sample) }`; `stacked` ones lie on each
- * other. What a pointer or the arrow keys point at is written below.
+ * Creates a chart of several series over time. A series is `{ name, tint, of(sample) }`. With `stacked`, the
+ * series are stacked. The values selected with the pointer or the arrow keys appear below the chart.
  */
 export function chart(title, series, say_, { stacked = false } = {}) {
   const clip = fresh("chart");
@@ -92,7 +92,7 @@ export function chart(title, series, say_, { stacked = false } = {}) {
   };
 }
 
-/** Where each series begins and ends at a time. */
+/** Returns the lower and upper value of each series for one sample. */
 function rowOf(sample, series, stacked) {
   let below = 0;
   return series.map(({ of }) => {
@@ -133,13 +133,13 @@ function listen(picture, point, step) {
   });
 }
 
-/** The next number from here on that is easy to read. */
+/** Rounds up to a number that is easy to read on an axis. */
 function nice(value) {
   const size = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 3, 4, 5, 6, 8, 10].map((step) => step * size).find((step) => step >= value);
 }
 
-/** Parts of a whole as a bar, each with its name and number. `parts` are `{ name, value, tint }`. */
+/** Creates a stacked bar with a legend of names and numbers. `parts` are `{ name, value, tint }`. */
 export function shares(title) {
   const bar = h("div", { class: "shares-bar", "aria-hidden": "true" });
   const list = h("ul", { class: "legend shares-legend", "aria-label": title });

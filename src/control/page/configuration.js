@@ -1,4 +1,4 @@
-// What nodes are told to do, and what of it can be changed while they run.
+// The configuration page: the nodes' settings, and forms for those that can change at run time.
 
 import { get, patch, path, post, put, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -27,7 +27,7 @@ export function configuration({ signal, search, setSearch }) {
   return { title: "Configuration", element };
 }
 
-/** What a node says of itself; without an id, the one that is asked. */
+/** Fetches a node's report. Without an id, fetches the report of the node that serves the API. */
 function report(id, signal) {
   const of = id || live.who.node || live.cluster?.nodes.find((it) => it.self)?.id;
   return get(path("nodes", of), signal);
@@ -121,7 +121,7 @@ function routes(scope) {
   return { element: it.element, update };
 }
 
-/** What is one value each. */
+/** Creates the panel for single-value settings: log level, heartbeat and statistics. */
 function small(scope) {
   const it = panel("While it runs", {});
   const update = (told, again) => showOnce(it.body, [told.log_filter, told.limits?.heartbeat_ms, on(told)], () => {
@@ -144,7 +144,7 @@ function small(scope) {
   return { element: it.element, update };
 }
 
-/** Whether a node counts, if it says. */
+/** Returns whether a node collects statistics, or undefined if its report does not say. */
 function on(told) {
   return told.statistics === undefined ? undefined : told.statistics !== null;
 }

@@ -1,4 +1,4 @@
-// Tower Control, the page: who may see it, where one is in it, and what holds for all of its parts.
+// The entry point of the Tower Control page: sign-in, routing, and behaviour shared by all pages.
 
 import { findToken, get, path, Problem, setToken, whenRefused } from "./api.js";
 import { audit } from "./audit.js";
@@ -34,7 +34,7 @@ const THEME_KEY = "exosphere.control.theme";
 
 /** @type {(id: string) => any} */
 const $ = (id) => document.getElementById(id);
-/** Whether a shortcut of two keys has begun, and ends when it is aborted: the page that is shown. */
+/** Whether the first key of a two-key shortcut was pressed. Below, aborting `shown` stops the current page. */
 let leading = false;
 let shown = new AbortController();
 let shownAt = null;
@@ -60,7 +60,7 @@ function dressUp() {
   fill($("nav-list"), PAGES.map((page) => h("li", {}, h("a", { href: `#/${page.key}`, "data-page": page.key }, icon(page.key), h("span", {}, page.name), page.count === undefined ? null : h("span", { class: "count", "aria-hidden": "true" })))));
 }
 
-// Who may see it
+// Sign-in
 
 async function enter() {
   try {
@@ -89,7 +89,7 @@ function signOut(why) {
   signIn(why);
 }
 
-/** Asks for a token; the one that there is, if there is one, is as good as before. */
+/** Shows the sign-in form, prefilled with the current token if there is one. */
 function signIn(why) {
   end();
   whole?.abort();
@@ -102,7 +102,7 @@ function signIn(why) {
   $("token").focus();
 }
 
-// Where one is
+// Routing
 
 function leavePage() {
   shown.abort();
@@ -118,7 +118,7 @@ function place() {
   try {
     id = decodeURIComponent(id);
   } catch {
-    // It is shown as it was written.
+    // The id is not valid percent-encoding, so it is shown undecoded.
   }
   return { page, id, search: new URLSearchParams(asked) };
 }
@@ -155,7 +155,7 @@ function go(hash) {
   location.hash = hash;
 }
 
-// What holds for all pages
+// Behaviour shared by all pages
 
 function follow(what, event) {
   if (what === "event" && /^node\./.test(event.type)) say($("told"), spoken(event));

@@ -1,13 +1,13 @@
-// Elements, made without markup: whatever a value holds, it becomes text.
+// DOM helpers. They parse no markup, so values always become text, never HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element with facts (attributes, `on` for what it listens to, `data`) and children. */
+/** Creates an HTML element with children. `facts` holds attributes, `on` for event listeners, and `data`. */
 export function h(name, facts = {}, ...children) {
   return dress(document.createElement(name), facts, children);
 }
 
-/** The same, of a picture. */
+/** Creates an SVG element, with the same arguments as `h`. */
 export function s(name, facts = {}, ...children) {
   return dress(document.createElementNS(SVG, name), facts, children);
 }
@@ -33,20 +33,20 @@ function nodes(children) {
   return children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
 }
 
-/** Has `element` hold these children and no others. */
+/** Replaces the children of `element`. */
 export function fill(element, ...children) {
   element.replaceChildren(...nodes(children));
   return element;
 }
 
-/** Has `element` say this, and touches it only if it says something else. */
+/** Sets the text of `element`, only if the text differs. */
 export function say(element, text) {
   const said = String(text);
   if (element.textContent !== said) element.textContent = said;
   return element;
 }
 
-/** Changes an attribute only if it is another one. */
+/** Sets an attribute, only if its value differs. Null, undefined and false remove the attribute. */
 export function mark(element, name, value) {
   if (value === null || value === undefined || value === false) {
     if (element.hasAttribute(name)) element.removeAttribute(name);
@@ -57,8 +57,8 @@ export function mark(element, name, value) {
 }
 
 /**
- * Has the children of `parent` be those of `items`, in this order: what is there for an item already
- * is kept, with its focus.
+ * Updates `parent` to have one child for each of `items`, in order. An item's existing child is reused, and
+ * keeps its focus.
  */
 export function keep(parent, items, keyOf, make, update) {
   const had = new Map([...parent.children].map((child) => [child.keptFor, child]));
@@ -103,13 +103,13 @@ const ICONS = {
   search: ["M10.5 4a6.5 6.5 0 1 0 0 13 6.5 6.5 0 0 0 0-13z", "M15.5 15.5 20 20"],
 };
 
-/** A small picture that says nothing by itself. */
+/** Creates a decorative icon, hidden from screen readers. */
 export function icon(name) {
   const facts = { viewBox: "0 0 24 24", class: "icon", "aria-hidden": "true", focusable: "false" };
   return s("svg", facts, ICONS[name].map((d) => s("path", { d })));
 }
 
-/** A planet in its exosphere. */
+/** Draws a planet in its exosphere. */
 export function planet() {
   return s("svg", { viewBox: "0 0 32 32", class: "planet", "aria-hidden": "true", focusable: "false" },
     s("circle", { cx: 16, cy: 16, r: 9, class: "planet-body" }),

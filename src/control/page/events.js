@@ -1,4 +1,4 @@
-// What happened, in a sentence each.
+// Describes cluster events, in one sentence each.
 
 import { h, keep, say } from "./dom.js";
 import { number, short, time, words } from "./format.js";
@@ -51,7 +51,7 @@ function on(event) {
   return event.node ? [" on ", nodeLink(event.node)] : "";
 }
 
-/** Many of the same kind on the same node, one after the other, in one sentence. */
+/** Summary wording for consecutive events of the same kind on the same node. */
 const MANY = {
   "session.attached": "sessions attached",
   "session.detached": "sessions detached",
@@ -77,7 +77,7 @@ function grouped(events, limit) {
   return groups;
 }
 
-/** The latest of what happened, the newest first. */
+/** Creates the list of recent events, newest first. */
 export function feed(limit) {
   const list = h("ol", { class: "feed", "aria-label": "What just happened" });
   const empty = h("p", { class: "empty" });
@@ -101,7 +101,7 @@ export function sentence(event) {
   return said(event).flat(Infinity);
 }
 
-/** The same as plain text, for those who listen. */
+/** Describes a node event as plain text, for screen readers. */
 export function spoken(event) {
   return `Node ${short(event.node)} ${{ "node.joined": "joined", "node.left": "left", "node.died": "is gone", "node.draining": "drains", "node.replaced": "was started again" }[event.type] ?? words(event.type)}`;
 }

@@ -16,12 +16,12 @@ const SPANS = [
   { name: "s", size: 1 },
 ];
 
-/** A number in full. */
+/** Formats a number without abbreviation. */
 export function number(value) {
   return Number.isFinite(value) ? whole.format(value) : NONE;
 }
 
-/** A number that is short: 12.3k. */
+/** Formats an abbreviated number, such as 12.3k. */
 export function brief(value) {
   if (!Number.isFinite(value)) return NONE;
   const unit = SCALES.find(({ from }) => Math.abs(value) >= from);
@@ -29,7 +29,7 @@ export function brief(value) {
   return whole.format(value);
 }
 
-/** So many a second. */
+/** Formats a rate per second. */
 export function rate(value) {
   if (!Number.isFinite(value)) return NONE;
   return value > 0 && value < 10 ? value.toFixed(1) : brief(Math.round(value));
@@ -46,7 +46,7 @@ export function bytes(value) {
   return `${unit === 0 ? whole.format(value) : small.format(value)} ${units[unit]}`;
 }
 
-/** How long, of milliseconds. */
+/** Formats a duration given in milliseconds. */
 export function duration(ms) {
   if (!Number.isFinite(ms)) return NONE;
   if (ms < 1) return `${small.format(ms)} ms`;
@@ -62,7 +62,7 @@ export function duration(ms) {
   }).filter(Boolean).join(" ");
 }
 
-/** A round trip, of microseconds. */
+/** Formats a round-trip time given in microseconds. */
 export function roundTrip(us) {
   return Number.isFinite(us) ? `${us < 10_000 ? (us / 1000).toFixed(2) : small.format(us / 1000)} ms` : NONE;
 }
@@ -74,7 +74,7 @@ export function ago(at, now = Date.now()) {
   return ms < 2000 ? "just now" : `${duration(Math.floor(ms / 1000) * 1000)} ago`;
 }
 
-/** The time of the day, with the day where it is not today's. */
+/** Formats a time of day, with the date unless it is today. */
 export function time(at, precise = false) {
   if (!Number.isFinite(at)) return NONE;
   const date = new Date(at);
@@ -85,7 +85,7 @@ export function time(at, precise = false) {
   return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${text}`;
 }
 
-/** So much of an id that a person tells it from others. */
+/** Shortens an id to 8 characters, enough for a person to distinguish it. */
 export function short(id) {
   return id === null || id === undefined ? NONE : String(id).slice(0, 8);
 }
@@ -115,7 +115,7 @@ export function transport(name) {
 const NAMES = { id: "ID", url: "URL", rtt: "Round trip", tls: "TLS", jsonp: "JSONP", grpc: "gRPC", http: "HTTP", websocket: "WebSocket" };
 const UNITS = /_(ms|us|bytes|secs|seconds|days)$/;
 
-/** A name of the API's in words: `grace_days` is "Grace". What is no such name stays as it is. */
+/** Turns an API field name into a label: `grace_days` becomes "Grace". Other text is returned unchanged. */
 export function words(key) {
   const text = String(key);
   if (!/^[a-z][a-z_. ]*$/.test(text)) return text;
@@ -125,7 +125,7 @@ export function words(key) {
   return parts.join(" ");
 }
 
-/** A value of the API's, by the unit that its name ends with. */
+/** Formats an API value according to the unit suffix of its field name. */
 export function value(key, it) {
   if (it === null || it === undefined || it === "") return NONE;
   if (typeof it === "boolean") return it ? "yes" : "no";

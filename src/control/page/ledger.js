@@ -1,4 +1,4 @@
-// What became of messages, as parts that make up the whole.
+// Message accounting: each outcome as a share of all messages.
 
 import { shares } from "./chart.js";
 import { h, icon, mark, say } from "./dom.js";
@@ -13,7 +13,7 @@ const CAUSES = {
   unheard: "before a reader was heard of",
 };
 
-/** What became of messages: parts that make up the whole, or else it says so. */
+/** Creates the panel of message outcomes. The panel reports it if the outcomes do not add up to the total. */
 export function ledger(title) {
   const bar = shares(title);
   const said = h("span");

@@ -1,4 +1,4 @@
-// The licence that holds, and how much of it is used.
+// The licence in force, and how much of it is used.
 
 import { get, path } from "./api.js";
 import { h } from "./dom.js";
@@ -30,7 +30,7 @@ function draw(told, active) {
   ];
 }
 
-/** A day, of seconds since 1970. */
+/** Formats seconds since the Unix epoch as a date. */
 function day(seconds) {
   return Number.isFinite(seconds) ? new Date(seconds * 1000).toISOString().slice(0, 10) : seconds;
 }

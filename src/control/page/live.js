@@ -1,5 +1,5 @@
-// What is known of the cluster, kept up to date: by asking each second, and at once when something
-// happens. Pages read it, and are told when it changes.
+// The cluster's state, refreshed by polling each second and immediately after an event. Pages read the state
+// and subscribe to its changes.
 
 import { follow, get, path, Problem } from "./api.js";
 
@@ -8,7 +8,7 @@ const HIDDEN_EVERY_MS = 5_000;
 const SAMPLES_KEPT = 900;
 const EVENTS_KEPT = 300;
 const GHOST_MS = 60_000;
-/** How much the newest figure counts in a rate that is shown. */
+/** The weight of the newest sample in a smoothed rate. */
 const SMOOTH = 0.4;
 
 const listeners = new Set();
@@ -17,28 +17,28 @@ let heard = 0;
 let wake = () => {};
 
 export const live = {
-  /** What the node last said of the cluster, and when we heard it. */
+  /** The latest cluster report, and when it arrived. */
   cluster: null,
   heardAt: 0,
   /** `connecting`, `live` or `lost`, and since when. */
   state: "connecting",
   since: Date.now(),
-  /** Why the node does not answer as it should, if so. */
+  /** The error from polling the node, if there is one. */
   problem: null,
-  /** Whether events come: `null` where the node has no stream of them. */
+  /** Whether the event stream is open. `null` if the node has no event stream. */
   streams: false,
-  /** The newest first. */
+  /** Recent events, newest first. */
   events: [],
   /** Figures over time, the oldest first. */
   samples: [],
-  /** Rates of now, of each node and link, by id. */
+  /** The current rates of each node and link, by id. */
   rates: new Map(),
-  /** Nodes that were there a moment ago, by id. */
+  /** Nodes that recently disappeared from the cluster, by id. */
   gone: new Map(),
   who: { role: "read", node: null, version: "" },
 };
 
-/** Has `listen` told of changes ("cluster", "event" or "state") until `signal` is aborted. */
+/** Calls `listen` on each change ("cluster", "event" or "state") until `signal` is aborted. */
 export function watch(signal, listen) {
   listeners.add(listen);
   signal.addEventListener("abort", () => listeners.delete(listen));
@@ -49,7 +49,7 @@ export function may(role) {
   return order.indexOf(live.who.role) >= order.indexOf(role);
 }
 
-/** Asks again at once, after something was done. */
+/** Polls again immediately, for use after an action. */
 export function refresh() {
   wake();
 }
@@ -97,7 +97,7 @@ async function poll(signal) {
   }
 }
 
-/** Waits so long, or until there is a reason to go on. */
+/** Waits for `ms`, or until `wake` is called or `signal` is aborted. */
 function pause(ms, signal) {
   return new Promise((resolve) => {
     const timer = setTimeout(resolve, ms);
@@ -177,9 +177,9 @@ function noteGone(before, cluster, now) {
   }
 }
 
-/** Rates, from how much more there is of each than before. */
+/** Computes rates from the growth of each counter since the previous report. */
 function measure(before, cluster, seconds) {
-  // What no node counts is not told as none.
+  // A rate that no node reports stays undefined instead of showing as zero.
   const all = {};
   const grown = (now, then) => (Number.isFinite(now - then) && now >= then ? (now - then) / seconds : 0);
   for (const node of cluster.nodes) {
@@ -215,7 +215,7 @@ export function linkKey(link) {
   return `${link.from} ${link.to}`;
 }
 
-/** How many are connected, by transport. */
+/** Returns the number of connected clients, by transport. */
 export function connections(cluster) {
   const all = {};
   for (const node of cluster?.nodes ?? []) {

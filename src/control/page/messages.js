@@ -6,7 +6,7 @@ import { number, short, time, words } from "./format.js";
 import { live } from "./live.js";
 import { badge, facts, field, head, nodeLink, panel, poll, sessionLink, showOnce, topicLink, when } from "./parts.js";
 
-/** What is no trouble, and what is; everything else is worth a look. */
+/** Verdicts that are shown as good, and as bad. Any other verdict deserves the operator's attention. */
 const GOOD = ["delivered", "acknowledged"];
 const BAD = ["dropped", "expired", "gap"];
 
@@ -96,7 +96,7 @@ function line(name, ...it) {
   return h("div", {}, h("dt", {}, name), h("dd", {}, it));
 }
 
-/** Messages that went wrong lately: what one would ask about. */
+/** Lists recently dropped messages, which an operator is likely to look up. */
 function latest() {
   const wrong = live.events.filter((event) => event.type === "message.dropped").slice(0, 20);
   const it = panel("Dropped lately", { note: "Since this page was opened" }, wrong.length === 0 ? h("p", { class: "empty" }, "None.") : h("ul", { class: "plain-list" }, wrong.map((event) => h("li", {}, when(event.at_ms), " ", topicLink(event.subject), " ", h("span", { class: "soft" }, event.detail)))));

@@ -1,4 +1,4 @@
-// What moves in the picture: motes that go somewhere and fade, never more than so many.
+// Motes: the animated dots in the cluster diagram. They move and fade, and their number is limited.
 
 import { mark, s } from "./dom.js";
 
@@ -11,7 +11,10 @@ export class Motes {
     this.idle = [];
   }
 
-  /** One that is at `at(part)` after this part of its `lasts` seconds. Left out where there are too many. */
+  /**
+   * Adds a mote, unless the limit is reached. `at(part)` is its position after that fraction of `lasts`
+   * seconds.
+   */
   add(mote) {
     if (this.moving.length >= LIMIT) return;
     const circle = this.idle.pop() ?? this.layer.appendChild(s("circle"));

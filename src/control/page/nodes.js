@@ -1,4 +1,4 @@
-// The nodes, and all that one node tells of itself.
+// The list of nodes, and the page with one node's full report.
 
 import { get, path, post } from "./api.js";
 import { bridges } from "./bridges.js";
@@ -10,7 +10,7 @@ import { live, watch } from "./live.js";
 import { linkTable } from "./overview.js";
 import { act, badge, facts, figure, head, link, panel, poll, showOnce, table } from "./parts.js";
 
-/** Every node of which something is known, those that are gone last. */
+/** Returns all known nodes, with departed nodes last. */
 function everyNode() {
   const rows = [...(live.cluster?.nodes ?? [])].sort((a, b) => (String(a.address) < String(b.address) ? -1 : 1));
   return [...rows, ...live.gone.values()];
@@ -48,7 +48,7 @@ export function nodes({ signal }) {
   return { title: "Nodes", element: h("div", {}, head("Nodes", { note }), it.element, bridges(signal)) };
 }
 
-/** The slowest way to a node, in microseconds. */
+/** Returns the highest round-trip time among a node's links, in microseconds. */
 function roundTripOf(node) {
   const trips = (live.cluster?.links ?? []).filter((it) => it.to === node.id || it.from === node.id).map((it) => it.rtt_us).filter(Number.isFinite);
   return trips.length === 0 ? undefined : Math.max(...trips);
@@ -117,10 +117,10 @@ function drain(id) {
   });
 }
 
-/** What a member says that is shown above. */
+/** The fields of a member report that are already shown higher on the page. */
 const OWN = ["self", "answered", "sessions", "uptime_ms", "connections", "totals", "state"];
 
-/** What a node reports, part by part, as far as it does. */
+/** Creates a panel for each section that a node's report contains. */
 function reportPanels() {
   const parts = [
     ["Server", "server"], ["Journal", "journal"], ["Memory and log", "usage"], ["Limits", "limits"], ["Security", "security"],

@@ -9,7 +9,7 @@ import { connections, linkKey, live, sum, watch } from "./live.js";
 import { figure, head, nodeLink, panel, showOnce, table } from "./parts.js";
 import { picture } from "./picture.js";
 
-/** How many of the latest samples a small line shows. */
+/** How many of the latest samples a sparkline shows. */
 const SPARK = 90;
 
 export function overview({ signal }) {

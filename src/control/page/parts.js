@@ -1,4 +1,4 @@
-// What pages are made of: panels, tables, figures, dialogs, and forms that say what became of them.
+// Shared components: panels, tables, figures, dialogs, and forms that show their result.
 
 import { Problem } from "./api.js";
 import { fill, h, icon, keep, mark, say } from "./dom.js";
@@ -12,7 +12,7 @@ export function fresh(prefix) {
   return `${prefix}-${numbered}`;
 }
 
-/** A part of a page with a heading, and a line that says what is wrong with it. */
+/** Creates a page section with a heading and a status line for errors. */
 export function panel(title, facts = {}, ...children) {
   const id = fresh("panel");
   const notice = h("p", { class: "notice", role: "status", hidden: true });
@@ -30,7 +30,7 @@ function showNotice(notice, text, kind = "quiet") {
   say(notice, text ?? "");
 }
 
-/** What to say of a problem with reading. */
+/** Returns the message to show for a failed read. */
 export function excuse(problem) {
   if (problem.isAbsent) return "This node has nothing to tell about that.";
   if (problem.isSilence) return "No answer. What is shown is from before; trying again.";
@@ -39,8 +39,8 @@ export function excuse(problem) {
 }
 
 /**
- * Reads something again and again until `signal` is aborted, and shows it in a panel, which says so
- * quietly if there is nothing to read. Returns a function that reads at once.
+ * Calls `read` repeatedly until `signal` is aborted, and passes each result to `show`. If there is nothing to
+ * read, the panel `where` shows an unobtrusive notice. Returns a function that reads immediately.
  */
 export function poll(signal, where, read, show, everyMs = 2_000) {
   let timer = null;
@@ -69,9 +69,9 @@ export function poll(signal, where, read, show, everyMs = 2_000) {
 }
 
 /**
- * A table. A column is `{ name, text(row), draw?(row), kind?, hideable? }`: `text` says what is shown, and is
- * what tells whether a cell must be drawn again. With `cards`, rows are cards on a narrow screen. Roles are said
- * since what is laid out otherwise than as a table would lose them.
+ * Creates a table. A column is `{ name, text(row), draw?(row), kind?, hideable? }`. `text` returns a cell's
+ * text, and the cell is redrawn only when that text changes. With `cards`, rows become cards on a narrow
+ * screen. ARIA roles are explicit, because a table loses its implicit roles under a non-table layout.
  */
 export function table(caption, columns, keyOf, facts = {}) {
   const body = h("tbody", { role: "rowgroup" });
@@ -102,7 +102,7 @@ function classes(column) {
   return [column.kind, column.hideable ? "hideable" : null].filter(Boolean).join(" ") || null;
 }
 
-/** Buttons that go through the pages of a list of `things`; `change` is called when another is wanted. */
+/** Creates Previous and Next buttons for a list of `things`. Calls `change` when the user selects another page. */
 export function pager(things, change) {
   const starts = [null];
   const told = h("p", { class: "soft", role: "status" });
@@ -134,7 +134,7 @@ export function pager(things, change) {
   };
 }
 
-/** What a thing is: names and values, with what lies within them below. Names may be chosen. */
+/** Renders an object as names and values, with nested values below their name. Omits the keys in `leave`. */
 export function facts(told, leave = []) {
   const lines = Object.entries(told ?? {}).filter(([key]) => !leave.includes(key));
   if (lines.length === 0) return h("p", { class: "empty" }, "Nothing.");
@@ -155,7 +155,7 @@ function fact(key, it) {
   return value(key, it);
 }
 
-/** Things that are told the same of, each a few plain values. */
+/** Returns whether a list fits a table: all items are objects with the same few fields of plain values. */
 function isRows(it) {
   const names = (one) => Object.keys(one ?? {}).join();
   return it.every((one) => one !== null && typeof one === "object" && !Array.isArray(one) && names(one) === names(it[0]) && Object.values(one).every((part) => part === null || typeof part !== "object"))
@@ -169,7 +169,7 @@ function rows(title, it) {
     h("tbody", {}, it.map((one) => h("tr", {}, names.map((name, n) => h(n === 0 ? "th" : "td", { scope: n === 0 ? "row" : null }, value(name, one[name]))))))));
 }
 
-/** Replaces what a panel shows, but only if it would be something else. */
+/** Redraws a panel's body, only if the data in `told` has changed. */
 export function showOnce(body, told, draw) {
   const text = JSON.stringify(told);
   if (body.told === text) return;
@@ -199,14 +199,14 @@ export function when(at, precise) {
   return h("time", { datetime: Number.isFinite(at) ? new Date(at).toISOString() : null, class: "mono" }, time(at, precise));
 }
 
-/** The head of a page. */
+/** Creates a page's header. */
 export function head(title, facts = {}) {
   return h("header", { class: "page-head" },
     h("div", {}, h("h1", { tabindex: -1, class: facts.mono ? "mono" : null }, title), facts.note ?? null),
     h("div", { class: "page-tools" }, facts.tools ?? []));
 }
 
-/** A figure with its name, and a place for a line of it over time. */
+/** Creates a named figure, with room for a sparkline. */
 export function figure(name, facts = {}) {
   const number = h("p", { class: "figure-value" }, "\u2013");
   const note = h("p", { class: "figure-note" });
@@ -221,7 +221,7 @@ export function figure(name, facts = {}) {
   };
 }
 
-/** Says something in a corner, for a while. */
+/** Shows a temporary notification in a corner. */
 export function toast(text, kind = "good") {
   const element = h("p", { class: `toast ${kind}` }, icon(kind === "bad" ? "warn" : "check"), h("span", {}, text));
   document.getElementById("toasts").append(element);
@@ -229,8 +229,9 @@ export function toast(text, kind = "good") {
 }
 
 /**
- * Asks before something is done that hurts, and does it: the dialog names what will happen, and stays
- * with the reason if it was not done. Resolves to `{ problem: null, told }` once it was done, or to null.
+ * Asks for confirmation of a destructive action, then runs it. The dialog describes the effect, and stays
+ * open with the error if the action fails. Resolves to `{ problem: null, told }` on success, where `told` is
+ * the response, or to null if the user cancels.
  */
 export function confirm({ title, says, action, run, done }) {
   const [id, text] = [fresh("dialog"), fresh("dialog-text")];
@@ -286,7 +287,7 @@ async function busy(button, run) {
   }
 }
 
-/** Says what was done; of what each node did for itself, who did not. */
+/** Shows an action's result in a toast, and names any nodes on which the action failed. */
 function report(told, done) {
   const failed = (told?.nodes ?? []).filter((node) => node.ok === false);
   if (failed.length === 0) {
@@ -297,7 +298,7 @@ function report(told, done) {
   toast(`${done}, but not by ${failed.length} of ${told.nodes.length} nodes. ${names}`, "bad");
 }
 
-/** A button that does something at once, if the role may; otherwise nothing. */
+/** Creates a button that runs an action. Returns null if the operator's role does not allow the action. */
 export function act(name, role, run, facts = {}) {
   if (!may(role)) return null;
   const button = h("button", { type: "button", class: facts.class ?? "small", "aria-label": facts.label }, facts.icon ? icon(facts.icon) : null, facts.icon && facts.label ? null : name);
@@ -319,8 +320,8 @@ export function act(name, role, run, facts = {}) {
 }
 
 /**
- * A form that does something if the role may, and says below itself what became of it.
- * `fields` are made by `field`; `run` is given their values by name.
+ * Creates a form that runs an action and shows the result below. Returns null if the operator's role does not
+ * allow the action. `fields` are made by `field`. `run` receives their values by name.
  */
 export function form(label, role, fields, action, run, facts = {}) {
   if (!may(role)) return null;
@@ -372,12 +373,12 @@ export function field(name, label, facts = {}) {
   return h("div", { class: wide ? "field wide" : "field" }, h("label", { for: id }, label), input, note === undefined ? null : h("p", { class: "field-note", id: noteId }, note));
 }
 
-/** Ids that a person wrote, however they are parted. */
+/** Splits user input into ids, at white space, commas and semicolons. */
 export function ids(text) {
   return String(text ?? "").split(/[\s,;]+/).filter(Boolean);
 }
 
-/** Waits until a person has stopped typing. */
+/** Debounces `run`, so that it is called once the user has stopped typing. */
 export function settled(run, ms = 250) {
   let timer = null;
   return () => {

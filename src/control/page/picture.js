@@ -1,5 +1,5 @@
-// The cluster as a picture that lives: nodes as planets on a ring, around each what its clients are
-// connected by, and between them what their links carry. What it shows is told in words as well.
+// The animated cluster diagram. Nodes are planets on a ring, arcs around each show its clients' transports,
+// and lines between nodes show link traffic. The same information is also available as text.
 
 import { h, keep, mark, s, say } from "./dom.js";
 import { ago, bytes, plural, rate, roundTrip, short, transport, transports } from "./format.js";
@@ -7,11 +7,11 @@ import { linkKey, live, sum } from "./live.js";
 import { Motes } from "./motes.js";
 import { fresh } from "./parts.js";
 
-/** So far behind a link is slow, and so far it is bad, in operations; a few are always on their way. */
+/** The lag, in operations, at which a link is shown as slow and as bad. A few operations are always in flight. */
 const LAG = { warm: 10, hot: 1_000 };
-/** Links are labelled where there is room for it. */
+/** Links have labels only up to this number of nodes, because more leave no room. */
 const LABELLED_NODES = 5;
-/** So many nodes have their names below, more have them outwards, and even more only while one points at them. */
+/** Node names are below the planets up to `CALM_NODES`, outside the ring up to `NAMED_NODES`, then only on hover. */
 const CALM_NODES = 6;
 const NAMED_NODES = 16;
 
@@ -59,14 +59,14 @@ function legend() {
   return h("ul", { class: "legend picture-legend", "aria-label": "Colors of transports" }, transports.map((name) => one(name, transport(name))));
 }
 
-/** Where each node is to be. Those that are gone keep their place for a while. */
+/** Computes each node's target position. Departed nodes keep their place for a while. */
 function arrange(state) {
   const { width, height } = state.box;
   const all = [...live.cluster.nodes, ...live.gone.values()].sort((a, b) => (String(a.address) < String(b.address) ? -1 : 1));
   const narrow = width < 560;
   const crowd = Math.min(1, Math.max(0.42, (narrow ? 4 : 7) / all.length));
   const most = Math.max(1, ...all.map((node) => node.sessions ?? 0));
-  // Three stand on two of them: without this there would be room left below.
+  // Three nodes form a triangle on its base. Shift it down, or there would be empty space below.
   const lower = all.length === 3 ? 0.16 : 0;
   const [rx, ry] = [Math.max(60, width / 2 - (all.length > CALM_NODES ? (narrow ? 88 : 150) : narrow ? 62 : 125)), Math.max(60, height / 2 - 78) * (1 + lower)];
   const middle = { x: width / 2, y: height / 2 - 10 + ry * lower };
@@ -85,7 +85,7 @@ function arrange(state) {
   state.middle = middle;
 }
 
-/** One line for the links of two nodes, whichever way. */
+/** Draws one line for each pair of linked nodes, covering both directions. */
 function drawLinks(state) {
   const pairs = new Map();
   for (const link of live.cluster.links) {
@@ -133,7 +133,7 @@ function drawNodes(state) {
   place(state);
 }
 
-/** Puts what a node is called below it, or outwards where there are many. */
+/** Places a node's labels below it, or outside the ring if there are many nodes. */
 function putNames({ outwards, radius }, name, more) {
   const beside = radius + (outwards === null ? 24 : 18);
   const [right, down] = outwards === null ? [0, 1] : [Math.cos(outwards), Math.sin(outwards)];
@@ -158,7 +158,7 @@ function makeNode(node, ids) {
   return group;
 }
 
-/** What clients are connected by, as arcs around the planet. */
+/** Draws the share of each client transport as an arc around the planet. */
 function drawAir(air, connections, radius) {
   const shown = transports.filter((name) => (connections[name] ?? 0) > 0);
   const all = sum(shown, (name) => connections[name]);
@@ -178,7 +178,7 @@ function drawAir(air, connections, radius) {
   });
 }
 
-/** Puts everything where its nodes are now. */
+/** Moves the drawn elements to their nodes' current positions. */
 function place(state) {
   for (const it of state.nodes.values()) {
     if (it.group !== undefined) mark(it.group, "transform", `translate(${it.x.toFixed(1)} ${it.y.toFixed(1)})`);
@@ -198,7 +198,7 @@ function place(state) {
   }
 }
 
-/** Where one is after so much of a curve. */
+/** Returns the point at fraction `part` of a quadratic Bezier curve. */
 function along([a, c, b], part) {
   const rest = 1 - part;
   const at = (from, over, to) => rest * rest * from + 2 * rest * part * over + part * part * to;
@@ -229,7 +229,7 @@ function animate(state, signal) {
   requestAnimationFrame(frame);
 }
 
-/** Sends out motes: along links as much as they carry, and from nodes as much as they deliver. */
+/** Emits animated dots: along links according to their traffic, and from nodes according to their deliveries. */
 function emit(state, seconds) {
   for (const link of state.links) {
     for (const [n, id] of link.ends.entries()) {
@@ -252,7 +252,7 @@ function emit(state, seconds) {
   }
 }
 
-/** One of them, more often the one that there is more of. */
+/** Picks a random name from `[name, count]` pairs, weighted by count. */
 function chosen(names) {
   let at = Math.random() * sum(names, ([, count]) => count);
   for (const [name, count] of names) {

@@ -1,4 +1,4 @@
-// A way to everything by typing: pages, nodes, topics, sessions, messages.
+// The search dialog for pages, nodes, topics, sessions and messages.
 
 import { get, path, query } from "./api.js";
 import { h, icon, keep, mark, say } from "./dom.js";
@@ -8,7 +8,7 @@ import { fresh, settled, show } from "./parts.js";
 
 const FOUND_EACH = 6;
 
-/** Opens the dialog. `pages` are `{ key, name }`, `go` takes a place. */
+/** Opens the dialog. `pages` are `{ key, name }`. `go` navigates to the selected result's location. */
 export function search(pages, go) {
   if (document.querySelector("dialog.palette") !== null) return;
   const listId = fresh("found");
@@ -77,7 +77,7 @@ export function search(pages, go) {
   look();
 }
 
-/** What is known without asking. */
+/** Returns the matches that need no request: pages, nodes and a message id. */
 function nearby(pages, text) {
   const wanted = text.toLowerCase();
   const has = (...names) => names.some((name) => String(name ?? "").toLowerCase().includes(wanted));
@@ -88,7 +88,7 @@ function nearby(pages, text) {
   return found;
 }
 
-/** What the node has by a name that begins so. */
+/** Fetches the topics or sessions whose name or id begins with `text`. */
 async function far(what, text, signal) {
   const page = await get(path(what) + query({ prefix: text, limit: FOUND_EACH }), signal).catch(() => ({}));
   return (page.items ?? []).slice(0, FOUND_EACH).map((it) => (what === "topics"

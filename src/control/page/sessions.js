@@ -1,4 +1,4 @@
-// The sessions of the whole cluster, and one of them.
+// The list of all sessions in the cluster, and the page for one session.
 
 import { get, path, post, put, query, remove } from "./api.js";
 import { h, mark } from "./dom.js";
@@ -51,7 +51,7 @@ export function sessions({ signal, search, setSearch }) {
   return { title: "Sessions", element: h("div", {}, head("Sessions"), it.element) };
 }
 
-/** What a session is connected by, if it is. */
+/** Returns a session's transport, or undefined if it has no connection. */
 function by(it) {
   return it.connection?.transport;
 }
@@ -106,7 +106,7 @@ export function session({ signal, id, leave }) {
   return { title: `Session ${short(id)}`, element };
 }
 
-/** Takes the session out of a topic, unless that is its own: it begins with `~`, and no session leaves it. */
+/** Creates a button that removes the session from a topic. A session cannot leave its private (`~`) topic. */
 function leaveTool(id, topic, then) {
   if (topic.startsWith("~")) return null;
   return act("Leave", "operate", () => remove(path("topics", topic, "sessions", id)), {
@@ -115,7 +115,7 @@ function leaveTool(id, topic, then) {
   });
 }
 
-/** A request, whose headers are told as pairs since there may be several of a name. */
+/** Renders a client's request. Headers come as pairs, because a name may repeat. */
 function asAsked({ query, headers, ...more }) {
   const pairs = Array.isArray(headers) ? headers : Object.entries(headers ?? {});
   return [
@@ -138,10 +138,10 @@ function sessionTools(id, then, leave) {
   ];
 }
 
-/** A switch that has every step of the session told as an event. */
+/** Creates a toggle for tracking, which reports each step of the session as an event. */
 function tracking(id) {
   const isOn = () => button.getAttribute("aria-pressed") === "true";
-  // Offered only by nodes that say whether they do.
+  // The toggle is shown only if the node reports whether it tracks the session.
   const know = (on) => {
     if (button === null) return;
     button.hidden = on === undefined;

@@ -41,7 +41,10 @@ export function statistics({ signal }) {
   return { title: "Statistics", element };
 }
 
-/** What nodes count while they are told to: by transport, by browser, how connections ended. */
+/**
+ * Creates the panel of counts that nodes collect while statistics are on: by transport, browser and
+ * disconnect reason.
+ */
 function countedPanel(signal) {
   const it = panel("Counted by the nodes", { note: "Since each started, while statistics are on" });
   const again = poll(signal, it, async (own) => {
@@ -71,7 +74,7 @@ function ofNode({ id, statistics: told }) {
     Object.keys(rest).length > 0 ? facts(rest) : null);
 }
 
-/** How often each was counted, from however that is told: `[{browser, total}]`, or `{name: count}`. */
+/** Converts either form of counts, `[{browser, total}]` or `{name: count}`, to rows. Returns null for other values. */
 function counts(it) {
   if (it === null || typeof it !== "object") return null;
   if (!Array.isArray(it)) {

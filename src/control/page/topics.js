@@ -1,4 +1,4 @@
-// The topics, and one of them: what is in it, who reads it, and what can be done with it.
+// The list of topics, and the page for one topic: its messages, its readers and the actions on it.
 
 import { get, path, post, put, query, remove } from "./api.js";
 import { fill, h, say } from "./dom.js";
@@ -64,7 +64,7 @@ function subscriptionsPanel(signal) {
   ]).element;
 }
 
-/** A list of the API that is hidden while it is empty. */
+/** Creates a panel for a paged API list. The panel is hidden while the list is empty. */
 function optionalList(signal, title, thing, key, columns) {
   const turn = pager(`${thing}s`, () => again());
   const list = table(title, columns, key, { cards: true });
@@ -176,7 +176,7 @@ function content(it) {
   return h("details", {}, h("summary", {}, shown), h("pre", { tabindex: 0 }, text));
 }
 
-/** Whom a message is for. */
+/** Describes a message's recipients. */
 function whom({ to, named_in_all: named = 0 }) {
   return to === "only" ? plural(named, "session") : to === "except" ? `all but ${named}` : "everybody";
 }
