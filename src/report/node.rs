@@ -120,7 +120,7 @@ pub struct LimitsReport {
     pub sessions: usize,
     /// Maximum number of topics.
     pub topics: usize,
-    /// How well a client's message is stored before it is acknowledged.
+    /// The durability level that a client's message must reach before it is acknowledged.
     pub durability: String,
     /// What happens to a client that reads too slowly.
     pub slow_consumers: String,
@@ -379,7 +379,7 @@ pub struct LimitsPatch {
 pub struct BridgeReport {
     /// The bridge's name.
     pub name: String,
-    /// `in` if topics follow a broker, `out` if a broker follows topics.
+    /// `in` if messages flow from a broker into topics, `out` if they flow from topics to a broker.
     pub direction: String,
     /// The broker, and the stream or subject there.
     pub broker: String,

@@ -40,7 +40,7 @@ pub struct SessionReport {
 pub struct SessionDetails {
     /// The session.
     pub session: SessionReport,
-    /// How often the session was attached.
+    /// How many times the session has been attached to a connection.
     pub epoch: u64,
     /// Whether the handler's `ready` has run for this session.
     pub ready: bool,
@@ -93,7 +93,7 @@ pub struct PresenceReport {
     pub counted: Vec<SessionReport>,
     /// The person's other sessions, at most 100: their clients are gone, or they are not in the topic.
     pub others: Vec<SessionReport>,
-    /// The ids of the nodes that did not answer. It is not known since when their clients are connected.
+    /// The ids of the nodes that did not answer. The connection times of their clients are unknown.
     pub unanswered: Vec<String>,
 }
 
@@ -145,7 +145,7 @@ pub struct SessionFilter {
 pub struct ConnectionReport {
     /// The transport.
     pub transport: String,
-    /// What shows the node that the client has received a message.
+    /// The kind of evidence by which the node knows that the client has received a message.
     pub evidence: String,
     /// When the client connected.
     pub since_ms: Option<u64>,
