@@ -59,15 +59,15 @@ async fn explain(
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 struct PeopleQuery {
-    /// The topic that they are in. Without it, they are connected to any node.
+    /// Lists only people in this topic. Without it, lists people connected to any node.
     topic: Option<String>,
     /// The most people to return: 1 to 1,000. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
-/// Lists who is present, each person once, with however many sessions. `total` is how many people there are. There is only
-/// one page: to find others, list the sessions of a principal.
+/// Lists the people who are present. A person with several sessions appears once. `total` is the number
+/// of people. There is only one page: to find others, list the sessions of a principal.
 #[utoipa::path(get, path = "/api/v1/people", tag = "people", params(PeopleQuery), responses((status = 200, body = Page<PersonReport>)))]
 async fn people(
     State(node): State<Node>,

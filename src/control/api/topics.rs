@@ -48,9 +48,9 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 struct TopicsQuery {
-    /// The prefix of their names.
+    /// Lists only topics whose names begin with this prefix.
     prefix: String,
-    /// Lists only closed topics. Of a closed topic only the name may be left.
+    /// Lists only closed topics. A closed topic may have no data left except its name.
     closed: bool,
 }
 
@@ -144,7 +144,7 @@ impl Publication {
         self.message.clone()
     }
 
-    /// Returns whether it names recipients or exceptions.
+    /// Returns whether the request names sessions in `to` or `except`.
     pub(super) fn is_addressed(&self) -> bool {
         self.to.is_some() || self.except.is_some()
     }
