@@ -81,7 +81,7 @@ enum Command {
     Members,
     /// Lists the topics.
     Topics {
-        /// The prefix of their names.
+        /// Only topics whose names begin with this prefix.
         #[arg(default_value = "")]
         prefix: String,
     },
@@ -128,7 +128,7 @@ enum Command {
     Drain {
         /// The node's id.
         node: String,
-        /// How many clients it moves to other nodes each second.
+        /// How many clients to move to other nodes each second.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         per_second: Option<u32>,
     },
