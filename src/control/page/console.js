@@ -45,7 +45,7 @@ start();
 function start() {
   dressUp();
   listen();
-  whenRefused(() => signOut("This token is not, or no longer, taken."));
+  whenRefused(() => signOut("This token is invalid or no longer accepted."));
   if (findToken() === null) signIn("");
   else enter();
 }

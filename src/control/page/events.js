@@ -83,7 +83,7 @@ export function feed(limit) {
   const empty = h("p", { class: "empty" });
   const update = () => {
     const groups = grouped(live.events, limit);
-    say(empty, live.streams === null ? "This node has no stream of events." : live.streams ? "Quiet. What happens from now on is told here." : "Waiting for the stream of events.");
+    say(empty, live.streams === null ? "This node has no stream of events." : live.streams ? "No events yet. New ones appear here." : "Waiting for the stream of events.");
     empty.hidden = groups.length > 0;
     keep(list, groups, (group) => group.key, () => h("li"), (line, { event, count }) => {
       if (line.count === count) return;

@@ -14,7 +14,7 @@ export function messages({ signal, id = "", search, leave }) {
   const session = search.get("session") ?? "";
   const form = h("form", { class: "form explain-form", "aria-label": "Explain", autocomplete: "off" },
     field("message", "Message", { value: id, required: true, placeholder: "c3dbc2f09a7e41d5-17", note: "The id that a message was published as", "data-filter": true }),
-    field("session", "Session", { value: session, placeholder: "67f0c3b1-...", note: "Left out, what became of the message for all is told" }),
+    field("session", "Session", { value: session, placeholder: "67f0c3b1-...", note: "Leave empty to see the outcome for all sessions" }),
     h("div", { class: "form-foot" }, h("button", { type: "submit", class: "primary" }, "Explain")));
   form.addEventListener("submit", (event) => {
     event.preventDefault();

@@ -133,7 +133,7 @@ function sessionTools(id, then, leave) {
     }),
     act("Close", "operate", () => remove(path("sessions", id)), {
       class: "danger quiet", then: () => leave("#/sessions"),
-      confirm: { title: "Close this session?", says: [`Session ${id} ends: its client is told so, what it has not fetched is gone, and its handler is told that it left.`], action: "Close it", done: `Session ${short(id)} was closed` },
+      confirm: { title: "Close this session?", says: [`Session ${id} ends: its client and its handler are notified, and its unread messages are lost.`], action: "Close it", done: `Session ${short(id)} was closed` },
     }),
   ];
 }
@@ -149,7 +149,7 @@ function tracking(id) {
   };
   const button = act("Track", "operate", () => (isOn() ? remove(path("tracked", id)) : put(path("tracked", id))), {
     class: "quiet",
-    done: "Steps of tracked sessions are told as events",
+    done: "Steps of tracked sessions are shown as events",
     then: () => know(!isOn()),
   });
   know(undefined);

@@ -55,7 +55,7 @@ function countedPanel(signal) {
   }, 2_000);
   const button = (on) => act(on ? "Switch on" : "Switch off", "admin", () => put(path("statistics"), { on }), {
     class: "small", done: `Statistics are ${on ? "on" : "off"}`, then: () => again(),
-    confirm: on ? undefined : { title: "Switch statistics off?", says: "All nodes stop counting. What they have counted is told no more.", action: "Switch off", done: "Statistics are off" },
+    confirm: on ? undefined : { title: "Switch statistics off?", says: "All nodes stop counting. Their counts are no longer reported.", action: "Switch off", done: "Statistics are off" },
   });
   fill(it.tools, button(true), button(false));
   return it.element;

@@ -160,7 +160,7 @@ function messagesPanel(signal, name) {
     { name: "Waiting", text: (it) => number(it.waiting), kind: "num" },
     ...(may("operate") ? [{ name: "", text: () => "act", draw: (it) => messageTools(name, it, () => again()), kind: "tools" }] : []),
   ], (it) => it.id, { empty: "Nothing is kept.", cards: true });
-  const it = panel("Messages", { note: "What is kept, the newest first. A message's id leads to who has it" }, list.element, turn.element);
+  const it = panel("Messages", { note: "Kept messages, the newest first. A message's id leads to its recipients" }, list.element, turn.element);
   const again = poll(signal, it, (own) => get(path("topics", name, "messages") + query({ after: turn.after, limit: 20 }), own), (page) => {
     list.update(page.items ?? []);
     turn.update(page, "message");
@@ -185,7 +185,7 @@ function messageTools(name, it, then) {
   return h("div", { class: "row" },
     act("Withdraw", "operate", () => remove(path("topics", name, "messages", it.id)), {
       then, label: `Withdraw ${it.id}`, icon: "close", class: "icon-button danger",
-      confirm: { title: "Withdraw this message?", says: [`${it.id} is taken back from all who have not got it, on every node. They never get it, and are told of no gap.`], action: "Withdraw it", done: "The message was withdrawn" },
+      confirm: { title: "Withdraw this message?", says: [`${it.id} is withdrawn from all sessions that have not received it, on every node. They get neither the message nor a gap.`], action: "Withdraw it", done: "The message was withdrawn" },
     }));
 }
 
@@ -213,7 +213,7 @@ function peoplePanel(signal, name, tell) {
       why.update([...counted.map((it) => ({ ...it, counts: true })), ...others.map((it) => ({ ...it, counts: false }))]);
     },
   });
-  const it = panel("People", { note: "Who is here, each once, with however many windows" }, list.element, note, ask, why.element);
+  const it = panel("People", { note: "Each person is listed once, however many windows they have open" }, list.element, note, ask, why.element);
   poll(signal, it, (own) => get(path("people") + query({ topic: name, limit: 50 }), own), ({ items, total }) => {
     list.update(items);
     say(note, total > items.length ? `${items.length} of ${plural(total, "person", "people")}` : "");
