@@ -17,7 +17,8 @@ export function launch(path) {
  * `complaints`.
  */
 export async function openConsole(browser, control, complaints, options) {
-  const context = await browser.newContext(options);
+  // Without a GPU, an animation keeps Chromium busy all the time.
+  const context = await browser.newContext({ reducedMotion: "reduce", ...options });
   const page = await context.newPage();
   page.setDefaultTimeout(PATIENCE);
   await page.addInitScript(() => {

@@ -14,7 +14,7 @@ import { ask, client, first, launch, openConsole, visit } from "./console-page.m
 import { Crowd, HOSTILE, HOSTILE_ROOM } from "./crowd.mjs";
 
 const { alone, named } = readArguments(
-  "console.mjs URL_A URL_B URL_C CONTROL_A CONTROL_C PID_B PID_C SCREENSHOT_DIR [--clients 60] [--chromium /usr/bin/chromium] [--seconds 300]",
+  "console.mjs URL_A URL_B URL_C CONTROL_A CONTROL_C PID_B PID_C SCREENSHOT_DIR [--clients 60] [--chromium /usr/bin/chromium] [--seconds 900]",
   8,
 );
 const [urlA, urlB, urlC, controlA, controlC, pidB, pidC, shots] = alone;
@@ -30,7 +30,7 @@ const READY = {
 };
 const axe = await fs.readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
-await run(Number(named.seconds ?? 300) * 1000, async () => {
+await run(Number(named.seconds ?? 900) * 1000, async () => {
   await fs.mkdir(shots, { recursive: true });
   const browser = await launch(named.chromium);
   const crowd = new Crowd([urlA, urlB, urlC]);
@@ -70,6 +70,7 @@ async function drive(browser, crowd) {
     }, CLIENTS * 0.9);
     check((await sessions.jsonValue()) <= CLIENTS + 5, `${await sessions.jsonValue()} sessions of ${CLIENTS} clients`);
     known = await learn();
+    await page.context().close();
   });
 
   for (const [theme, size] of [["dark", "desktop"], ["light", "phone"]]) {

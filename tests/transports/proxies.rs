@@ -499,7 +499,7 @@ async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
         let mut scripts = Vec::new();
         for (number, transport) in transports.into_iter().enumerate() {
             let url = format!("http://{}/chat/{number}", proxy.http);
-            let more = ["--only", transport, "--messages", "2000", "--seconds", "90"];
+            let more = ["--only", transport, "--messages", "2000"];
             let mut script =
                 support::node_js(&[&["proxied.mjs", &url, transport], &more[..]].concat());
             scripts.push(spawn(async move { script.output().await.unwrap() }));

@@ -118,7 +118,7 @@ async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
     };
     let [a, b] = two("cycles").await;
     let cycles = std::env::var("CYCLES").map_or(6, |cycles| cycles.parse::<u32>().unwrap());
-    let (seconds, cycles) = ((60 + 6 * cycles).to_string(), cycles.to_string());
+    let (seconds, cycles) = ((300 + 6 * cycles).to_string(), cycles.to_string());
     for (by, cycles) in [("websocket", &*cycles), ("sse", "3"), ("long-polling", "3")] {
         let args = ["--cycles", cycles, "--by", by, "--seconds", &seconds, "--chromium", &chromium];
         run("cycles.mjs", &[&[&*a.url(""), &*b.url("")], &args[..]].concat()).await;
