@@ -98,8 +98,11 @@ impl Rooms {
         let is_complete = others.len() < MAX_SCANNED;
         let mut rooms = rooms_of(session);
         let is_back = rooms.get(room).is_some_and(|known| known.id == member.id);
-        rooms.insert(room.to_owned(), member.clone());
+        let earlier = rooms.insert(room.to_owned(), member.clone());
         session.set_attribute(ATTRIBUTE, &rooms).await?;
+        if let Some(earlier) = earlier.filter(|earlier| earlier.dialect != member.dialect) {
+            here.leave_topics(earlier.dialect).await?;
+        }
         let is_new = others.iter().all(|(_, other)| other.id != member.id);
         let listed = others.into_iter().map(|(_, other)| other).filter(|it| it.id != member.id);
         let mut listed: Vec<_> = listed.take(MAX_ANNOUNCED - 1).collect();
@@ -286,10 +289,15 @@ impl<'a> Room<'a> {
         let mut rooms = rooms_of(self.session);
         rooms.remove(self.name);
         self.session.set_attribute(ATTRIBUTE, &rooms).await?;
-        for part in [MESSAGES, EVENTS] {
-            self.session.leave(self.topic(member.dialect, part).name().as_str()).await?;
-        }
+        self.leave_topics(member.dialect).await?;
         self.announce_leave(member).await
+    }
+
+    async fn leave_topics(&self, dialect: RoomsDialect) -> Result<(), Close> {
+        for part in [MESSAGES, EVENTS] {
+            self.session.leave(self.topic(dialect, part).name().as_str()).await?;
+        }
+        Ok(())
     }
 
     /// Announces that a member has left, unless it is still there with another session.

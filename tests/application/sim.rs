@@ -9,7 +9,7 @@ use std::{
 };
 
 use exosphere::{
-    Close, CloseReason, Detachment, Handler, Message, Principal, Session, SessionId,
+    Close, CloseReason, Detachment, Handler, Message, Principal, Rooms, Session, SessionId,
     sim::{Client, Cluster},
 };
 
@@ -389,4 +389,23 @@ fn a_crashed_node_sends_nothing() {
     });
     cluster.run_for(seconds(10));
     assert_eq!(client.received(), []);
+}
+
+#[test]
+fn a_client_that_joins_a_room_in_both_dialects_gets_each_message_once_until_it_leaves() {
+    let cluster = Cluster::builder(1).route("/rooms", Rooms::new).start().unwrap();
+    let ada = cluster.client(0, "/rooms");
+    let bob = cluster.client(1, "/rooms");
+    let push = |client: &Client, frame: &str| {
+        client.push(frame.to_owned());
+        cluster.run_for(seconds(1));
+    };
+    push(&ada, r#"{"type":"join","room":"a","memberId":"ada"}"#);
+    push(&ada, r#"{"type":"join","room":"a","member":{"id":"ada"}}"#);
+    push(&bob, r#"{"type":"join","room":"a","memberId":"bob"}"#);
+    push(&bob, r#"{"type":"broadcast","room":"a","data":"before"}"#);
+    push(&ada, r#"{"type":"leave","room":"a"}"#);
+    push(&bob, r#"{"type":"broadcast","room":"a","data":"after"}"#);
+    let count = |word| texts(&ada).iter().filter(|text| text.contains(word)).count();
+    assert_eq!((count("before"), count("after")), (1, 0), "{:?}", texts(&ada));
 }
