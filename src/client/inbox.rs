@@ -176,8 +176,8 @@ impl ReceiveQueue {
         self.check();
     }
 
-    /// Handles the loss of a connection. If the application has not yet received the event that reports this
-    /// connection, that event is removed instead. An event that reports a new session stays.
+    /// Queues the event of a lost connection. If the application has not yet read the matching connect event,
+    /// both are dropped, unless the connect event reports a new session.
     fn interrupt(&mut self, event: Event) {
         let mut newest = self.waiting.iter_mut().rev().take_while(|item| !is_counted(&item.event));
         let Some((last, before)) = newest.next().zip(newest.next()) else {

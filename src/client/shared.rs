@@ -89,7 +89,7 @@ impl Shared {
         }
     }
 
-    /// Runs `act` on the machine for the task, and wakes all that wait for the machine.
+    /// Runs `act` on the state machine for the connection task, and wakes every task that waits for a change.
     pub(super) fn handle<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
         let done = self.update(act);
         self.news.wake();

@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_of_a_handshake_can_be_configured() {
+    fn an_identity_builds_tls_configs_for_server_and_client() {
         let identity = Identity::derive(&[keys(1, "chat"), keys(2, "chat")], &[]).unwrap();
         assert!(identity.server_config().is_ok());
         assert!(identity.client_config().is_ok());

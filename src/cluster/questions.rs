@@ -143,8 +143,8 @@ pub enum AskError {
     /// There is no link to the node. It may be gone. Asking again helps once it is back.
     #[error("there is no link to the node")]
     NoLink,
-    /// The answer cannot be understood: the node has another version. Asking again does not help.
-    #[error("the answer cannot be understood: the node has another version")]
+    /// The answer cannot be decoded, probably because the node runs another version. Asking again does not help.
+    #[error("cannot decode the answer; the node may run another version")]
     Malformed,
     /// The node could not do what it was asked for. The text says why.
     #[error("{0}")]

@@ -225,8 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_the_usual_headers_name_no_credential() {
+    fn headers_that_skip_the_check_would_also_pass_it() {
         for name in USUAL_HEADERS {
+            // Names in upper case do not skip the check.
             assert!(!names_credential(&name.to_uppercase()), "{name}");
         }
     }

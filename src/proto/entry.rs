@@ -28,8 +28,8 @@ impl Entry {
     pub const FORMS: usize =
         9 + cfg!(feature = "grpc") as usize + 2 * cfg!(feature = "socketio") as usize;
 
-    /// The most memory that an entry takes in addition to its contents, in bytes. The forms that are
-    /// encoded for clients are not counted. Each form in use is another copy of the message.
+    /// The approximate overhead of an entry with several forms, in bytes. The encoded forms themselves are
+    /// not counted. Each form in use is another copy of the message.
     const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
 
     /// Creates the entry of message `id`, published to `topic` for the recipients `to`.

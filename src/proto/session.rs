@@ -154,7 +154,7 @@ impl Membership {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SessionState {
-    /// The session.
+    /// The session's record, without its topics and attributes.
     pub session: SessionRecord,
     /// The topics that the session has joined or left.
     pub memberships: Vec<(TopicName, Membership)>,

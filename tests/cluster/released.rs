@@ -61,7 +61,7 @@ async fn the_released_tool_issues_and_verifies_a_licence() {
 /// Method: the program does not print its address, so the test asks the kernel which port it got.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn the_released_hello_serves_clients() {
+async fn the_released_example_hello_serves_clients() {
     let place = Place::new("released-hello");
     let hello = Chat::spawn_other("released-hello", &place, &["127.0.0.1:0"]);
     let mut port = None;

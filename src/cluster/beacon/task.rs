@@ -69,7 +69,7 @@ async fn reopen(interfaces: &Interfaces, scout: &Scout) -> Option<Sockets> {
     while tokio::time::timeout(REOPEN_EVERY, scout.tasks.cancelled()).await.is_err() {
         match Sockets::open(interfaces.clone(), scout.network.as_deref()) {
             Ok(sockets) => {
-                info!("beacons available");
+                info!("beacons available again; multicast discovery resumes");
                 return Some(sockets);
             }
             Err(error) => debug!(%error, "beacons still unavailable"),

@@ -231,7 +231,7 @@ pub(crate) enum Refusal {
     Anonymous,
     #[error("the message gives this node, or its sender, another address")]
     Impostor,
-    #[error("the message contains the state of this node itself")]
+    #[error("the message tries to set this node's own gossip state")]
     AboutUs,
     #[error("the message contains an impossibly large number")]
     Absurd,

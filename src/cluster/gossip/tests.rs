@@ -220,7 +220,7 @@ async fn the_number_of_members_that_a_peer_can_invent_is_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_messages_is_refused() {
+async fn gossip_messages_beyond_the_queue_limit_are_refused() {
     let net = Net::default();
     let nodes = net.start_all(2).await;
     let (from, addr) = member(2);

@@ -17,8 +17,7 @@ use super::{Full, Letter, Mailbox, Word};
 impl<W: Word> Mailbox<W> {
     /// Does the same as [`try_post`](Self::try_post), but calls an idle handler before it returns.
     ///
-    /// Only the task that reads from the client may call this. A caller that holds a lock, or that is a
-    /// handler itself, could deadlock.
+    /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
     pub(crate) fn try_call(self: &Arc<Self>, call: W) -> Result<(), Full<W>> {
         if !self.try_start() {
             return self.try_post(call);
