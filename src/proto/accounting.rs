@@ -34,9 +34,9 @@ pub struct Accounting {
 }
 
 impl Accounting {
-    /// Returns how many messages ended in none of the counted ways, or in two. The result is zero
-    /// unless this library has a bug. New and ended messages are counted when that happens. Pending
-    /// messages are counted again several times a second, in the logs themselves.
+    /// Returns how many stored messages are missing from the counts, or are counted twice. The result is zero
+    /// unless this library has a bug. New and ended messages are counted at once. Pending messages are recounted
+    /// from the topic logs several times a second.
     pub fn unaccounted(&self) -> u64 {
         self.stored.unaccounted().max(self.published.unaccounted())
     }
@@ -80,7 +80,7 @@ pub struct Tally {
     pub pending: u64,
     /// Messages that waited too long for a session to fetch them: see [`Ending::Expired`].
     pub expired: u64,
-    /// Messages that were dropped at a limit or taken back, by cause.
+    /// Messages that were dropped at a limit or withdrawn, by cause.
     pub dropped: Dropped,
 }
 
@@ -183,8 +183,8 @@ pub enum DropCause {
     TopicBytes,
     /// All topics of the node together were at their limit of bytes, and its topic was the largest.
     NodeBytes,
-    /// The message was dropped as acknowledged before this node heard of a session that may have
-    /// been a recipient, too. That session joined on a node from which this one was cut off.
+    /// The message was dropped as acknowledged, but this node later learned of another session that may have been
+    /// a recipient. That session had joined on a node from which this node was cut off.
     Unheard,
     /// The message was taken back before all recipients had it: see
     /// [`Topic::withdraw`](crate::Topic::withdraw). The recipients that lack it are not notified of

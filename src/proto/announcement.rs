@@ -16,8 +16,8 @@ pub enum MemberState {
     /// The node sends its clients to other nodes, accepts no new ones, and then leaves. See
     /// [`Node::drain`](crate::Node::drain).
     Draining,
-    /// The node may not serve clients yet: it does not know yet whether the licence has a free
-    /// place, or it waits for one. See [`Builder::standby`](crate::Builder::standby).
+    /// The node may not serve clients yet: it does not know whether the licence allows another active node, or it
+    /// waits until the licence does. See [`Builder::standby`](crate::Builder::standby).
     Joining,
 }
 
@@ -107,7 +107,10 @@ pub enum InvalidAnnouncement {
     #[error("{0:?} is not the URL of a server without a path, such as https://a.example:8443")]
     Url(String),
     /// A role, a tag name or a tag value is empty, too long, or has invalid characters.
-    #[error("{0:?} is not 1 to {max} letters, digits or any of -_./:@+", max = Announcement::MAX_WORD_BYTES)]
+    #[error(
+        "the role or tag {0:?} is not 1 to {max} letters, digits or any of -_./:@+",
+        max = Announcement::MAX_WORD_BYTES
+    )]
     Word(String),
 }
 

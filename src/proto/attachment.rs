@@ -160,7 +160,8 @@ struct Reader {
     cursor: Cursor,
     sent: Position,
     until: Option<Position>,
-    /// True if the client has reported its own position, so no other node has a more exact one.
+    /// True if the client has reported its own position in this topic, so no other node knows that position
+    /// better.
     is_told: bool,
 }
 
@@ -198,7 +199,8 @@ pub(super) struct Attachment {
     pub(super) away: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(super) parting: Option<Parting>,
-    /// The id of the client's series of requests, if the client confirms marks in separate posts.
+    /// The id that the client's posts must carry to confirm this attachment's marks. Set only if the client
+    /// confirms marks in separate posts.
     pub(super) series: Option<u64>,
     /// The position at which the session begins to read a topic that it has not joined yet, as its
     /// client requested.
@@ -250,7 +252,8 @@ impl Attachment {
         match self.readers.iter_mut().find(|reader| reader.topic == topic) {
             Some(reader) => {
                 if reader.until != member.until {
-                    // The session may have joined again, and then needs messages that were skipped.
+                    // The session may have joined the topic again. Rewind the cursor, as the session then needs
+                    // messages that were skipped after its leave.
                     (reader.until, reader.cursor) = (member.until.clone(), Cursor::default());
                 }
                 reader.sent.merge(&member.acknowledged);
@@ -297,7 +300,7 @@ impl Attachment {
         topic.is_none_or(reads) && entry.to().include(self.session)
     }
 
-    /// Returns whether a message was dropped that the attachment was to read next.
+    /// Returns whether a topic's log has dropped messages that this attachment had not reached yet.
     pub(super) fn is_overtaken<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
         self.readers.iter().any(|reader| reader.is_overtaken(topic(reader.topic)))
     }
@@ -391,7 +394,8 @@ impl Attachment {
         }
     }
 
-    /// Like `skip`, for when nothing in the last batch turned out to be for the client.
+    /// Treats the last batch as skipped, because none of it turned out to be for the client. Returns the
+    /// positions that can now be acknowledged without a mark.
     pub(super) fn forgo(&mut self) -> Vec<(TopicKey, Position)> {
         (self.unmarked, self.skipped) = (self.was_unmarked, true);
         self.skip()
@@ -470,7 +474,7 @@ mod tests {
     };
 
     #[test]
-    fn a_late_mark_confirms_nothing_in_a_topic_that_reuses_a_key() {
+    fn an_old_mark_confirms_nothing_in_a_new_topic_with_a_reused_key() {
         let stamp = Stamp::new(Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
         let member = Membership::new(stamp, Position::new());
         let mut attachment = Attachment::new(SessionId::from_bits(1), Epoch::default());

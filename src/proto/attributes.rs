@@ -33,8 +33,8 @@ impl Attributes {
     /// How many bytes the names and values of a session may have together.
     pub const MAX_BYTES: usize = 4 << 10;
 
-    /// How many names are remembered, including those that were removed. At the limit, the one that was
-    /// removed first is forgotten, or else the one that was set first.
+    /// How many attribute names a session remembers, including removed ones. At the limit, the name that was
+    /// removed first is forgotten. If none was removed, the name that was set first is forgotten.
     const MAX_NAMES: usize = 64;
 
     /// Creates a set with a single attribute.
@@ -84,7 +84,7 @@ impl Attributes {
         others + value.map_or(0, |value| name.len() + value.len())
     }
 
-    /// Returns the highest number of any value.
+    /// Returns the highest version number of any attribute.
     pub(super) fn last_number(&self) -> u64 {
         self.0.values().map(|attribute| attribute.number).max().unwrap_or_default()
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_were_removed_take_bounded_memory() {
+    fn removed_attributes_take_bounded_memory() {
         let mut attributes = set("kept", 0, 1, Some("1"));
         for number in 1..1_000 {
             attributes.merge(&set(&number.to_string(), number, 1, None));

@@ -71,7 +71,7 @@ pub(super) struct SeenSession {
     pub(super) attributes: Attributes,
     /// True if the session's client is attached.
     pub(super) is_attached: bool,
-    /// When the person leaves if this was the last session.
+    /// When the person stops counting as present, if this is the person's last session and it is detached.
     pub(super) leaves_at: Instant,
 }
 
@@ -93,7 +93,7 @@ struct Attendance {
     sessions: Vec<SessionId>,
     /// When the person leaves, if no session is attached.
     leaves_at: Option<Instant>,
-    /// The attributes of all sessions that the person has had here.
+    /// The merged attributes of all sessions that the person has had in this audience.
     attributes: Attributes,
 }
 
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_reports_only_its_own_people_and_ends_without_a_trace() {
+    fn a_watch_reports_only_watched_principals_and_leaves_no_state_behind() {
         let (mut audiences, now) = (Audiences::default(), start());
         let (key, _) = audiences.enter(None);
         let people = ["ana", "bob"].map(|name| Principal::new(name).unwrap());

@@ -31,8 +31,8 @@ impl Closure {
 pub struct Closures(BTreeMap<TopicName, Closure>);
 
 impl Closures {
-    /// How many topics are remembered that are closed or were closed. At the limit, a topic can be closed
-    /// only if one that is open again can be forgotten. The topic with the lowest turn is forgotten first.
+    /// The most topics whose close or reopen decision is remembered. At the limit, closing another topic requires
+    /// forgetting a reopened one. The one with the lowest `turn` is forgotten first.
     pub const MAX: usize = 1_024;
 
     /// Applies a decision. Returns whether it is later than the known one, and so changes something.
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_that_are_open_again_are_forgotten_first() {
+    fn reopened_topics_are_evicted_before_closed_ones() {
         let name = |at: usize| TopicName::parse(&format!("/{at}")).unwrap();
         let mut closures = Closures::default();
         closures.merge(&name(0), closure(9, 1, false));

@@ -128,7 +128,7 @@ pub struct Core {
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing
     /// then.
     pulls: BTreeMap<NodeId, (Instant, Seq)>,
-    /// The snapshot that is being restored, and the operations that arrived meanwhile.
+    /// The snapshot that is being restored, and the operations that are held back until the restore ends.
     restoring: Option<Restoration>,
     takeovers: Takeovers,
     doubts: Doubts,
@@ -231,9 +231,9 @@ impl Core {
         self.publish_because(topic, to, message, None, now)
     }
 
-    /// Publishes a message on behalf of a handler that received a push, or with a key of the application. If a
-    /// message was published for the same cause before, on any node, nothing is published again. The id of the
-    /// first message is returned then.
+    /// Publishes a message unless it is a duplicate. `cause` is the push that a handler is handling, or an
+    /// idempotency key of the application. If any node already published a message for that cause, returns that
+    /// message's id and publishes nothing.
     ///
     /// # Errors
     ///
@@ -334,8 +334,8 @@ impl Core {
         }
     }
 
-    /// Ends the session of an attachment whose client is done, unless the session has a newer attachment by
-    /// now.
+    /// Ends a session at its client's request, once its pushes are handled. Does nothing if the attachment `key`
+    /// has ended, for example because a newer one replaced it.
     pub fn close_from(&mut self, key: AttachmentKey, now: Instant) {
         if let Some(session) = self.session_of(key) {
             self.close_when_idle(session, CloseReason::Client, now);
@@ -497,13 +497,13 @@ impl Core {
         }
     }
 
-    /// Sets a record to a value, or removes it.
+    /// Sets a replicated record to a value, or removes it.
     fn set_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) -> MessageId {
         let number = self.replica.records().next_number();
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now)
     }
 
-    /// Updates a record, or removes it, unless another node sets it at the same time.
+    /// Updates or removes a replicated record. A concurrent `set_record` on another node wins over this update.
     fn update_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) {
         let number = self.replica.records().next_update(name);
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);

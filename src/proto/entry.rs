@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_is_encoded_once() {
+    fn a_message_is_encoded_once_for_each_transport_format() {
         let entry =
             Entry::fleeting(TopicName::parse("/a").unwrap(), Recipients::Everyone, "m".into());
         for (form, text) in [(3, "first"), (0, "second"), (8, "third")] {

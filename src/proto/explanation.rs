@@ -163,9 +163,9 @@ impl Evidence<'_> {
         }
     }
 
-    /// Returns whether a session that left before the message joined again, perhaps before it was
-    /// published. That is so if it also left after the message, or if it is past the message
-    /// without having joined after it.
+    /// Returns whether a session that left before the message may have rejoined in time for it. That is so if the
+    /// session also left after the message, or if its position is past the message and no later join explains
+    /// that.
     fn came_back(&self) -> bool {
         let is_past = self.all.iter().any(|it| it.is_past);
         self.has_step(What::Left { before: false }) || (is_past && !self.joined_anew())
@@ -300,15 +300,16 @@ impl Evidence<'_> {
         })
     }
 
-    /// Returns whether a node had the message while it knew the session, or the session never moved
-    /// since. Otherwise a node that did not know the session may have dropped the message.
+    /// Returns whether a node had the message while it knew that the session was in the topic, or the session has
+    /// not moved since the message was stored. Otherwise a node that did not know the session may have dropped
+    /// the message.
     fn is_vouched_for(&self) -> bool {
         let knew_both = |it: &Testimony| is_heard(it) && it.seat == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
-    /// Returns whether the session joined again, perhaps after the message. Then it may be past the
-    /// message for that reason alone.
+    /// Returns whether the session joined again, perhaps after the message. Such a join alone can put the
+    /// session's position past the message.
     fn joined_anew(&self) -> bool {
         self.all.iter().any(joined_behind)
     }

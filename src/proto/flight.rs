@@ -75,7 +75,7 @@ pub struct Deliveries {
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     limits: FlightLimits,
-    /// The time of the event that is being recorded. `began` is the time of the first event.
+    /// The time of the event that is being recorded. The field `began` holds the time of the first event.
     now: Option<Instant>,
     began: Option<Instant>,
     sessions: VecDeque<TimedEvent>,
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_recorder_knows_since_when_it_is_complete() {
+    fn the_recorder_reports_since_when_it_has_every_session_event() {
         let (mut flight, begin) = flight(2, 0);
         let at = |second| begin + Duration::from_secs(second);
         for second in 0..4 {

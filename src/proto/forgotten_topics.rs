@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::Position;
 use crate::id::{NodeId, TopicName};
 
-/// The losses of topics that had no sessions left, as far as this node knew. A session on a node
-/// that this node had not heard from may still have been a member. That session must get a gap when
-/// the topic is opened again.
+/// The drop positions of topics that this node removed because it knew of no session in them. A session on a node
+/// that this node had not heard from may still have been a member. That session must get a gap when the topic is
+/// opened again.
 ///
 /// Private topics are not remembered: they disappear with their sessions.
 #[derive(Debug, Default)]

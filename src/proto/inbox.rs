@@ -49,7 +49,7 @@ const MAX_NAMED: usize = 1_024;
 /// How long a named push is remembered.
 const NAMED_FOR: Duration = Duration::from_secs(600);
 
-/// The pushes of one run of a client.
+/// The push numbers seen from one run of a client. Each run numbers its pushes separately.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Run {
     /// One more than the highest accepted number.
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_number_is_still_accepted() {
+    fn a_push_that_arrives_after_a_higher_numbered_one_is_accepted() {
         let (mut inbox, now) = (Inbox::default(), start());
         assert!(inbox.accept(push(key(5), 0), now), "1 to 4 were acknowledged elsewhere");
         assert!(!inbox.has(&key(3), now));
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_number_is_missing_until_it_is_heard_of() {
+    fn a_skipped_push_number_counts_as_missing_until_its_push_is_known() {
         let (mut inbox, now) = (Inbox::default(), start());
         assert!(!inbox.lacks_before(&key(1)));
         assert!(inbox.lacks_before(&key(2)));
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_inbox_knows_what_either_one_knew() {
+    fn merging_two_inboxes_combines_their_open_and_handled_pushes() {
         let (mut one, mut other, now) = (Inbox::default(), Inbox::default(), start());
         for number in 1..=3 {
             one.accept(push(key(number), number), now);
@@ -428,8 +428,7 @@ mod tests {
             other.accept(push(key(number), number), now);
         }
         let open = other.open.iter().cloned().collect();
-        // The other node knows all operations except those that accepted 1 to 3 here. This node
-        // knows none above 3.
+        // The other node knows only the operations above 3. This node knows only those up to 3.
         one.merge(other.memory(), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
         let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
         assert_eq!(left, [2, 3, 4, 5].map(key));
@@ -453,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_that_is_known_to_be_handled_is_not_open_later() {
+    fn a_push_is_not_opened_if_it_was_reported_as_handled_before_it_arrived() {
         let (mut inbox, now) = (Inbox::default(), start());
         inbox.finish(&key(1), at(9), now);
         assert!(!inbox.accept(push(key(1), 0), now));

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_keeps_the_newest_within_its_limits() {
+    fn a_tail_keeps_the_newest_operations_within_its_limits() {
         let limits = TailLimits { ops: NonZeroUsize::new(3).unwrap(), ..TailLimits::default() };
         let mut tail = Tail::new(Seq::new(5), limits);
         for seq in 5..10 {

@@ -44,7 +44,7 @@ pub use claim::{Claim, InvalidClaim, Papers};
 /// How long a node looks for others before it chooses its place: at least two rounds of gossip.
 pub const LOOK: Duration = Duration::from_secs(1);
 
-/// How long a node that has chosen its place waits for objections of other nodes.
+/// How long a node that has chosen its place waits to hear of nodes that rank before it.
 pub const PROBATION: Duration = Duration::from_secs(1);
 
 /// How long the place of a lost node is kept. A node that announces its departure frees its place at once.
@@ -109,7 +109,7 @@ pub enum Standing {
 pub struct Licensing {
     own: NodeId,
     allowance: Allowance,
-    /// True if the node waits for a place when none is free.
+    /// True if the node goes to standby, instead of being refused, when the licence has no free place.
     waits: bool,
     claim: Claim,
     standing: Standing,
@@ -285,8 +285,8 @@ impl Licensing {
         u32::try_from(live + held).unwrap_or(u32::MAX)
     }
 
-    /// Returns the nodes that are gone and whose places are kept. This node has lost them, or other
-    /// live nodes report them.
+    /// Returns the unreachable nodes whose places stay reserved: those that this node lost contact with, and
+    /// those that other live nodes list in their claims.
     fn held(&self) -> BTreeSet<NodeId> {
         let told = self.others.values().filter(|other| other.is_live());
         let told = told.flat_map(|other| &other.claim.held);

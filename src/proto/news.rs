@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn events_beyond_the_limit_are_counted() {
+    fn events_beyond_the_queue_limit_are_reported_only_as_a_count() {
         let mut news = EventQueue::default();
         news.set_followed(true);
         let opened = || NodeEvent::TopicOpened(topic(0));

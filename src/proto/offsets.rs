@@ -129,8 +129,8 @@ impl Offsets {
         }
     }
 
-    /// Returns the offset after a message. `is_next` says that the client has everything that the same node has
-    /// published before, and `is_last` that it has everything.
+    /// Returns the client's offset after message `id`. `is_next` is true if the client has all earlier messages
+    /// of the same origin. `is_last` is true if no message of any origin is left unread.
     fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> &Position {
         if is_next || is_last {
             self.whole.advance(id.origin, id.seq.next());

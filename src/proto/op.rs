@@ -112,9 +112,8 @@ pub enum Op {
         /// The value, or `None` if the record was removed.
         value: Option<Bytes>,
     },
-    /// The clients of a topic's sessions must connect again, wherever they are. For the private
-    /// topic of a session, that is only the session's client. This affects clients that are
-    /// connected when a node applies it.
+    /// Asks the clients of a topic's sessions to reconnect, on all nodes. For the private topic of a session,
+    /// that is only the session's client. Each node disconnects the clients that it has when it applies this.
     Resumed {
         /// The topic.
         topic: TopicName,

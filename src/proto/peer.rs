@@ -58,7 +58,7 @@ pub(super) struct Peer {
     pub(super) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(super) have: Position,
-    /// How much of this node's journal it had stored when that was last checked.
+    /// How much of this node's journal the peer had stored at the last retransmission check.
     pub(super) stored_before: Option<Seq>,
     /// The journals that are sent to the peer, each with the next operation to send: this node's
     /// own, and those that the peer has requested.

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_back_and_similar_texts_are_invalid() {
+    fn a_position_token_round_trips_and_malformed_tokens_are_rejected() {
         let all = [(1, 1), (2, 127), (3, 128), (u64::MAX, u64::MAX)];
         for entries in [&all[..0], &all[..1], &all] {
             let position = position(entries);

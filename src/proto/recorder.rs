@@ -65,7 +65,7 @@ pub struct Work {
 pub struct Recorded {
     /// The end of this node's own journal.
     pub(super) journal: Seq,
-    /// How many changes had happened, of all journals.
+    /// How many changes had been recorded up to this point, from all journals.
     pub(super) count: u64,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct Recorder {
     recorded_bytes: u64,
     /// The size of the last stored checkpoint, in bytes.
     checkpoint_bytes: u64,
-    /// How many changes have happened.
+    /// How many changes have been recorded: operations, reports, and changes that only a checkpoint can store.
     count: u64,
     durable: Recorded,
     /// The topics whose acknowledgements must be stored.
@@ -220,7 +220,7 @@ impl Recorder {
         self.durable
     }
 
-    /// Returns how many changes have happened.
+    /// Returns how many changes have been recorded, whether or not the disk has stored them yet.
     pub(super) fn count(&self) -> u64 {
         self.count
     }

@@ -57,10 +57,12 @@ impl Records {
     /// How much memory a record takes in addition to its name and value, in bytes.
     const OVERHEAD_BYTES: usize = 256;
 
-    /// How many updates of a record are certain to lose against a concurrent set on another node.
+    /// How many version numbers a set leaves free for updates. Up to this many updates of a record are certain to
+    /// lose against a concurrent set on another node.
     const UPDATES: u64 = 0xffff;
 
-    /// How long the tombstone of a published schedule is kept, in case it has overtaken the record.
+    /// How long the tombstone of a published scheduled message is kept, in case it arrived before the record that
+    /// it removes.
     const FINISHED_FOR: Duration = Duration::from_secs(600);
 
     /// How many tombstones of each kind are kept. At the limit, the oldest is dropped. Cancellations never
@@ -135,13 +137,14 @@ impl Records {
         of_kind.filter_map(|(name, it)| Some((name, it, it.value.as_ref()?)))
     }
 
-    /// Returns the number for a record that is set now. It leaves room for updates of the earlier ones.
+    /// Returns the version number for a record that is set now. It skips `UPDATES` numbers, so that it also wins
+    /// over concurrent updates of earlier values.
     pub(super) fn next_number(&self) -> u64 {
         (self.last_number.saturating_add(Self::UPDATES) | Self::UPDATES).saturating_add(1)
     }
 
-    /// Returns the number for an update of a record. For an unknown one it is the lowest, so that it does not
-    /// replace what another node sets at the same time.
+    /// Returns the version number for an update of a record. An unknown record gets the lowest number, so that
+    /// the update loses against a concurrent set on another node.
     pub(super) fn next_update(&self, name: &str) -> u64 {
         self.known.get(name).map_or(1, |it| it.number.saturating_add(1))
     }
@@ -151,7 +154,7 @@ impl Records {
         self.bytes + Self::OVERHEAD_BYTES + bytes <= Self::MAX_BYTES
     }
 
-    /// Drops tombstones that are too old to have overtaken a record, and unused subscription records.
+    /// Drops unused subscription records, and tombstones so old that their record can no longer arrive.
     pub(super) fn sweep(&mut self, now: Instant) {
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
         while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancellation_is_remembered_until_there_are_too_many() {
+    fn a_cancelled_schedule_is_remembered_until_the_tombstone_limit() {
         let (now, name) = (start(), Arc::from("schedule a"));
         let mut records = Records::default();
         let cancelled = Records::UPDATES + 1;

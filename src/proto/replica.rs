@@ -47,7 +47,7 @@ use super::{
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName};
 
-/// How long a close is remembered, in case it has overtaken the claim that it closes.
+/// How long a session's close is remembered, in case the session's claim arrives after it.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
 
 /// A record that a session has ended.
@@ -195,7 +195,7 @@ pub struct Replica {
     last_attribute: u64,
     topics: Topics,
     tombstones: BTreeMap<SessionId, Tombstone>,
-    /// The first message to each session that is not known yet.
+    /// For each session that is not known yet, the first direct message that was sent to it.
     early: VecDeque<(SessionId, MessageId)>,
     /// Other operations on sessions that are not known yet.
     early_ops: VecDeque<(SessionId, MessageId, Op)>,
@@ -285,7 +285,7 @@ impl Replica {
         })
     }
 
-    /// Drops tombstones that are too old to have overtaken a claim.
+    /// Drops tombstones so old that their session's claim can no longer arrive.
     pub fn sweep_tombstones(&mut self, now: Instant) {
         self.records.sweep(now);
         while let Some(&(since, session)) = self.tombstone_order.front()
@@ -508,7 +508,7 @@ impl Replica {
         &self.closures
     }
 
-    /// Returns the topics, to be trimmed.
+    /// Returns the topics mutably, so that the caller can trim them.
     pub fn topics_mut(&mut self) -> &mut Topics {
         &mut self.topics
     }

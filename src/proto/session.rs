@@ -359,7 +359,7 @@ pub struct Close {
     pub code: CloseCode,
     /// The reason, for people. At most 123 bytes of it are sent.
     pub reason: Cow<'static, str>,
-    /// The failure of a single message, for the log. The session goes on then.
+    /// If set, only a single message failed and the session stays open. The text is the cause, for the log.
     pub(crate) failure: Option<Arc<str>>,
 }
 

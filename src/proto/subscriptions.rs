@@ -129,7 +129,7 @@ struct Subscription {
 /// The state of an exclusive subscription.
 #[derive(Debug)]
 struct Exclusivity {
-    /// Everything before this was handled, on this node or on another.
+    /// The position up to which the application has handled all messages, on any node.
     handled: Position,
     /// True if this subscription is the active reader.
     is_ours: bool,
@@ -425,7 +425,7 @@ impl Subscriptions {
         Some(self.all.get_mut(&key)?.read(topics, applied, budget))
     }
 
-    /// Makes a subscriber wait, although there may be something to read.
+    /// Marks a subscriber as waiting and returns no items, even if some could be read.
     pub(super) fn hold_back(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
         self.all.get_mut(&key)?.is_waiting = true;
         Some(Vec::new())

@@ -61,8 +61,8 @@ pub struct Testimony {
 }
 
 impl Testimony {
-    /// The most steps in a testimony. At the limit, the first steps that only report presence are
-    /// left out.
+    /// The most steps in a testimony. At the limit, the oldest steps that only report a client or session coming
+    /// or going are left out.
     pub const MAX_STEPS: usize = 100;
 }
 

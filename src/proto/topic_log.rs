@@ -57,8 +57,8 @@ pub struct TopicLog {
     start: Cursor,
     bytes: usize,
     pub(super) gone: Gone,
-    /// Set when a session turns up that lacks messages already dropped as settled: `gone.settled` at that
-    /// time, and the lowest position of such sessions.
+    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the
+    /// value of `gone.settled` at that time, and the lowest position of those sessions.
     late: Option<(Position, Position)>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.

@@ -37,7 +37,7 @@ pub struct Topics {
     due: BTreeSet<TopicKey>,
     /// The topics that keep only history, each with its message counts: all, and this node's own.
     resting: BTreeMap<TopicKey, (u64, u64)>,
-    /// The sums of these counts.
+    /// The sums of the message counts in `resting`.
     rested: (u64, u64),
     /// When to check the resting topics again.
     rouse_at: Option<Instant>,
@@ -147,8 +147,8 @@ impl Topics {
         rule.map_or(History::NONE, |(_, history)| *history)
     }
 
-    /// Ends the check of a topic. Closes the topic if it is idle, or schedules another check if
-    /// time alone may change something.
+    /// Ends the check of a topic. Closes the topic if it is idle. Schedules another check if a message may still
+    /// be dropped or a session may still depart.
     pub(super) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
         let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {

@@ -128,7 +128,7 @@ impl<'a> Header<'a> {
         Ok(state)
     }
 
-    /// Reads an array that earlier versions do not write, if there is one.
+    /// Reads an optional header array that earlier versions do not write. Returns `None` if it is absent.
     fn read_further<T: Deserialize<'a>>(&mut self) -> Option<T> {
         T::deserialize(&mut self.0).ok()
     }

@@ -30,7 +30,7 @@ impl Core {
     }
 
     /// Loads a record that was stored after the checkpoint. Must be called for all records in their order.
-    /// Returns false, and changes nothing, if something before the record was lost.
+    /// Returns false, and changes nothing, if the record depends on an earlier one that is missing.
     pub fn load(&mut self, frame: Frame, now: Instant) -> bool {
         match frame {
             Frame::Operation { id, op, encoded } => {
@@ -62,7 +62,7 @@ impl Core {
         self.handle_changes(now);
     }
 
-    /// Starts to store operations on a disk. None counts as stored yet.
+    /// Enables storing operations on a disk. No operation counts as durable yet.
     pub fn handle_disk(&mut self) {
         self.durable = Some(Seq::FIRST);
         self.recorder = Some(Recorder::new());
@@ -100,7 +100,8 @@ impl Core {
         }
     }
 
-    /// Acts on a disk that has stored more, or has failed. A failed disk stays failed.
+    /// Updates the durable position, watches and push acknowledgements after the disk has stored more or has
+    /// failed. This never marks a failed disk as working again.
     fn handle_disk_changed(&mut self, now: Instant) {
         if let (Some(durable), Some(recorder)) = (&mut self.durable, &self.recorder) {
             *durable = recorder.durable().journal.max(*durable);
@@ -120,7 +121,8 @@ impl Core {
         self.handle_disk_changed(now);
     }
 
-    /// Tries the disk again. It works once a checkpoint is stored, and nothing waits for it until then.
+    /// Retries a failed disk. The disk counts as working once it has stored a checkpoint. Until then, no push or
+    /// watch waits for it.
     pub fn retry_disk(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             recorder.resume();
@@ -154,8 +156,8 @@ impl Core {
         self.recorder.as_ref().map_or(0, Recorder::count)
     }
 
-    /// Returns whether the disk has everything, of all journals, that had happened when
-    /// [`recorded`](Self::recorded) returned this number.
+    /// Returns whether the disk has stored the first `recorded` records, of all journals. The number comes from
+    /// an earlier call of [`recorded`](Self::recorded).
     pub(super) fn has_stored(&self, recorded: u64) -> bool {
         self.recorder.as_ref().is_some_and(|recorder| recorder.durable().count >= recorded)
     }
@@ -362,8 +364,8 @@ mod tests {
         assert_eq!(core.durable(), None);
     }
 
-    /// Goal: a disk that failed and works again has everything that happened meanwhile. Nothing counts as
-    /// stored before it is.
+    /// Goal: a disk that recovers gets everything that happened during its failure. Nothing counts as durable
+    /// before it is written.
     #[test]
     fn a_disk_that_works_again_gets_everything_that_it_missed() {
         let (now, mut disk) = (start(), Disk::default());

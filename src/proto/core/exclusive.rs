@@ -41,7 +41,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(86_400);
 /// The value of an exclusive subscription's replicated record.
 #[derive(Debug, Deserialize, Serialize)]
 struct ReaderRecord {
-    /// Everything before this was handled.
+    /// The position up to which the application has handled all messages.
     handled: Position,
     /// False if the node that set the record no longer reads.
     is_taken: bool,
@@ -133,7 +133,8 @@ impl Core {
         !self.exclusives.all.is_empty()
     }
 
-    /// Forgets an exclusive subscription that ends. Another one may continue.
+    /// Removes an exclusive subscription that ends. If it was the reader, queues its last position, so that
+    /// another subscription with the same name can continue there.
     pub(super) fn end_exclusive(&mut self, key: SubscriptionKey) {
         let Some(Exclusive { name, .. }) = self.exclusives.all.remove(&key) else { return };
         if let Some(named) = self.exclusives.named.get_mut(&name) {

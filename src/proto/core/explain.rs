@@ -147,7 +147,8 @@ impl Core {
                     is_in = from.as_ref().map(|from| !from.covers(query.message));
                     match is_in {
                         Some(true) => in_topic = InTopic::In,
-                        // This holds only if the session cannot have joined and left before.
+                        // The session counts as having joined after the message only if it cannot have joined and
+                        // left earlier.
                         Some(false) if in_topic == InTopic::Unknown && (is_complete || is_new) => {
                             in_topic = InTopic::Behind;
                         }
@@ -197,7 +198,7 @@ impl Core {
             || events.any(|it| matches!(it, Happened::Step(What::Attached { resumed: false, .. })))
     }
 
-    /// Returns whether a session's connection was given a message, or something after it.
+    /// Returns whether a session's connection was given this message, or has read past it.
     fn is_given(&self, Query { message, session, key, .. }: Query<'_>) -> bool {
         let given =
             self.attachment(session).zip(key).and_then(|(attachment, key)| attachment.given(key));

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fleeting_message_is_refused_where_nobody_could_get_it() {
+    fn a_fleeting_message_to_an_unknown_session_or_closed_topic_is_refused() {
         let now = start();
         let (mut core, _) = node(1, 1, now);
         let unknown = say(1, TopicName::private(session(9)), Recipients::Everyone, "");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_messages_go_first_to_a_client_that_is_behind() {
+    fn a_lagging_client_gets_stored_messages_before_fleeting_ones() {
         let now = start();
         let (mut core, key) = node(1, 1, now);
         core.publish(&name(), Recipients::Everyone, "kept".into(), now).unwrap();

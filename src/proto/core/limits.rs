@@ -165,13 +165,13 @@ pub enum Refused {
     #[error("the topic is closed")]
     TopicClosed,
     /// The limit of closed topics is reached. Reopen one first.
-    #[error("{} topics are closed already", Closures::MAX)]
+    #[error("{} topics are closed already, which is the limit", Closures::MAX)]
     TooManyClosed,
     /// Too many messages are scheduled. Try again later, or cancel some.
     #[error("too many messages wait to be published later")]
     TooManyWaiting,
     /// The session is in as many topics as it may join. Leave one first.
-    #[error("the session is in {} topics already", SessionState::MAX_TOPICS)]
+    #[error("the session is in {} topics already, which is the limit", SessionState::MAX_TOPICS)]
     TooManyTopics,
 }
 

@@ -167,8 +167,8 @@ impl Core {
         self.live.is_empty()
     }
 
-    /// Returns whether this node has everything that the live nodes are known to have. Then nothing exists
-    /// that it does not know.
+    /// Returns whether every live node is linked, and this node has applied all operations that those nodes
+    /// reported as stored.
     pub fn is_caught_up(&self) -> bool {
         let applied = self.replica.applied();
         let has_all = |peer: &Peer| peer.linked && applied.includes(&peer.have);
@@ -252,7 +252,8 @@ impl Core {
             self.takeovers.put_off(id, op, encoded);
             return;
         }
-        // Postponed operations may have waited for this one.
+        // This operation may release postponed operations of other origins. If any are postponed, do not
+        // attribute the progress to a single origin.
         let origin = (!self.takeovers.puts_off_any()).then_some(id.origin);
         if self.apply(id, op, encoded, now) {
             self.apply_put_off(now);
@@ -492,14 +493,14 @@ pub(super) fn up_to(limit_bytes: usize, mut next: impl FnMut() -> Option<Encoded
 }
 
 impl Offer {
-    /// Returns whether a peer that has `have` knows everything in the snapshot.
+    /// Returns whether a peer at position `have` already has everything in the snapshot.
     pub(super) fn is_within(&self, have: &Position, replica: &Replica) -> bool {
         self.view
             .iter()
             .all(|(origin, next)| have.get(origin) >= next || replica.is_retired(origin))
     }
 
-    /// Returns how long the receiver may take after the whole snapshot was sent.
+    /// Returns how long to wait for the peer to restore a completely sent snapshot, before it is sent again.
     fn patience(&self) -> Duration {
         let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
         SNAPSHOT_AGAIN * (1 << self.refused.min(MAX_DOUBLED)) + taken_over_in

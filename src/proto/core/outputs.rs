@@ -53,9 +53,11 @@ pub struct Outputs<'a> {
     pub audiences: &'a mut BTreeSet<AudienceKey>,
     /// The last message that was published here. Only a driver that samples latencies needs to take it.
     pub published: &'a mut Option<MessageId>,
-    /// True if peers or the disk have reported or done something.
+    /// True if a peer, a link, the disk or a snapshot restore has changed state, so callers that wait for such a
+    /// change must check again.
     pub has_news: &'a mut bool,
-    /// True if the last owners of more sessions were [asked](Core::asked).
+    /// True if a takeover has [asked](Core::asked) a session's previous owner for the client's position since the
+    /// flag was cleared.
     pub has_asked: &'a mut bool,
     node_events: &'a mut EventQueue,
 }

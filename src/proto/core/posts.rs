@@ -129,9 +129,8 @@ impl Core {
         }
     }
 
-    /// Sets the name of the series of requests to which an attachment's marks belong, if its client confirms
-    /// them by posts. No other attachment has the same series, so a late post cannot confirm the marks of
-    /// another attachment.
+    /// Sets the id that a client's posts must carry to confirm this attachment's marks. No other attachment has
+    /// the same id, so a late post cannot confirm the marks of another attachment.
     pub fn set_series(&mut self, key: AttachmentKey, series: u64) {
         if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.series = Some(series);
@@ -175,7 +174,7 @@ impl Core {
         }
     }
 
-    /// Accepts what a client posted, in order, as far as possible now.
+    /// Accepts a post's pushes in order, up to the first one that cannot be accepted now.
     fn take_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.

@@ -27,10 +27,9 @@ const SHORT_FOR: Duration = Duration::from_secs(2);
 /// limit the client is not read from until some are stored.
 const MAX_UNSTORED: usize = 1_024;
 
-/// How long after a client came back its pushes wait for earlier ones that this node has not heard of. The
-/// client does not send those again, as another node has acknowledged them. The operations that accepted them
-/// may be on their way, or on the disk of a node that is about to start. After this time, later pushes may
-/// overtake them.
+/// How long a reconnected client's pushes wait for its earlier pushes that this node has not received. The client
+/// does not resend the earlier ones, as another node has acknowledged them. Their operations may be in transit,
+/// or on the disk of a node that is about to start. After this time, later pushes may overtake them.
 pub(super) const PATIENT_FOR: Duration = Duration::from_secs(3);
 
 /// The result of a push.
@@ -78,9 +77,9 @@ pub(super) struct Pushes {
     unstored: VecDeque<Unstored>,
     /// The deadline for lost peers to return, while too few are left for the configured durability.
     short_until: Option<Instant>,
-    /// The attachments whose pushes wait for others to be handled.
+    /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
     waiting: BTreeMap<SessionId, AttachmentKey>,
-    /// The sessions with a push that waits for earlier ones, and until when it waits.
+    /// The sessions whose next push waits for missing earlier pushes, each with the deadline of that wait.
     patient: BTreeSet<(Instant, SessionId)>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
     pub(super) answers: Vec<(SessionId, PushKey, Message)>,
@@ -323,7 +322,7 @@ impl Core {
         short.into_iter().chain(patient).min()
     }
 
-    /// Wakes a session whose later pushes may have waited for one that was just accepted.
+    /// Wakes a session that waits for missing earlier pushes, because one of them may just have been accepted.
     fn wake_if_patient(&mut self, session: SessionId) {
         if !self.pushes.patient.is_empty()
             && let Some(due) = self.attachment(session).and_then(|it| it.patient_until)

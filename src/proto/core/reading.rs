@@ -353,7 +353,8 @@ impl Core {
         let Some(key) = self.replica.topics().find(topic) else {
             return;
         };
-        // An empty position proves nothing: the client may still have received messages.
+        // An empty position does not count as the client's report: the client may have received messages all the
+        // same.
         if position != Position::new()
             && let Some(attachment) = self.attachment_of(session)
         {

@@ -70,7 +70,8 @@ impl Core {
         }
     }
 
-    /// Builds the reports for all peers, if those for `asking` are due. All peers get the same report.
+    /// Builds progress reports for all peers, if the peer `asking` is due to get some. All peers get the same
+    /// reports.
     pub(super) fn make_reports(&mut self, asking: NodeId, now: Instant) {
         let has_any = self.peers.get(&asking).is_some_and(|peer| peer.awaits_reports());
         if !has_any || self.reports_at.is_some_and(|due| now < due) {

@@ -49,13 +49,13 @@ pub(super) struct Restoration {
     restoring: Restoring,
     /// When to restore the next part.
     due: Instant,
-    /// The operations of other nodes that came meanwhile.
+    /// The operations that arrived from other nodes during the restore. They are applied after it.
     held: Vec<(MessageId, Op, Encoded)>,
     /// How many more bytes of operations may be held.
     room_bytes: usize,
     /// The memory that the snapshot took when it was complete, in bytes.
     bytes: usize,
-    /// The sessions whose handlers must receive pushes afterwards.
+    /// The sessions whose pushes are passed to their handlers once the restore ends.
     pushed: BTreeSet<SessionId>,
 }
 
@@ -193,7 +193,8 @@ impl Core {
         self.handle_progress_made(None, now);
         self.wake_patient(None);
         self.resume_subscriptions(before);
-        // Peers may have waited for a snapshot of this node, and for its reports.
+        // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
+        // restore.
         self.lanes_due.extend([Lane::Progress, Lane::Journal].map(|lane| (lane, None)));
         pushed.into_iter().for_each(|session| self.tell_of_pushes(session));
         for (id, op, encoded) in held {

@@ -20,8 +20,8 @@ use crate::{
     proto::{Recipients, Record, records::SCHEDULE},
 };
 
-/// How long a node that has loaded a store waits to catch up with its peers before it publishes. A message
-/// may have been cancelled meanwhile.
+/// How long a node that has loaded a store waits to catch up with its peers before it publishes scheduled
+/// messages. A message may have been cancelled while the node was down.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long each node waits for the node ranked before it to publish a message.
@@ -41,7 +41,7 @@ struct Plan {
     delay: Duration,
     /// The interval between repetitions, if the message is periodic.
     period: Option<Duration>,
-    /// The operation that accepted the message. With `turn`, it is the message's key.
+    /// The operation that scheduled the message. Together with `turn`, it forms the idempotency key.
     accepted: MessageId,
     /// How often it has been published.
     turn: u64,
@@ -179,8 +179,8 @@ impl Core {
         next.flatten().filter(|_| self.restoring.is_none() && !self.leaving)
     }
 
-    /// Sets the time of day, as the time since 1970. Without it, a message that is loaded from a store waits as
-    /// if this node had not been stopped in between.
+    /// Sets the wall-clock time, as the time since 1970. Without it, the node's downtime does not count towards
+    /// the delay of a scheduled message that is loaded from a store.
     pub fn set_calendar(&mut self, since_1970: Duration, now: Instant) {
         self.schedules.calendar = Some((now, since_1970));
     }

@@ -42,7 +42,8 @@ impl Core {
         budget: Budget,
     ) -> Option<Vec<Reading>> {
         if self.restoring.is_some() {
-            // No position covers the messages of a snapshot until it is fully restored.
+            // Hold the subscription back during a restore: no position covers the snapshot's messages until it
+            // ends.
             return self.subscriptions.hold_back(key);
         }
         if self.leaving
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_at_rest_is_counted_and_trimmed_when_its_history_is_too_old() {
+    fn a_topic_with_only_history_is_counted_and_is_trimmed_when_the_history_expires() {
         let (mut core, now) = (core(9), start());
         let history = History { kept_for: Duration::from_secs(60), ..History::default() };
         core.set_history(vec![("/a".parse().unwrap(), history)], now);

@@ -134,7 +134,7 @@ pub struct Usage {
     pub messages: usize,
     /// The memory that all messages take together, in bytes.
     pub log_bytes: usize,
-    /// The number of messages whose end is remembered.
+    /// The number of messages that are no longer kept, but whose outcome is remembered.
     pub ended: usize,
     /// The most operations that are kept of any journal.
     pub tail_ops: usize,
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_near_from_80_percent_on() {
+    fn a_limit_is_reported_as_nearly_reached_from_80_percent_usage() {
         let limits = CoreLimits { sessions: 10, topics: 5, ..CoreLimits::default() };
         let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
         let attach = |core: &mut Core, session| {

@@ -35,8 +35,8 @@ const STRANGER_FOR: Duration = Duration::from_secs(5);
 /// messages of the one that died first are dropped. Every position names all these nodes.
 const MAX_DEAD_KEPT: usize = 16;
 
-/// How long before its death was detected a node may have failed to notify a handler of a session's end. This
-/// is longer than it takes to detect a death.
+/// The period before a node's detected death in which that node may have failed to notify handlers of closed
+/// sessions. It is longer than it takes to detect a death.
 const TELL_WITHIN: Duration = Duration::from_secs(5);
 
 impl Core {
@@ -159,8 +159,8 @@ impl Core {
         }
     }
 
-    /// Notifies the handlers of sessions that other nodes closed just before `node` died. That was the job of
-    /// `node`, which had not yet learned of the close.
+    /// Notifies handlers in place of the dead `node`. This covers the sessions that other nodes closed just
+    /// before it died, and whose close it had not received.
     pub(super) fn tell_for(&mut self, node: NodeId, now: Instant) {
         let Some(peer) = self.peers.get(&node) else { return };
         let closed = self.replica.closed_for(node, now.checked_sub(TELL_WITHIN));
@@ -371,7 +371,8 @@ impl Core {
         }
     }
 
-    /// Returns whether the next sweep can wait until something happens.
+    /// Returns whether periodic sweeps can pause: there are no kept messages, unreported drops, pending leaves or
+    /// other known nodes.
     fn is_quiet(&self) -> bool {
         let is_settled = self.replica.topics().messages() == 0;
         let is_told = !self.replica.topics().ledger.events.has_drops();

@@ -51,13 +51,14 @@ const MAX_PUT_OFF: usize = 4_096;
 /// A session that is being taken over.
 #[derive(Debug)]
 struct Takeover {
-    /// The last owner.
+    /// The session's previous owner.
     from: NodeId,
-    /// When it was claimed.
+    /// When this node claimed the session.
     since: Instant,
     /// The last owner's answer: where its operations for this session end in its journal.
     next: Option<Seq>,
-    /// True while the client must not be written to.
+    /// True while this node waits for the previous owner to report the client's position. It does not write to
+    /// the client until then.
     asking: bool,
     /// When this node stops waiting.
     due: Instant,
@@ -109,8 +110,8 @@ impl Takeovers {
         !self.put_off.is_empty()
     }
 
-    /// Returns the nodes whose operations the postponed ones wait for, now or later. All of these nodes are
-    /// waited for at the same time, and only for a while.
+    /// Returns the origins of all dependencies of postponed operations, not only of the first in each queue. So
+    /// the timeouts for these origins run concurrently.
     pub(super) fn waited_for(&self) -> impl Iterator<Item = NodeId> {
         self.put_off.values().flatten().filter_map(|(_, op, _)| match op {
             Op::Follows { after } => Some(after.origin),
@@ -323,9 +324,9 @@ impl Core {
         if !is_current {
             return;
         }
-        // The answer may come from a node that had the session meanwhile, and not from the one that was
-        // asked. That node knows how far the client has read, but the client's earlier messages are still
-        // with the one that was asked.
+        // The answer may come from a node that owned the session in between, not from the node that was asked.
+        // The answering node knows how far the client has read. But the client's earlier pushes must still come
+        // from the node that was asked.
         if self.takeovers.sessions.get(&session).is_some_and(|it| it.from == peer) {
             self.takeovers.set_next(session, released.next);
         }
@@ -342,7 +343,7 @@ impl Core {
         self.check_takeover(session, now);
     }
 
-    /// Ends the takeovers that are done, now that more is known.
+    /// Ends the takeovers whose previous owner's answer and operations have arrived.
     pub(super) fn check_takeovers(&mut self, now: Instant) {
         let owners: Vec<_> = self.takeovers.by_owner.keys().copied().collect();
         for owner in owners {
@@ -380,7 +381,7 @@ impl Core {
         is_next && !self.replica.applied().covers(*after) && !self.is_given_up(*after, now)
     }
 
-    /// Applies the postponed operations that wait for something that will never come.
+    /// Applies the postponed operations whose dependency will never arrive.
     pub(super) fn give_up_waiting(&mut self, now: Instant) {
         let before = self.replica.applied().clone();
         self.apply_put_off(now);

@@ -98,7 +98,7 @@ impl Nodes {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the clock by `time`, in increments of `step`.
     fn pass(&mut self, time: Duration, step: Duration) {
         let end = self.now + time;
         while self.now < end {
@@ -183,7 +183,7 @@ fn a_session_can_be_closed_from_any_node() {
 }
 
 #[test]
-fn a_close_that_overtakes_a_claim_is_not_undone_by_it() {
+fn a_session_stays_closed_if_its_claim_arrives_after_the_close() {
     let mut nodes = Nodes::new([1]);
     nodes.attach(1);
     let state = nodes.get(1).replica().state_of(session()).unwrap();
@@ -236,7 +236,7 @@ fn a_forgotten_node_does_not_keep_messages_from_being_settled() {
 /// Goal: peers accept operations again from a node that was paused until they forgot it, and none of its old
 /// operations counts as new.
 #[test]
-fn a_forgotten_node_that_is_alive_continues_where_it_was() {
+fn peers_resume_the_journal_of_a_forgotten_node_that_returns() {
     for had_news in [false, true] {
         let (mut nodes, two) = (Nodes::new([1, 2]), NodeId::from_bits(2));
         let (key, now) = (nodes.attach(1), nodes.now);
@@ -336,9 +336,9 @@ fn a_message_for_others_does_not_wait_for_the_session() {
     }
 }
 
-/// Goal: a node keeps working and sends valid frames, whatever numbers a peer invents.
+/// Goal: a node keeps working and sends valid frames, whatever origins and sequence numbers a peer invents.
 #[test]
-fn made_up_numbers_from_a_peer_do_no_harm() {
+fn a_node_survives_invented_origins_and_sequence_numbers_from_a_peer() {
     let mut nodes = Nodes::new([1, 2]);
     let (peer, now, last) = (NodeId::from_bits(2), nodes.now, Seq::new(u64::MAX));
     let op = |origin, seq| {
@@ -415,7 +415,7 @@ fn a_node_that_was_wrongly_declared_dead_keeps_its_clients() {
     assert_eq!(nodes.receive(1, key), 1);
 }
 
-/// Goal: a node that has just started knows that it may still hear of a session.
+/// Goal: a new node counts as caught up only once it has received the sessions that its peers know.
 ///
 /// Method: the node starts after the owner of the session has died, and has a link to another node.
 #[test]

@@ -240,7 +240,7 @@ impl Core {
         };
         let topic = *topic;
         let before = *laggard;
-        // The search wraps around, as sessions with lower ids may have joined meanwhile.
+        // The search wraps around, as sessions with lower ids may have joined since the last search.
         let first_from = |from| self.lacking(topic, to, key.id, from).next();
         let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
         #[cfg(test)]

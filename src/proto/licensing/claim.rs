@@ -44,7 +44,8 @@ impl Claim {
     /// The largest valid number. Neither counters nor times in milliseconds reach it.
     pub(super) const MAX_NUMBER: u64 = 1 << 48;
 
-    /// How many nodes a claim may hold. If there are more, it omits those with the highest ids.
+    /// How many lost nodes a claim may reserve places for. If there are more, it omits those with the highest
+    /// ids.
     pub(super) const MAX_HELD: usize = 32;
 
     /// Creates the claim of a node that has no place yet.
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_holds_the_most_nodes_is_short() {
+    fn a_claim_with_the_maximum_of_reserved_places_has_a_short_encoding() {
         let held = |count| (0..count).map(NodeId::from_bits).collect();
         let (lineage, most) = (Claim::MAX_NUMBER, Claim::MAX_HELD as u64);
         let mut claim = Claim { lineage, seq: lineage, highest: lineage, held: held(most) };

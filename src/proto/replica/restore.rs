@@ -29,7 +29,7 @@ pub(in crate::proto) struct Restoring {
     parts: Peekable<btree_map::IntoValues<u32, SnapshotPart>>,
     /// The sessions in the parts that were merged so far.
     named: Vec<SessionId>,
-    /// The pushes of the last of these sessions.
+    /// The pushes collected so far for the last session in `named`.
     inbox: Option<(SessionId, InboxMemory, Vec<OpenPush>)>,
     /// The records in the parts that were merged so far.
     records: BTreeSet<Arc<str>>,
@@ -125,7 +125,8 @@ impl Replica {
                 }
             }
             SnapshotPart::Record { name, number, by, age, value } => {
-                // A record that this node knew and no longer has was removed. Its tombstone may be gone.
+                // If this node applied the operation `by` but lacks the record, the record was removed since. Its
+                // tombstone may be gone.
                 let is_over = !self.records.contains(&name) && self.known.covers(by);
                 if !name.is_empty() && !is_over {
                     let since = now.checked_sub(age).unwrap_or(now);

@@ -122,7 +122,7 @@ impl Hello {
 #[non_exhaustive]
 pub enum Refusal {
     /// The peer belongs to another cluster. Trying again does not help.
-    #[error("the peer belongs to the cluster {theirs:?}")]
+    #[error("the peer belongs to the cluster {theirs:?}, not to this node's cluster")]
     Cluster {
         /// The peer's cluster.
         theirs: String,
@@ -134,7 +134,7 @@ pub enum Refusal {
         claimed: NodeId,
     },
     /// The peer is this node itself: it dialed its own address.
-    #[error("the peer is this node itself")]
+    #[error("the peer is this node itself: it dialed its own address")]
     Oneself,
     /// The nodes have no protocol version in common. Upgrading the older node helps.
     #[error("the peer speaks versions {}-{} of the protocol, this node {}-{}",

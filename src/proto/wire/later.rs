@@ -24,7 +24,7 @@ impl ProtocolRange {
 }
 
 impl Encoded {
-    /// Returns the frame with a further array in its header.
+    /// Returns the frame with an extra array in its header, as a later version might append.
     fn with_further_array(self) -> Self {
         let [head, payload] = self.into_pieces();
         Head(head.to_vec()).array(&("of a later version", 2)).payload(payload)

@@ -60,7 +60,7 @@ fn old_cluster() -> Nodes {
     nodes
 }
 
-/// Links the new node 4 with these nodes, which all look for what it lacks before it has received anything.
+/// Links the new node 4 to `peers`. Each peer checks what node 4 lacks before node 4 has received anything.
 fn join(nodes: &mut Nodes, peers: &[u64]) {
     let now = nodes.now;
     let mut new = Core::new(NodeId::from_bits(4), CoreLimits::default());
@@ -97,7 +97,7 @@ fn the_next_node_sends_a_snapshot_if_the_donor_does_not_reach_the_new_one() {
 }
 
 #[test]
-fn messages_in_quick_succession_are_gathered_for_nodes_without_readers() {
+fn a_burst_of_messages_is_batched_for_nodes_without_readers() {
     let mut nodes = Nodes::new(1..=4);
     nodes.attach(3);
     let now = nodes.now;
@@ -192,7 +192,7 @@ fn a_session_of_a_large_topic_resumes_after_its_latest_report() {
 }
 
 #[test]
-fn a_new_link_gets_the_reports_on_all_topics_some_at_a_time() {
+fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
     let mut nodes = old_cluster();
     let mut now = nodes.now;
     let core = nodes.get(1);

@@ -80,7 +80,7 @@ fn the_next_subscription_of_a_node_continues_where_the_last_one_ended() {
 
 /// Goal: a subscription gets what is published after it has begun, although another node reads first.
 #[test]
-fn the_first_subscription_decides_where_reading_begins() {
+fn the_first_exclusive_subscription_sets_the_start_position_for_all() {
     let mut nodes = Nodes::new([1, 2]);
     let is_next = nodes.get(1).rank("subscription /a\na") == 0;
     let [first, reader] = if is_next { [2, 1] } else { [1, 2] };
@@ -97,9 +97,9 @@ fn the_first_subscription_decides_where_reading_begins() {
     assert_eq!(read(&mut nodes, reader, key), ["m"]);
 }
 
-/// Goal: a node that waits for its turn does not make the reader begin again.
+/// Goal: an exclusive subscription that waits on another node does not make the active reader start over.
 #[test]
-fn subscriptions_that_begin_at_the_same_time_read_a_message_once() {
+fn exclusive_subscriptions_that_begin_together_read_a_message_once() {
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         let mut nodes = Nodes::new([1, 2]);
         nodes.pass(Duration::from_secs(1), STEP);
@@ -120,7 +120,7 @@ fn subscriptions_that_begin_at_the_same_time_read_a_message_once() {
     }
 }
 
-/// Goal: the other side of a partition stops publishing periodically once it hears that this was cancelled.
+/// Goal: after a partition heals, the side that missed a cancellation stops publishing the periodic message.
 #[test]
 fn a_periodic_message_stays_cancelled_after_a_long_partition() {
     let mut nodes = Nodes::new([1, 2]);
@@ -184,7 +184,7 @@ fn a_node_that_joins_later_publishes_a_scheduled_message_on_time() {
 }
 
 #[test]
-fn messages_that_are_due_together_are_published_some_at_a_time() {
+fn scheduled_messages_that_are_due_together_are_published_in_batches() {
     let mut nodes = Nodes::new([]);
     let limits = CoreLimits { at_once: 2.try_into().unwrap(), ..CoreLimits::default() };
     nodes.add(Core::new(NodeId::from_bits(1), limits));

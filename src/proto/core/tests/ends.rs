@@ -43,7 +43,7 @@ fn a_client_that_does_not_come_back_is_abandoned_for_the_reason_it_left() {
 }
 
 #[test]
-fn the_reason_of_an_earlier_absence_is_forgotten() {
+fn an_abandoned_session_closes_with_the_reason_of_its_latest_disconnect() {
     let mut nodes = Nodes::new([1, 2]);
     let key = nodes.attach(1);
     let (now, kept) = (nodes.now, CoreLimits::default().session_kept);

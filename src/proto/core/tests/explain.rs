@@ -116,7 +116,7 @@ fn a_message_is_in_flight_until_it_is_handed_over_and_then_delivered() {
 }
 
 #[test]
-fn a_session_outside_the_topic_did_not_get_the_message() {
+fn a_session_outside_the_topic_is_explained_as_never_joined_joined_later_or_left() {
     let (mut nodes, key) = begin();
     let never = nodes.publish_one(2);
     assert_eq!(nodes.outcome(never), Outcome::NeverJoined);
@@ -290,9 +290,10 @@ fn the_outcome_for_an_unknown_session_is_unknown() {
     assert_eq!(explanation.outcome, Outcome::Unknown);
 }
 
-/// Goal: what a session received stays known for as long as promised, and no answer is longer than promised.
+/// Goal: after 200 reconnects, a testimony still has the join and the confirmation, and has at most `MAX_STEPS`
+/// steps.
 #[test]
-fn many_reconnects_leave_the_answer_correct_and_short() {
+fn an_explanation_stays_correct_and_bounded_after_many_reconnects() {
     let (mut nodes, key) = begin();
     nodes.join(1);
     let id = nodes.publish_one(2);

@@ -16,11 +16,11 @@ fn read(core: &mut Core, key: AttachmentKey) -> Vec<String> {
     }
 }
 
-/// Goal: a gap comes once, between the messages around it, on all nodes, to sessions and subscriptions.
+/// Goal: sessions and subscriptions on all nodes get a bridge's gap once, at its place among the messages.
 ///
 /// Method: both nodes record the same gap before they hear of each other, as two nodes that run one bridge do.
 #[test]
-fn a_gap_of_a_bridge_comes_once_and_in_its_place() {
+fn a_gap_reported_by_a_bridge_is_delivered_once_and_in_order() {
     let mut nodes = Nodes::new([1, 2]);
     let (now, key) = (nodes.now, nodes.attach(1));
     nodes.get(1).join(session(), &topic(), now).unwrap();

@@ -8,7 +8,7 @@ use crate::proto::TailLimits;
 ///
 /// Method: a snapshot contains enough sessions to overflow the stack if they were handled recursively.
 #[test]
-fn thousands_of_sessions_are_taken_back_one_after_the_other() {
+fn a_node_reclaims_thousands_of_sessions_without_overflowing_the_stack() {
     const SESSIONS: u128 = 4_000;
     let tail = TailLimits { stable_ops: 1, ..TailLimits::default() };
     let mut nodes = Nodes::new([]);
@@ -128,7 +128,7 @@ fn a_message_is_confirmed_at_once_to_its_origin_and_soon_to_all() {
 
 /// Goal: a node of a large cluster can leave soon, although others keep publishing.
 #[test]
-fn a_node_hands_over_what_it_had_when_it_began_to_leave() {
+fn a_leaving_node_finishes_its_handover_while_others_keep_publishing() {
     let mut nodes = Nodes::new(1..=10);
     nodes.publish(1);
     nodes.publish(2);
@@ -144,7 +144,7 @@ fn a_node_hands_over_what_it_had_when_it_began_to_leave() {
 
 /// Goal: after a node dies, the survivors compare its journal at once, and can fill each other's gaps.
 #[test]
-fn survivors_compare_at_once_what_they_have_of_a_dead_node() {
+fn survivors_exchange_their_stored_positions_as_soon_as_a_node_dies() {
     let mut nodes = Nodes::new(1..=10);
     nodes.publish(1);
     nodes.confirmations = 0;

@@ -91,7 +91,7 @@ fn a_push_over_the_limit_and_all_later_ones_must_be_posted_again() {
     assert_eq!(nodes.open_on(2), (2..=65).map(key).collect::<Vec<_>>());
 }
 
-/// Goal: pushes that are known already do not get around the limit.
+/// Goal: duplicate pushes also count towards `Post::MAX_PUSHES`.
 #[test]
 fn only_the_first_pushes_of_a_long_post_are_accepted() {
     let mut nodes = Nodes::new([1, 2]);
@@ -116,7 +116,7 @@ fn only_the_first_pushes_of_a_long_post_are_accepted() {
 }
 
 #[test]
-fn posts_and_operations_are_sent_side_by_side() {
+fn forwarded_posts_and_journal_operations_do_not_starve_each_other() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach_series(1, SERIES);
     let now = nodes.now;

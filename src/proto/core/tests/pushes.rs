@@ -63,7 +63,7 @@ fn a_push_is_stored_acknowledged_and_handled_once() {
 }
 
 #[test]
-fn a_single_node_acknowledges_at_once_and_one_that_lost_its_peer_after_a_while() {
+fn a_lone_node_acknowledges_a_push_at_once_unless_it_just_lost_its_peer() {
     let mut nodes = Nodes::new([1]);
     let attachment = nodes.attach(1);
     nodes.push(1, attachment, 1);
@@ -168,9 +168,9 @@ fn a_node_that_has_a_session_again_continues_with_the_first_open_push() {
     assert_eq!(next(&mut nodes), Some(key(3)));
 }
 
-/// Goal: a node that joins late does not wait for ever for a node that nobody remembers.
+/// Goal: an operation that depends on an unknown node's operation is applied after a timeout.
 #[test]
-fn an_operation_that_follows_an_unknown_one_waits_for_a_while_only() {
+fn an_operation_with_an_unknown_dependency_is_applied_after_a_timeout() {
     let mut nodes = Nodes::new([1, 2]);
     let stranger = MessageId::new(NodeId::from_bits(7), Seq::new(3));
     let id = MessageId::new(
@@ -187,9 +187,9 @@ fn an_operation_that_follows_an_unknown_one_waits_for_a_while_only() {
     assert!(nodes.get(1).replica().applied().covers(id));
 }
 
-/// Goal: a node that calls a handler again records that its operations follow what was done before.
+/// Goal: a node that handles a push again orders its operations after the first handler's message.
 #[test]
-fn the_effects_of_the_first_handler_come_first_on_all_nodes() {
+fn a_repeated_handler_call_is_ordered_after_the_first_calls_message() {
     let mut nodes = Nodes::new([1, 2, 3]);
     let attachment = nodes.attach(1);
     nodes.push(1, attachment, 1);
@@ -210,7 +210,7 @@ fn the_effects_of_the_first_handler_come_first_on_all_nodes() {
 /// Goal: on every node, the effects of a push come after those of the pushes before it, whichever node
 /// handled them.
 #[test]
-fn a_push_that_another_node_handled_comes_first_on_all_nodes() {
+fn a_push_is_ordered_after_an_earlier_one_that_another_node_handled() {
     let mut nodes = Nodes::new([1, 2]);
     let attachment = nodes.attach(2);
     nodes.push(2, attachment, 1);
@@ -344,8 +344,8 @@ fn a_dead_node_with_postponed_operations_is_not_forgotten() {
     assert!(nodes.get(1).replica().is_retired(three), "in the end it is");
 }
 
-/// Goal: a node that waited for a client in vain, and then for a handler, does not end the session if that
-/// has moved to another node meanwhile.
+/// Goal: a node does not close an abandoned session if the session moves to another node while the close waits
+/// for the handler.
 #[test]
 fn a_node_does_not_end_an_abandoned_session_that_has_moved() {
     let (second, step) = (Duration::from_secs(1), Duration::from_millis(100));
@@ -407,7 +407,7 @@ fn the_last_owner_reports_how_far_its_client_has_read() {
 ///
 /// Method: node 1's answer to node 2 about the session is lost.
 #[test]
-fn an_owner_that_still_waits_reports_how_far_its_client_has_read() {
+fn an_owner_with_an_unfinished_takeover_reports_how_far_its_client_has_read() {
     let mut nodes = Nodes::new([1, 2, 3]);
     nodes.attach(1);
     let (two, now) = (NodeId::from_bits(2), nodes.now);

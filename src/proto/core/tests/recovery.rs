@@ -50,7 +50,7 @@ impl Listener {
         listener
     }
 
-    /// Begins with a new session.
+    /// Closes the client's session and starts a new one.
     fn begin(&mut self) {
         let (now, old) = (self.nodes.now, SessionId::from_bits(self.session));
         self.nodes.get(self.at).close(old, CloseReason::Client, now);
@@ -82,8 +82,8 @@ impl Listener {
         }
     }
 
-    /// Lets the node write what there is. The connection may break on the way, so that only the first events arrive.
-    /// Returns whether the client is still connected.
+    /// Delivers the node's pending messages to the client. The connection may break midway, so that only the
+    /// first events arrive. Returns whether the client is still connected.
     fn read(&mut self) -> bool {
         let budget = Budget { messages: self.dice.pick(&[1, 4, 100]).unwrap(), bytes: usize::MAX };
         let core = self.nodes.cores.get_mut(&NodeId::from_bits(self.at)).unwrap();
@@ -123,7 +123,8 @@ impl Listener {
         self.published.iter().copied().filter(|&id| !is_kept(id)).collect()
     }
 
-    /// Connects again to some node, and checks what that node says.
+    /// Reconnects to a random node, and checks that the node reports correctly whether the client missed
+    /// messages.
     fn come_back(&mut self) {
         let now = self.nodes.now;
         self.nodes.get(self.at).detach(self.key, Detachment::Lost, Duration::from_secs(120), now);

@@ -1,4 +1,4 @@
-//! What a node learns of a client that had its session on another node.
+//! Tests of session takeovers: what the new owner learns from the previous one, and how long it waits for that.
 
 use super::*;
 use crate::proto::{Detachment, Parting};
@@ -32,7 +32,7 @@ fn a_new_owner_learns_how_the_client_left_the_last_owner() {
 }
 
 #[test]
-fn the_client_of_a_dead_node_has_lost_its_connection() {
+fn a_takeover_from_a_dead_node_reports_the_connection_as_lost() {
     let mut nodes = Nodes::new([1, 2, 3]);
     let now = nodes.now;
     nodes.attach(1);
@@ -79,9 +79,9 @@ fn a_client_that_reports_its_position_does_not_wait_for_its_last_node() {
     }
 }
 
-/// Goal: a client that reports nothing waits for its last node only as long as that node can be reached.
+/// Goal: a client that reports no position waits for its previous node only while that node is reachable.
 #[test]
-fn nobody_waits_for_a_node_whose_process_is_gone() {
+fn a_takeover_does_not_wait_for_a_node_whose_process_is_gone() {
     let (mut nodes, one) = (Nodes::new([1, 2]), NodeId::from_bits(1));
     let now = nodes.now;
     nodes.attach(1);
