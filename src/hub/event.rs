@@ -201,7 +201,8 @@ impl Emitted {
     pub(crate) fn to_push(&self) -> Option<(String, Message)> {
         let arguments: Vec<&RawValue> = serde_json::from_str(&self.payload.json).ok()?;
         let [message, _] = arguments[..] else { return None };
-        // The second argument may not be meant as a key (a name, say), so the key includes the message.
+        // The second argument may be ordinary data, such as a name. So the key also includes the message, and
+        // different messages never share a key.
         let mut key = format!("{} {}", message.get(), self.key()?);
         self.payload.attachments.iter().for_each(|bytes| STANDARD.encode_string(bytes, &mut key));
         let json = format!("[{}]", message.get());

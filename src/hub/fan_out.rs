@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_in_a_loop_leaves_no_client_waiting() {
+    async fn a_panic_in_a_fan_out_loop_wakes_the_tasks_of_the_remaining_clients() {
         let mut sockets = ["free"; 10];
         sockets[4] = "broken";
         assert_eq!(outcomes(&sockets).await[4..], ["+woken"; 6]);

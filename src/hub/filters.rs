@@ -66,7 +66,8 @@ impl Filters {
         let mut asked = filters.iter().filter(|it| it.pattern.matches(topic));
         asked.try_fold(message, |message, it| {
             let publish = || it.filter.publish(topic, message);
-            // A bridge whose task panicked would read the same message again and again.
+            // Catch a filter's panic. Otherwise it would end the publishing task, and a bridge would
+            // read the same message and panic again.
             let passed = catch_unwind(AssertUnwindSafe(publish)).unwrap_or_else(|_| {
                 error!(filter = it.info.name, %topic, "filter panicked, message refused");
                 Err(Refusal::new("the filter panicked"))
@@ -75,12 +76,12 @@ impl Filters {
         })
     }
 
-    /// Returns whether no filter filters deliveries.
+    /// Returns true if none of the filters checks deliveries, so that no message can be withheld.
     pub(crate) fn let_all_pass(&self) -> bool {
         !self.filters_deliveries.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a session gets a message.
+    /// Returns true if every delivery filter of the message's topic lets this session receive it.
     pub(crate) fn deliver(&self, session: SessionId, entry: &Entry) -> bool {
         let topic = entry.topic();
         let filters = self.current();

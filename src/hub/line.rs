@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_close_is_written_once_and_last() {
+    async fn only_the_first_close_frame_is_queued_and_nothing_follows_it() {
         let line = Line::new();
         line.say(message(1)).await.unwrap();
         line.close(4000, "first".into());

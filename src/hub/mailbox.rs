@@ -346,7 +346,7 @@ tokio::task_local! {
 struct Push {
     session: SessionId,
     key: PushKey,
-    /// How many effects it has had so far.
+    /// How many effects, such as published messages, the push's handler has caused so far.
     effects: AtomicU32,
     /// True if the client does not wait for an answer, or has got it.
     is_answered: AtomicBool,
@@ -360,8 +360,8 @@ pub(crate) async fn because<F: Future>(session: SessionId, key: PushKey, handler
     PUSH.scope(Arc::new(push), handler).await
 }
 
-/// Returns the cause of what this task is about to do, if it handles a push. Other tasks that the
-/// handler starts have no cause.
+/// Returns the deduplication tag (`Cause`) for the handler's next effect, such as a publish. `None` if this
+/// task handles no push, which includes tasks that the handler spawns.
 pub(crate) fn next_cause() -> Option<Cause> {
     let count = |push: &Arc<Push>| {
         let index = push.effects.fetch_add(1, Ordering::Relaxed);
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_mailbox_wakes_nobody_before_there_is_room() {
+    async fn a_full_mailbox_wakes_waiting_senders_only_once_it_has_room() {
         struct Count(AtomicUsize);
         impl std::task::Wake for Count {
             fn wake(self: Arc<Self>) {
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_effects_of_a_push_are_numbered() {
+    async fn each_effect_of_a_push_handler_gets_the_next_index() {
         assert_eq!(next_cause(), None);
         let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
         let indices = because(session, key, async {

@@ -237,7 +237,8 @@ pub struct Statistics {
     pub questions: u64,
     /// How many of the `questions` had no answer in time.
     pub questions_timed_out: u64,
-    /// Messages that were read for connections of clients.
+    /// Messages that were read from topic logs for delivery to clients, including those that a filter then
+    /// withheld.
     pub given: u64,
     /// How many of the `given` messages a filter withheld from their client.
     pub withheld: u64,

@@ -23,7 +23,7 @@ type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
     shared: Arc<Shared>,
-    /// The name under which spawned tasks are essential. `None` if they are not: see
+    /// If set, tasks spawned through this handle are essential, and a failure is reported under this name: see
     /// [`essential`](Self::essential).
     essential: Option<&'static str>,
 }
@@ -106,8 +106,8 @@ impl Tasks {
         };
     }
 
-    /// Runs an essential task to its end, and makes the node fail if the task does. A task that
-    /// `is_lasting` also fails if it ends too early.
+    /// Runs an essential task, and fails the node if the task panics. With `is_lasting`, the node also fails if
+    /// the task ends before the shutdown.
     async fn supervise(self, name: &'static str, task: impl Future<Output = ()>, is_lasting: bool) {
         #[cfg(feature = "sim")]
         let task = self.shared.sabotage.expose(name, task);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_may_end_early_fails_its_node_only_by_a_panic() {
+    async fn an_essential_task_that_may_finish_fails_the_node_only_if_it_panics() {
         let span = Span::none;
         let ends = |tasks: &Tasks| tasks.essential("looks").spawn(span(), async {});
         assert_eq!(failure_of(ends, |_| {}).await, None);

@@ -91,7 +91,8 @@ impl http_body::Body for Body {
             #[cfg(feature = "control")]
             Content::Control(body) => {
                 let frame = ready!(Pin::new(body.get_mut()).poll_frame(cx)).transpose();
-                let frame = frame.inspect_err(|error| debug!(%error, "response body failed"));
+                let frame = frame
+                    .inspect_err(|error| debug!(%error, "Tower Control response failed midway"));
                 return Poll::Ready(frame.ok().flatten().map(Ok));
             }
         };

@@ -189,7 +189,7 @@ impl Dialect {
         self.envelope.wrap(Framing::Bare, self.framing.heartbeat())
     }
 
-    /// Returns the encoded form of `greeting`, if it has any.
+    /// Encodes `greeting` for this client. Returns `None` if nothing is to be sent.
     pub(super) fn greeting(&self, greeting: Greeting, session: SessionId) -> Option<Bytes> {
         match greeting {
             Greeting::Handshake => {
@@ -275,8 +275,8 @@ fn is_final(code: CloseCode) -> bool {
     !matches!(code, CloseCode::GoingAway | CloseCode::Internal | CloseCode::SlowConsumer)
 }
 
-/// Returns a stable hash of a cause. It hides the session's id, with which anybody could take over
-/// the session.
+/// Returns a stable hash of a message's `Cause` (the push or publish key that produced it). The hash hides the
+/// session's id, with which anybody could take over the session.
 pub(super) fn name_of(cause: &Cause, topic: &TopicName) -> String {
     let named = match cause.published_key() {
         Some(key) => format!("{topic} {key}"),

@@ -385,8 +385,8 @@ impl Server {
         };
         let mailbox = mailbox.ok_or_else(responses::not_found)?;
         let message = content::read(&parts.headers, body, MAX_MESSAGE_BYTES)?;
-        // An old client does not repeat `protocol` when it posts. Its session's id shows that it
-        // had a handshake.
+        // An old Atmosphere client omits the `protocol` parameter when it posts. If it names a session, it has
+        // had a handshake, and so speaks the protocol.
         let is_greeted = session.is_some() && negotiation.client == ClientVersion::Legacy;
         let protocol = negotiation.protocol || is_greeted;
         let call = match message.as_text() {

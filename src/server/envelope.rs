@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_exactly_one_event() {
+    fn any_text_is_encoded_as_exactly_one_server_sent_event() {
         let texts = [
             ("", ""),
             ("hi", "hi"),

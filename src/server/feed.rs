@@ -87,12 +87,13 @@ impl Feed {
         self.hub.with(|core, _| core.acknowledge(self.key(), mark));
     }
 
-    /// Returns true if a client at `position` has everything of `topic` before the open mark.
+    /// Returns true if a client at `position` has all messages of `topic` up to the unacknowledged mark, or if
+    /// there is no such mark.
     pub(super) fn has_reached_mark(&self, topic: &TopicName, position: &Position) -> bool {
         self.hub.look(|core| core.marked(self.key(), topic).is_none_or(|it| position.includes(it)))
     }
 
-    /// Returns the [token](token_of) of the position in `topic` after everything that was taken.
+    /// Returns the position in `topic` after all messages read for the client so far, as a [token](token_of).
     pub(super) fn token(&self, topic: &TopicName) -> Option<String> {
         self.hub.look(|core| core.given(self.key(), topic).and_then(token_of))
     }

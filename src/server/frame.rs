@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_frame_has_header_length_and_text() {
+    fn a_text_frame_has_the_length_prefix_between_its_header_and_the_text() {
         assert_eq!(text(Framing::Length, "hi")[..], *b"\x81\x042|hi");
         assert_eq!(text(Framing::Bare, "")[..], *b"\x81\x00");
     }

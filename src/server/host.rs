@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_host_cannot_be_allowed() {
+    fn the_allow_list_rejects_an_invalid_host_pattern() {
         for host in ["", ".", "http://chat.example", "chat.example:80", "a b", "*.example", "a/b"] {
             assert_eq!(Hosts::default().allow(host.to_owned()), Err(host.to_owned()));
         }

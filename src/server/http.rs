@@ -134,11 +134,13 @@ pub(crate) async fn serve<S, B>(
                 refused = 0;
                 admit(accepted);
             }
-            Err(error) if is_of_one_client(&error) => debug!(%error, "connection aborted"),
+            Err(error) if is_of_one_client(&error) => {
+                debug!(%error, "a client's connection failed before it was accepted");
+            }
             Err(error) => {
                 refused += 1;
                 let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
-                warn!(%error, ?pause, "cannot accept connections");
+                warn!(%error, ?pause, "cannot accept connections, retrying after a pause");
                 tokio::select! {
                     biased;
                     () = tasks.cancelled() => break,
@@ -192,7 +194,7 @@ fn admit<S, B>(
     if !is_configured(&socket)
         && let Err(error) = configure(&socket)
     {
-        debug!(%error, "cannot configure the connection");
+        debug!(%error, "cannot set the TCP options of a client's connection");
     }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
@@ -371,7 +373,7 @@ async fn drive<F: Future>(
         () = tasks.cancelled() => {}
         done = doing.as_mut() => return Some(done),
     }
-    // The next request may be on its way.
+    // Wait briefly before the graceful shutdown, because a request may already be in flight.
     if let Ok(done) = tokio::time::timeout(LATE, doing.as_mut()).await {
         return Some(done);
     }

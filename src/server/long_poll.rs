@@ -40,7 +40,7 @@ pub(super) struct LongPoll {
     greeting: Option<Bytes>,
     /// The postman greeting, with which the first answer of a series begins.
     hello: Option<Bytes>,
-    /// True if the client waits for `hello`, so that it is sent at once.
+    /// True if the client waits for `hello`, which is then sent at once, even without messages.
     is_waited_for: bool,
     /// The answer if there is nothing to send until the timeout.
     idle: Bytes,

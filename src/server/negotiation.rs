@@ -113,8 +113,8 @@ impl Negotiation {
         Ok(negotiation)
     }
 
-    /// Returns the negotiation of a client whose connection carries several sessions, so that there is no
-    /// request for each of them.
+    /// Creates the options for one session on a gRPC or Socket.IO connection. Such a connection carries several
+    /// sessions, which have no HTTP request of their own.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
     pub(super) fn of_stream(
         transport: Transport,
@@ -349,7 +349,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Returns true if each answer needs a request.
+    /// Returns true if the client polls: it must send a new request for each response.
     pub(crate) fn is_polled(self) -> bool {
         use Transport::{Jsonp, LongPolling, SocketIoPolling};
         matches!(self, Self::Polling | Self::Connect(LongPolling | Jsonp | SocketIoPolling))
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_uuid_names_a_session() {
+    fn only_a_tracking_id_that_is_a_uuid_resumes_a_session() {
         let asked = |id: &str| read(&format!("/?X-Atmosphere-tracking-id={id}")).unwrap().asked;
         assert_eq!(asked(ID), TrackingId::Resume(ID.parse().unwrap()));
         assert_eq!(asked("0"), TrackingId::New);

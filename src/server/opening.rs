@@ -115,7 +115,8 @@ pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
 /// node that has just started, or whose peer has just died, may be far behind.
 pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     hear_of(hub, tasks, asked).await;
-    // Nothing of a snapshot counts as applied until all of it is restored.
+    // Also wait for a snapshot that is being restored: none of its state counts as applied until it is
+    // complete.
     let restored = hub.until(|core| !core.is_restoring());
     wait(tasks, CATCH_UP_PATIENCE, restored).await;
 }

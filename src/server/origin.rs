@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_is_a_host_and_a_port() {
+    fn an_origin_is_the_same_only_if_host_and_port_match() {
         assert_eq!(origin("http://localhost:8080", "localhost:8080"), Origin::Same);
         assert_eq!(origin("https://Example.com", "example.com"), Origin::Same);
         assert_eq!(origin("https://example.com", "example.com:443"), Origin::Same);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_sends_no_origin_and_http2_names_the_host_in_the_uri() {
+    fn a_missing_origin_is_unknown_and_the_uri_replaces_a_missing_host_header() {
         let uri = "http://example.com:8080/chat".parse().unwrap();
         let mut headers = HeaderMap::new();
         assert_eq!(Origin::read(&uri, &headers), Origin::Unknown);
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(Origin::read(&"/chat".parse().unwrap(), &headers), Origin::Foreign);
     }
 
-    /// Returns all values of a header of the answer.
+    /// Answers a preflight with the headers `asked`, and returns the values of the response header `name`.
     fn allowed(asked: &[(&'static str, &'static str)], name: &str) -> Vec<String> {
         let pair =
             |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_header_names_are_not_allowed() {
+    fn a_preflight_response_does_not_echo_invalid_header_names() {
         let method = ("access-control-request-method", "GET");
         for wrong in ["", "a b", "a,,b", "a=b"] {
             let wrong = ("access-control-request-headers", wrong);

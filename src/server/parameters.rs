@@ -109,7 +109,7 @@ pub(crate) enum AmbiguousHead {
     Coding,
     #[error("a request must name exactly one host")]
     Host,
-    #[error("a header occurs twice")]
+    #[error("the `Host` or `Origin` header occurs more than once")]
     Twice,
 }
 

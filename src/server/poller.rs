@@ -46,7 +46,8 @@ const AWAY_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Poller {
     feed: Feed,
     path: TopicName,
-    /// True if a closed connection means a lost answer. False for a client that closes every connection.
+    /// True if the last answer counts as lost when the client closes the connection that carried it. False for
+    /// a client that closes its connection after every poll.
     watches: bool,
     /// The position that the client sent when it attached. It may name nodes that this node will never know.
     attached_at: Option<Position>,
@@ -83,7 +84,7 @@ struct LastAnswer {
 /// A reference to a connection, which is dead once the connection is closed.
 pub(super) type Connection = Weak<dyn Send + Sync>;
 
-/// The last answer may be lost, so the poll cannot continue here.
+/// The error of a poll whose client may have missed the last answer. The variant says how to recover.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lost {
     /// The session must be attached again.
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_got_more_from_another_node_is_attached_again() {
+    async fn a_polling_client_that_is_ahead_of_this_node_must_be_attached_again() {
         for (has_mark, is_ahead) in [(true, true), (true, false), (false, true), (false, false)] {
             let poller = poller();
             let hub = poller.feed.hub();

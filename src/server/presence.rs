@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_asks_for_everybody_or_for_some_people() {
+    fn the_presence_parameter_is_parsed_as_everybody_nobody_or_a_list() {
         let some =
             |names: &[&str]| Viewed::Some(names.iter().map(|name| name.parse().unwrap()).collect());
         for (text, viewed) in [

@@ -100,7 +100,7 @@ pub(crate) enum ReceiveError {
     #[error("the body is longer than {0} bytes; a retry does not help")]
     TooBig(usize),
     /// The memory limit for bodies is reached. Waiting helps.
-    #[error("too much is being posted at once; try again later")]
+    #[error("the node's memory limit for request bodies is reached; try again later")]
     NoRoom,
     /// The body did not arrive in time. A retry may help.
     #[error("the body did not arrive within {0:?}; a retry may help")]

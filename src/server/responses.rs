@@ -48,7 +48,7 @@ pub(crate) fn going_on(kind: HeaderValue, body: Body) -> Response<Body> {
     response
 }
 
-/// Returns the response to a client for which there are no new messages.
+/// Returns the empty 204 response for a client that has no new messages.
 pub(crate) fn nothing_new() -> Response<Body> {
     answer(StatusCode::NO_CONTENT, Body::default())
 }
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_event_source_learns_when_to_reconnect() {
+    async fn a_refused_event_source_gets_a_200_with_a_retry_delay() {
         for (refused, expected) in [
             (no_room(), ":the limit of sessions is reached; try again later\r\nretry:5000"),
             (elsewhere("go to http://b"), ":go to http://b\r\nretry:1000"),

@@ -158,7 +158,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             written: false,
             is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
         };
-        debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached");
+        debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
         Self {
             socket,
             feed,
@@ -206,12 +206,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
                 why
             }
             End::Done => {
-                debug!("client left");
+                debug!("client left for good, closing its session");
                 self.feed.close();
                 Detachment::Left
             }
             End::Gone(why) => {
-                debug!(written_bytes = self.socket.queue().written_bytes(), ?why, "client gone");
+                debug!(
+                    written_bytes = self.socket.queue().written_bytes(),
+                    ?why,
+                    "client disconnected, its session can be resumed"
+                );
                 why
             }
         };
@@ -245,7 +249,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
             match self.socket.poll_flush(cx) {
                 Poll::Ready(Ok(())) if has_all => {
-                    // By now the hub has this task's waker, so no event is missed.
+                    // Retry only now that the hub has this task's waker, so that no wake-up is missed.
                     self.retry();
                     if std::mem::take(&mut self.is_held) {
                         self.signals.set_reading();
@@ -402,7 +406,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         }
     }
 
-    /// Tries again what the core could not accept before.
+    /// Retries a push that the core deferred, or checks whether a takeover has finished. Resumes reading from
+    /// the client once nothing blocks it.
     fn retry(&mut self) {
         match self.blocked.take() {
             Some(Blocked::Push(key, message)) => self.push(key, message),
@@ -423,7 +428,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     /// Acknowledges what the client was asked to confirm. Any other mark has no effect.
     fn acknowledge(&mut self, confirmed: Mark) {
         if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
-            trace!(number = mark.get(), "client confirmed a mark");
+            trace!(number = mark.get(), "client acknowledged the messages up to a mark");
             self.feed.acknowledge(mark);
             if self.marking.due().is_some() {
                 self.set_alarm();
@@ -444,9 +449,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         self.dialect.write(batch, |frame| self.socket.push(frame.clone()));
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
-            trace!(messages = batch.entries.len(), "writing batch");
+            trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
             self.heartbeat.written = true;
-            // With filters, a batch comes without a mark, because they withhold messages after it was taken.
+            // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
+            // ask for the mark separately.
             let is_due = self.marked.is_none() && now >= self.marking.with_messages_from();
             self.marking.handle_messages(now);
             if mark.is_none() && is_due {

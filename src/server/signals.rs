@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_task_is_woken_and_learns_why() {
+    fn each_waker_wakes_the_task_and_sets_only_its_own_flag() {
         let (signals, task) = (Signals::new(), Arc::<Task>::default());
         let take_all = || (signals.take_reading(), signals.take_timing(), signals.take_turn());
         assert_eq!(take_all(), (true, true, true), "at first, all count as called");

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn related_slots_share_the_idle_timeout_but_not_the_limit() {
+    fn slots_from_kept_like_share_the_idle_timeout_but_not_the_connection_limit() {
         let (clients, operators) = (Slots::new(2), Slots::new(1));
         assert!(clients.idle() > Duration::from_secs(60), "proxies keep connections for less");
         let operators = operators.kept_like(&clients);

@@ -89,7 +89,11 @@ impl Stream {
             None => QUIET_FOR,
         };
         let beat_at = clock::now() + every;
-        debug!(resumed = feed.attached().resumed, ?dialect, "stream attached");
+        debug!(
+            resumed = feed.attached().resumed,
+            ?dialect,
+            "streaming response attached to its session"
+        );
         Self {
             feed,
             dialect,
@@ -123,7 +127,7 @@ impl Stream {
             let piece = match self.feed.poll(BUDGET, None, cx) {
                 Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
                 Poll::Ready(Err(close)) => {
-                    debug!(code = close.code.get(), reason = %close.reason, "closing stream");
+                    debug!(code = close.code.get(), reason = %close.reason, "closing the streaming response");
                     self.is_over = true;
                     self.dialect.closed(&close).unwrap_or_default()
                 }

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_small_pipe_gets_everything_in_order() {
+    async fn all_bytes_arrive_in_order_over_a_connection_with_a_small_buffer() {
         let (mut near, mut far) = duplex(64);
         let mut queue = WriteQueue::default();
         let mut expected = Vec::new();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_queue_has_room_until_the_limit() {
+    fn the_queue_reports_no_room_once_it_reaches_its_byte_limit() {
         let mut queue = WriteQueue::default();
         queue.push(vec![0; WriteQueue::LIMIT_BYTES / 2].into());
         assert!(queue.has_room());

@@ -199,7 +199,7 @@ impl Hub {
         });
     }
 
-    /// Returns the lanes of a peer.
+    /// Returns the wake-up signals for the tasks that send to a peer, one for each `Lane` of its link.
     pub(crate) fn lanes(&self, peer: NodeId) -> Arc<Lanes> {
         let mut all = self.lanes.0.lock();
         if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
@@ -212,7 +212,8 @@ impl Hub {
     }
 }
 
-/// The most that a subscriber takes at once, which bounds what it holds outside the log.
+/// The most messages and bytes that a subscriber reads from the log at once. This bounds the memory that it
+/// holds.
 const BUDGET: Budget = Budget { messages: 64, bytes: 1 << 20 };
 
 /// The lane wake-up signals of all peers that this node sends to.

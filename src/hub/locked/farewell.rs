@@ -81,7 +81,8 @@ impl Hub {
 }
 
 impl State {
-    /// Returns a session whose client was connected to this node last and is away, and the reason.
+    /// Returns a session's record and why it is detached. `None` unless it is detached and its client was last
+    /// connected to this node.
     pub(super) fn absence(&self, session: SessionId) -> Option<(&SessionRecord, Detachment)> {
         let known = self.core.replica().session(session)?;
         match known.presence {
@@ -115,7 +116,7 @@ pub(super) fn closing(why: Ended) -> Close {
             Close::new(CloseCode::SlowConsumer, "the client did not read messages fast enough")
         }
         Ended::Resumed => Close::new(CloseCode::GoingAway, "connect again"),
-        // The client is still connected, and may begin a new session.
+        // Use `GoingAway`, so that the client, which is still there, reconnects and begins a new session.
         Ended::Closed(CloseReason::Abandoned(_)) => {
             Close::new(CloseCode::GoingAway, "another node closed the session as abandoned")
         }

@@ -51,7 +51,7 @@ impl Samples {
         }
     }
 
-    /// Watches the message that was published just now, if a sample is due.
+    /// Starts timing how long the message that was just published takes to settle, if a sample is due.
     pub(super) fn look_at_published(&mut self, core: &mut Core, now: Instant) {
         let Some(id) = core.outputs().published.take() else { return };
         let is_due = self.last.is_none_or(|last| now - last >= SETTLED_EVERY);
@@ -61,8 +61,8 @@ impl Samples {
         }
     }
 
-    /// Ends a watch. Returns how long the message took to settle, if this was a sample and no
-    /// message was dropped.
+    /// Stops timing a message, and returns how long it took to settle. `None` if the watch was not a latency
+    /// sample, or if the message did not end as acknowledged.
     pub(super) fn settle(
         &mut self,
         key: WatchKey,

@@ -67,8 +67,8 @@ impl Presence {
         self.hub.locked(|state| state.core.audience(self.key).map(look)).unwrap_or_default()
     }
 
-    /// Waits for the next change after `look` returned nothing, and then for `gather_for`. Returns `None`
-    /// once the node has ended.
+    /// Calls `look` until it returns a value, again after each change of the audience. The first call waits
+    /// until `gather_for` after `looked_at`, which batches changes. Returns `None` once the node has ended.
     async fn until<T>(
         &self,
         gather_for: Duration,
@@ -173,7 +173,7 @@ impl Following {
     }
 }
 
-/// Returns those of `all` who are not in `some`.
+/// Returns the people in `all` who are missing from `some`.
 fn lacking(some: &[Person], all: &[Person]) -> Vec<Person> {
     let some: BTreeSet<_> = some.iter().map(Person::identity).collect();
     all.iter().filter(|person| !some.contains(&person.identity())).cloned().collect()

@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_wait_for_peers_is_not_checked_again_at_every_local_event() {
+async fn a_local_publish_does_not_wake_a_task_that_waits_for_peers() {
     let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
     let (looks, peer) = (Cell::new(0), NodeId::from_bits(2));
     let waits = hub.until(|core| {
@@ -31,7 +31,7 @@ async fn a_wait_for_peers_is_not_checked_again_at_every_local_event() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_caller_and_with_the_node() {
+async fn a_wait_for_replication_ends_when_it_is_dropped_or_the_node_shuts_down() {
     let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
     hub.with(|core, now| core.handle_live(NodeId::from_bits(2), now));
     let topic = TopicName::parse("/a").unwrap();

@@ -121,7 +121,8 @@ impl Answer {
 
     fn end(&mut self, status: &Status) -> Poll<Option<Frame<Bytes>>> {
         self.is_over = true;
-        // The status message may not be a valid header value, but the status code always is.
+        // Ignore a failure to add the status message, which may be an invalid header value. The status code is
+        // always added.
         let mut trailers = HeaderMap::new();
         let _ = status.add_header(&mut trailers);
         Poll::Ready(Some(Frame::trailers(trailers)))

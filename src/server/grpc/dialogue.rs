@@ -86,7 +86,8 @@ impl Dialogue {
                 self.work = None;
                 self.finish(done);
             } else if self.dispatcher.is_taking_over(self.subscriptions.values()) {
-                // The hub wakes this task, because each subscription was polled before.
+                // No waker is registered here: polling the subscriptions has already given the hub this task's
+                // waker.
                 return Poll::Pending;
             } else {
                 match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {

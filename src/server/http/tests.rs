@@ -218,7 +218,7 @@ async fn hyper_writes_responses_that_cannot_be_chunked() {
 }
 
 #[tokio::test]
-async fn a_response_with_connection_close_is_the_last() {
+async fn no_request_is_answered_after_a_response_with_connection_close() {
     let (addr, _tasks) = start(HttpLimits::default());
     let request = "GET /last HTTP/1.1\r\nHost: a\r\n\r\n".repeat(2);
     let answer = raw(addr, request.as_bytes()).await;

@@ -70,8 +70,8 @@ impl<IO> Watched<IO> {
         Self { io, unread, activity }
     }
 
-    /// Returns the connection and its unprocessed bytes: `read`, which the HTTP server has read,
-    /// and those that it has not.
+    /// Returns the connection and all bytes that were received but not processed: first `read`, from the HTTP
+    /// server's buffer, then those still buffered here.
     pub(crate) fn into_parts(self, read: Bytes) -> (IO, Bytes) {
         let unread = match (read.is_empty(), self.unread.is_empty()) {
             (true, _) => self.unread,

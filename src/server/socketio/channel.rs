@@ -150,7 +150,8 @@ impl Channel {
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         batch.acknowledged.drain(..).for_each(|stored| self.set_stored(&stored));
         if !batch.gaps.is_empty() && self.offsets.is_some() {
-            // The client connects again, and learns that it was not recovered.
+            // Messages were lost, so close the session. The client reconnects, and learns that its state was
+            // not recovered.
             self.feed.close();
             return Err(Close::new(CloseCode::SlowConsumer, "messages were lost"));
         }

@@ -368,7 +368,7 @@ impl Conn {
             match channels[at].write(sink, cx) {
                 Ok(more) => has_more |= more,
                 Err(close) => {
-                    debug!(code = close.code.get(), reason = %close.reason, "namespace closed");
+                    debug!(code = close.code.get(), reason = %close.reason, "Socket.IO namespace closed");
                     if ends_connection(&close) {
                         return Err(End::SentAway);
                     }

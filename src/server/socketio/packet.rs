@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_has_a_name_that_is_not_reserved() {
+    fn an_event_with_a_missing_or_reserved_name_is_refused() {
         assert_eq!(events_in("42/a,12[\"a\",1]").unwrap()[0].payload.json, "[1]");
         for wrong in ["42[]", "42[{}]", "42[\"disconnect\"]", "42[\"a\""] {
             assert!(events_in(wrong).is_err(), "{wrong}");
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_packets_of_a_poll_are_separated() {
+    fn packets_in_a_poll_response_are_joined_by_the_record_separator() {
         let mut answer = String::new();
         answer.text(&["4", "hello"]);
         Sink::bytes(&mut answer, &[1, 2, 3, 4]);

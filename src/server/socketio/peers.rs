@@ -83,7 +83,7 @@ pub(crate) enum PeerAnswer {
     Done,
     /// The connection is still busy with an earlier request. The caller should retry.
     Busy,
-    /// There is no such connection, or it does not take the request.
+    /// The node has no such connection, or the connection refuses the request.
     Refused,
     Moved(Handover),
 }

@@ -48,7 +48,7 @@ pub(super) struct PollId {
 #[derive(Debug)]
 pub(super) struct LastAnswer {
     poll: PollId,
-    /// `None` if another poll had the same name.
+    /// The response to replay. `None` once a second poll with the same name has arrived.
     answer: Option<String>,
     /// True if the answer did not reach the forwarding node. Then any node may ask for it again.
     is_lost: bool,

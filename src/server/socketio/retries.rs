@@ -84,7 +84,8 @@ impl Retried {
     }
 }
 
-/// Derives the push key from the client's idempotency key and the first attempt that has not failed.
+/// Derives the push key from the client's idempotency key and an attempt number. The number is the lowest whose
+/// push has not failed, so a retry after a failure is a new push.
 fn push_key(core: &Core, session: SessionId, key: &str, now: Instant) -> PushKey {
     let digest = digest::digest(&digest::SHA256, key.as_bytes());
     let (id, _) = digest.as_ref().split_first_chunk().expect("a digest has 32 bytes");
@@ -120,7 +121,9 @@ impl Conn {
             let pushed = self.state.lock().channel_of(session).map(push);
             match pushed {
                 Some(Push::Later) => {}
-                Some(Push::Refused(why)) => return debug!(%why, "keyed Socket.IO event refused"),
+                Some(Push::Refused(why)) => {
+                    return debug!(%why, "Socket.IO event with an idempotency key refused");
+                }
                 _ => return,
             }
             tokio::time::sleep(LOOK_EVERY).await;

@@ -69,7 +69,7 @@ impl Upgrade for Opening {
             };
             let Some(conn) = conn else { return close(&mut socket).await };
             let shared = SharedSocket::new(socket, conn);
-            // A new task, so that the memory of the upgrade is freed.
+            // Continue in a new task, so that the memory of the upgrade's future is freed.
             endpoint.tasks.spawn(Span::current(), async move {
                 shared.run().await;
                 drop(shared);
@@ -185,7 +185,7 @@ impl Endpoint {
             conn.add(channel);
         }
         self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.
-        debug!(%owner, "Socket.IO connection taken over");
+        debug!(%owner, "Socket.IO connection taken over from another node");
         Ok(conn)
     }
 }
@@ -360,7 +360,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
             if self.update_alarm() {
                 self.signals.set_timing();
             }
-            // Not for each delivery: polling `shutdown` takes locks that all clients share.
+            // Check the timer and the shutdown only when signalled, not at each delivery: polling `shutdown`
+            // takes locks that all clients share.
             if self.signals.take_timing() {
                 let timing = &mut Context::from_waker(timing);
                 if shutdown.as_mut().poll(timing).is_ready() {

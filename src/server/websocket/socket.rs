@@ -259,7 +259,7 @@ pub(crate) enum SocketError {
     #[error("the client violated the WebSocket protocol")]
     Violation(#[from] Violation),
     /// The connection ended without a close, as when a browser is killed.
-    #[error("the connection ended without a close")]
+    #[error("the connection ended without a WebSocket close frame")]
     Ended,
     /// Reading or writing failed.
     #[error("the connection failed: {0}")]

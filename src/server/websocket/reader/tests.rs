@@ -180,7 +180,7 @@ fn the_pieces_of_a_long_message_add_up_to_it() {
 }
 
 #[test]
-fn a_character_split_between_two_pieces_is_checked() {
+fn utf8_is_validated_across_the_boundary_between_two_pieces() {
     let split = |first: &[u8], second: &[u8]| {
         let bytes = [frame(0x01, first), frame(0x80, second)].concat();
         let (mut reader, mut input) = (FrameReader::in_pieces(0), &bytes[..]);

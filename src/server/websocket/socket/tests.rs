@@ -205,7 +205,7 @@ async fn a_close_frame_from_the_client_is_echoed_with_its_code() {
 }
 
 #[tokio::test]
-async fn a_close_follows_the_queued_frames_and_is_answered() {
+async fn a_close_frame_is_sent_after_queued_frames_and_the_client_echoes_it() {
     let (mut near, far) = pair(64).await;
     near.push(frame::text(Framing::Bare, "last"));
     near.start_close(1001, &"\u{e9}".repeat(100));
@@ -223,7 +223,7 @@ async fn a_close_follows_the_queued_frames_and_is_answered() {
 }
 
 #[tokio::test]
-async fn a_message_that_crosses_a_close_is_still_read() {
+async fn a_message_sent_before_the_client_saw_the_close_frame_is_still_read() {
     let (mut near, mut far) = pair(1024).await;
     near.start_close(1013, "");
     far.send(Frame::text("crossing")).await.unwrap();
@@ -278,7 +278,7 @@ async fn a_lost_connection_is_noticed() {
 /// Goal: a client that sends pings and does not read the answers takes no more memory than any
 /// other.
 #[tokio::test]
-async fn a_flood_of_pings_is_answered_within_the_limit() {
+async fn unread_pongs_do_not_grow_the_write_queue_beyond_its_limit() {
     let (mut near, mut far) = duplex(1024);
     let mut socket = Socket::new(&mut near, Bytes::new(), FrameReader::new(LIMIT));
     let mut flood = Vec::new();
