@@ -30,7 +30,7 @@ use crate::cluster::backplane::{Backplane, Failure};
 pub(crate) use plan::{InvalidBridge, Plan};
 pub(crate) use task::BridgeTask;
 
-/// How a bridge reaches the clients of Socket.IO.
+/// The handles through which a bridge reaches Socket.IO clients.
 #[derive(Clone)]
 pub(crate) struct Clients {
     #[cfg(all(feature = "redis", feature = "socketio"))]
@@ -63,7 +63,7 @@ pub(crate) struct Clients {
 pub struct Bridge {
     broker: Broker,
     url: String,
-    /// The stream, its key, or a subject.
+    /// The source or target at the broker: a JetStream stream, a Redis key or channel prefix, or a NATS subject.
     stream: String,
     name: Option<String>,
     topics: Topics,
@@ -78,7 +78,7 @@ pub struct Bridge {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Broker {
-    /// Redis, with the channels of Socket.IO.
+    /// Redis pub/sub, on the channels that the Socket.IO emitter publishes to.
     #[cfg(all(feature = "redis", feature = "socketio"))]
     Emitter,
     #[cfg(feature = "nats")]

@@ -242,9 +242,9 @@ pub enum InvalidLicense {
     #[error("the contents of this licence are invalid: {0}")]
     Payload(String),
     /// It is for zero nodes.
-    #[error("a licence is for at least one node")]
+    #[error("a licence must allow at least one node")]
     NoNodes,
-    /// Its names would make the token too long.
+    /// The names in the grant would make the token too long.
     #[error(
         "the names in this licence are too long: a licence has at most {} bytes",
         License::MAX_BYTES
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_payload_must_be_valid() {
+    fn a_malformed_licence_payload_is_refused() {
         let read = |payload: &str| Grant::read(&BASE64.encode(payload));
         let id = 7;
         assert!(

@@ -102,17 +102,17 @@ impl fmt::Display for Cut {
 /// The reason why a directory cannot be used. Nothing in it was changed.
 #[derive(Debug, Error)]
 pub(crate) enum OpenError {
-    /// Wait until the other process has ended, or use another directory.
+    /// Another process has locked the directory. Wait until it has ended, or use another directory.
     #[error("another process uses the directory")]
     InUse,
-    /// Use a directory that is empty or does not exist.
+    /// The directory has unrelated files. Use a directory that is empty or does not exist.
     #[error("the directory has files in it and is not a store")]
     Foreign,
-    /// Use another directory.
+    /// The store belongs to another cluster. Use another directory.
     #[error("the directory is the store of the cluster {cluster:?}")]
     OtherCluster { cluster: String },
-    /// Use the version that wrote it, or another directory.
-    #[error("a later version wrote it, and this version cannot read it")]
+    /// The store has a newer format. Use the version that wrote it, or another directory.
+    #[error("a later version wrote the store, and this version cannot read it")]
     Version,
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -78,7 +78,7 @@ fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::E
     Ok(Vec::deserialize(deserializer)?.into_iter().map(name).collect())
 }
 
-/// Emits what backends publish.
+/// Subscribes to the emitter's Redis channels, and forwards what backends publish to Socket.IO clients.
 pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let prefix = task.stream();
     let patterns = [format!("{prefix}#*"), format!("{prefix}-request#*")];

@@ -18,7 +18,7 @@ use crate::{
     proto::Topics,
 };
 
-/// The beginning of the key of each message that came through a bridge.
+/// The prefix of the deduplication key of each message that came through a bridge.
 pub(super) const MARK: &str = "exosphere-bridge:";
 
 /// A message from a broker.

@@ -69,11 +69,11 @@ struct Cursor {
 /// to the node that ran the bridge before: that node has stored them, or the server redelivers them.
 #[derive(Debug, Default)]
 struct Losses {
-    /// The highest number of a message that was delivered.
+    /// The highest stream sequence number that was delivered.
     message: u64,
-    /// The number of the last delivery.
+    /// The consumer sequence number of the last delivery.
     delivery: u64,
-    /// How many deliveries went to other nodes since `message`.
+    /// How many deliveries went to other nodes since this node received the message numbered `message`.
     elsewhere: u64,
     /// How many unacknowledged messages the stream removed before this node began to read.
     before: u64,
@@ -93,7 +93,7 @@ impl Losses {
     }
 }
 
-/// Returns the bridge's consumer, and how far it has read.
+/// Gets or creates the bridge's durable consumer. Returns it with its cursor and its loss tracker.
 async fn consumer_of(
     task: &BridgeTask,
     client: &Client,
@@ -129,8 +129,8 @@ async fn consumer_of(
         None => info.delivered.stream_sequence,
     };
     if is_replaced {
-        let from = if read.is_some() { "where it was" } else { "with the oldest message" };
-        warn!(bridge = task.name(), "the consumer or its stream was deleted; going on {from}");
+        let from = if read.is_some() { "at the last position" } else { "at the oldest message" };
+        warn!(bridge = task.name(), "the consumer or its stream was deleted; resuming {from}");
     }
     let cursor = Cursor { stream: made, consumer: info.created.into(), last };
     task.remember(&cursor);
@@ -309,7 +309,7 @@ fn context(task: &BridgeTask, client: &Client) -> Context {
 /// successor receives the unacknowledged messages.
 const ACK_WAIT: Duration = Duration::from_secs(1);
 
-/// How long the server waits for messages until the bridge must ask again.
+/// How long a pull request waits at the server for messages. After that, the bridge sends a new one.
 const PULL_EXPIRY: Duration = Duration::from_secs(30);
 
 /// The interval of the server's idle heartbeats. Two missed heartbeats end the connection.

@@ -114,7 +114,7 @@ async fn send(task: &BridgeTask, client: &Client, batch: &BrokerBatch) -> Result
     Ok(count)
 }
 
-/// Returns the name by which NATS knows the readers of a bridge.
+/// Returns the name of the bridge's NATS queue group or JetStream consumer.
 pub(super) fn consumer(task: &BridgeTask) -> String {
     let cluster = utf8_percent_encode(&task.cluster, SPECIAL);
     format!("exosphere-{cluster}-{}", task.name())
@@ -191,7 +191,7 @@ fn topic_of(subject: &str) -> String {
     format!("/{}", tokens.join("/"))
 }
 
-/// The headers of messages.
+/// The names of the NATS headers that a bridge adds to a message.
 const BINARY: &str = "Exosphere-Binary";
 const CLUSTER: &str = "Exosphere-Cluster";
 const FROM: &str = "Exosphere-Topic";
@@ -202,7 +202,7 @@ const ONCE: &str = "Nats-Msg-Id";
 const SPECIAL: &AsciiSet =
     &CONTROLS.add(b' ').add(b'.').add(b'*').add(b'>').add(b'%').add(b'$').add(b'/').add(b'\\');
 
-/// How many messages are stored at once.
+/// The maximum number of broker messages that a bridge publishes to topics in one batch.
 pub(super) const MAX_READ: usize = 256;
 
 #[cfg(test)]

@@ -120,5 +120,5 @@ const MAX_MESSAGES: usize = 1_024;
 
 const MAX_BYTES: usize = 4 << 20;
 
-/// How often the position of a bridge moves while there is nothing to send.
+/// How often an outbound bridge advances its position while it has only bridged messages, which it skips.
 const MOVE_EVERY: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! A bridge whose settings were checked.
+//! Validates the settings of a bridge, and turns them into a `Plan`.
 
 use thiserror::Error;
 
@@ -36,10 +36,10 @@ pub(super) enum Server {
 }
 
 pub(super) enum Direction {
-    /// To clients of Socket.IO.
+    /// From the broker to Socket.IO clients.
     #[cfg(all(feature = "redis", feature = "socketio"))]
     Clients,
-    /// Into the topic with this name, which may have `{topic}` in it.
+    /// From the broker into the topic with this name, which may have `{topic}` in it.
     Into(String),
     From(Selection),
 }
@@ -54,13 +54,13 @@ pub(crate) enum InvalidBridge {
     #[error("it has no direction: call `Bridge::into_topic` or `Bridge::from_topics`")]
     NoDirection,
     #[error(
-        "it reaches clients by their namespaces: remove `Bridge::into_topic` and `from_topics`"
+        "a Socket.IO emitter bridge has no topics: remove `Bridge::into_topic` and `from_topics`"
     )]
     #[cfg(all(feature = "redis", feature = "socketio"))]
     NoTopics,
     #[error("it names no stream or subject")]
     NoStream,
-    #[error("{0:?} is not a subject of NATS that messages can have")]
+    #[error("{0:?} is not a subject of NATS that a bridge can publish to")]
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
     Subject(String),
     #[error("{0}")]

@@ -307,7 +307,7 @@ fn bytes_of(entries: &Entries) -> usize {
     fields.map(|(name, value)| name.len() + value.len()).sum()
 }
 
-/// Returns how many entries to read next, after `count` entries with this size came within this time.
+/// Returns the size of the next read, given that the last one returned `count` entries of `bytes` in `took`.
 fn next_count(count: usize, bytes: usize, took: Duration) -> usize {
     if bytes > MAX_READ_BYTES || took > SLOW {
         (count / 2).max(1)
@@ -340,10 +340,10 @@ fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
     Incoming { id, lost: 0, message, topic: told.remove(TOPIC), origin }
 }
 
-/// How far topics were sent to a stream.
+/// The position up to which an outbound bridge has sent its topics to a Redis stream.
 #[derive(Debug, Deserialize, Serialize)]
 struct SentPosition {
-    /// Grows with each batch, even if the position does not.
+    /// The number of batches sent. It grows even if a batch does not advance the position.
     batches: u64,
     position: Position,
 }
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn only_entries_that_were_not_read_are_lost() {
+    fn only_entries_trimmed_before_they_were_read_count_as_lost() {
         let mut cursor = Cursor { id: "10-0".into(), count: Some(10) };
         assert_eq!(cursor.advance(&entries(11..=20), &info(20, 5)), 0, "some older ones are there");
         assert_eq!(cursor.advance(&entries(21..=25), &info(25, 21)), 0, "all older ones were read");

@@ -42,7 +42,7 @@ pub(crate) struct BridgeTask {
     is_chosen: watch::Sender<bool>,
 }
 
-/// What changes while a bridge runs.
+/// The mutable state of a running bridge.
 #[derive(Default)]
 struct Status {
     is_running: bool,
@@ -60,8 +60,8 @@ struct Status {
 }
 
 impl BridgeTask {
-    /// Makes a bridge, which does not run yet. It sends what is published from now on, unless another node has
-    /// sent topics before.
+    /// Creates a bridge without starting it. An outbound bridge starts with the messages published from now on,
+    /// unless another node has run it before: then it resumes from that node's position.
     pub(crate) fn new(plan: Plan, cluster: &str, hub: &Arc<Hub>, clients: Clients) -> Self {
         let begin = hub.with(|core, _| core.replica().applied().clone());
         let status = Status { report: plan.report(), ..Status::default() };
@@ -108,7 +108,7 @@ impl BridgeTask {
         *self.is_chosen.borrow()
     }
 
-    /// Learns from another node's report how far that node has sent.
+    /// Updates the sent position from the bridge report of another node.
     pub(crate) fn learn(&self, report: &BridgeReport) {
         let position = report.position.as_deref().map(serde_json::from_str::<Position>);
         if let Some(Ok(position)) = position {
@@ -116,7 +116,7 @@ impl BridgeTask {
         }
     }
 
-    /// Records that any node has sent everything before `position`.
+    /// Records that everything before `position` was sent to the broker, by this node or another.
     fn handle_position(&self, position: &Position) {
         let mut status = self.status.lock();
         let sent = status.sent.get_or_insert_default();
@@ -253,7 +253,7 @@ impl BridgeTask {
         PATIENCE * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
     }
 
-    /// Returns whether this node has carried any message.
+    /// Returns whether this node has forwarded any message over this bridge.
     #[cfg(feature = "nats")]
     pub(super) fn has_carried(&self) -> bool {
         self.status.lock().report.messages > 0
@@ -280,7 +280,7 @@ impl BridgeTask {
         has_moved
     }
 
-    /// Counts messages that were carried.
+    /// Counts messages that the bridge has forwarded.
     pub(super) fn handle_carried(&self, messages: usize) {
         let mut status = self.status.lock();
         status.report.messages += messages as u64;
@@ -320,7 +320,7 @@ impl BridgeTask {
     }
 }
 
-/// Returns an error with its causes.
+/// Formats an error and its chain of causes as one text.
 fn chain(error: &Failure) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -359,7 +359,7 @@ fn shorten(position: &mut Position, applied: &Position) {
 /// because a node that has yet to start may have stored their messages.
 const MANY_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 
-/// How long an answer of a broker may take.
+/// The initial timeout for a response from the broker.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// How many times the broker timeout `PATIENCE` may double, which caps it at about a minute.
@@ -379,7 +379,7 @@ mod tests {
     use crate::id::NodeId;
 
     #[test]
-    fn a_long_position_drops_unknown_origins() {
+    fn a_position_with_too_many_origin_nodes_drops_the_unknown_ones() {
         let position = |nodes: std::ops::Range<u64>| -> Position {
             nodes.map(|node| (NodeId::from_bits(node), Seq::new(9))).collect()
         };

@@ -12,7 +12,7 @@ pub(super) struct Waiting<'a, T> {
     grown: Notify,
 }
 
-/// Reports how many messages are lost, and why.
+/// A callback that receives the number of lost messages, and the reason.
 type Report<'a> = Box<dyn Fn(u64, &str) + Send + Sync + 'a>;
 
 struct State<T> {
@@ -37,7 +37,8 @@ impl<'a, T> Waiting<'a, T> {
         Self { report: Box::new(report), state: Mutex::new(state), grown: Notify::new() }
     }
 
-    /// Adds a message with this many bytes, or drops it. `lost` messages before it never came.
+    /// Queues a message of size `bytes`, or drops it if the queue is full. `lost` is the number of messages that
+    /// were lost just before this one.
     pub(super) fn push(&self, message: T, bytes: usize, lost: u64) {
         let mut state = self.state.lock();
         let cost = bytes + OVERHEAD_BYTES;
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_beyond_the_limit_are_a_gap_before_the_next_one() {
+    async fn messages_dropped_by_a_full_queue_are_reported_with_the_next_message() {
         let reported = Mutex::new(Vec::new());
         let waiting = Waiting::new(|lost, _| reported.lock().push(lost));
         for number in 0..5 {

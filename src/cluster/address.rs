@@ -60,7 +60,7 @@ impl Address {
         }
     }
 
-    /// Returns the address, given the one that the socket is bound to.
+    /// Returns the address to advertise. A missing IP address or port is taken from `bound`.
     pub(super) fn of(self, bound: SocketAddr) -> SocketAddr {
         let ip = self.ip.unwrap_or_else(|| bound.ip());
         SocketAddr::new(ip, self.port.unwrap_or_else(|| bound.port()))

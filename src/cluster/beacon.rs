@@ -35,7 +35,7 @@ pub(crate) use task::start;
 pub(crate) struct Beacon {
     /// Why the node sends the beacon.
     pub(crate) kind: Kind,
-    /// The node.
+    /// The id of the sending node.
     pub(crate) node: NodeId,
     /// The address of the node's QUIC endpoint.
     pub(crate) addr: SocketAddr,
@@ -73,7 +73,7 @@ impl Beacon {
         Self::seal_text(keys, self.kind, text)
     }
 
-    /// Seals any text, even one that is not a valid beacon.
+    /// Encrypts any plaintext as a beacon, even if it is not a valid beacon body.
     pub(crate) fn seal_text(keys: &Keys, kind: Kind, mut sealed: Vec<u8>) -> Vec<u8> {
         let mut head = [MAGIC, &[VERSION, kind as u8], &keys.tag()].concat();
         let nonce = random_bytes::<NONCE_LEN>();
@@ -119,9 +119,9 @@ impl Beacon {
 /// Why a node sends a beacon.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
-    /// The node is here and looks for others, which should answer.
+    /// The node announces itself, and asks other nodes to answer.
     Query = 1,
-    /// The node is here.
+    /// The node announces itself, and expects no answer.
     Announce = 2,
     /// The node leaves.
     Bye = 3,
@@ -150,7 +150,7 @@ pub(crate) enum BeaconError {
     TooLong,
     #[error("the datagram ends too early")]
     Truncated,
-    /// Another program sent it.
+    /// A program other than exosphere sent the datagram.
     #[error("the datagram is not a beacon")]
     Foreign,
     /// A later version of exosphere sent it.

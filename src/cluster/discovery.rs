@@ -154,7 +154,7 @@ pub(crate) struct Sighting {
     pub(crate) is_announced: bool,
 }
 
-/// Reports where there may be peers, and knows the current members. Cheap to clone.
+/// The handle through which a discovery task reports possible peers and sees the current members. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Scout {
     pub(super) sightings: mpsc::Sender<Sighting>,

@@ -156,7 +156,7 @@ pub(crate) fn is_unacceptable(error: &ConnectionError) -> bool {
 /// The codes that QUIC uses for the alerts of TLS (RFC 9001, section 4.8).
 const TLS_ALERTS: Range<u64> = 0x100..0x200;
 
-/// The answer to a node that wants to begin a handshake.
+/// The decision on an incoming handshake.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Admission {
     /// Accept the handshake.
@@ -315,7 +315,7 @@ const UNVALIDATED_HANDSHAKES: usize = 64;
 /// ended, which takes two seconds at most.
 const MAX_HANDSHAKES: usize = 256;
 
-/// The size of the buffer that the system is asked for, in each direction.
+/// The socket send and receive buffer size that the node requests from the OS.
 const SOCKET_BYTES: usize = 4 << 20;
 
 #[cfg(test)]
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_taken_port_is_reported() {
+    async fn binding_a_port_that_is_in_use_fails() {
         let binder = binder(1, "chat");
         let first = binder.bind(LOCAL).unwrap();
         let addr = first.local_addr().unwrap();
@@ -493,7 +493,7 @@ mod tests {
     ///
     /// Method: run a node in a process, kill it, and start another one on the same port.
     #[tokio::test]
-    async fn a_restart_on_the_same_port_is_seen_at_once() {
+    async fn peers_notice_at_once_that_a_node_restarted_on_the_same_port() {
         let a = binder(1, "chat").bind(LOCAL).unwrap();
         let (addr, mut child) = serve_in_a_process("0").await;
         let connection = a.connect(addr, SERVER_NAME).unwrap().await.unwrap();
@@ -506,7 +506,7 @@ mod tests {
         assert!(matches!(gone, Ok(ConnectionError::Reset)), "{gone:?}");
     }
 
-    /// Runs the test below in a process of its own, as a node on this port. Returns the node's address.
+    /// Starts a node on this port in a child process, by running a helper test there. Returns the node's address.
     async fn serve_in_a_process(port: &str) -> (SocketAddr, tokio::process::Child) {
         use tokio::io::{AsyncBufReadExt, BufReader};
 

@@ -292,7 +292,7 @@ pub(crate) enum IdentityError {
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum PeerIdentityError {
     /// The handshake is not over, or had no certificates.
-    #[error("no certificate was shown")]
+    #[error("the peer presented no certificate")]
     Missing,
     /// The bytes are not a certificate.
     #[error("the certificate cannot be read")]
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_peers_would_refuse_is_refused_at_once() {
+    fn a_node_refuses_to_load_a_certificate_that_peers_would_reject() {
         let (ours, theirs) = (identity(1, "chat"), identity(2, "chat"));
         let check = |authorities: &Identity, cluster| {
             let Identity { chain, key, .. } = &ours;
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_valid_on_one_connection_only() {
+    fn a_proof_of_node_identity_is_valid_on_one_connection_only() {
         let key = NodeKey::from_seed([7; 32]);
         let (here, elsewhere) = (Binding([1; 32]), Binding([2; 32]));
         let proof = key.prove(&here);
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_proof_is_invalid() {
+    fn a_damaged_proof_of_node_identity_is_invalid() {
         let (key, binding) = (NodeKey::from_seed([7; 32]), Binding([1; 32]));
         let proof = key.prove(&binding);
         let whole = [proof.key(), proof.signature()].concat();

@@ -28,7 +28,7 @@ pub(super) const GOSSIP_PRIORITY: i32 = 30;
 /// How many bytes are taken from the core, and written, at once.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Shorter pieces are copied together instead of being sent one by one.
+/// Pieces shorter than this are copied into one buffer instead of being written one by one.
 const COPY_BELOW_BYTES: usize = 2 << 10;
 
 /// How many bytes are read at once.
@@ -99,7 +99,7 @@ pub(super) async fn send(
             continue;
         }
         let frames = speak(frames, protocol);
-        trace!(?lane, frames = frames.len(), "sending");
+        trace!(?lane, frames = frames.len(), "sending frames to a peer");
         let open_stream = match stream.take() {
             Some(stream) => stream,
             None => open(&connection, lane).await?,

@@ -352,7 +352,7 @@ impl Mesh {
         self.events.resubscribe()
     }
 
-    /// Returns the questions between this node and its peers.
+    /// Returns the handle for requests to and from peers.
     pub(crate) fn questions(&self) -> &Questions {
         &self.local.questions
     }
@@ -431,7 +431,7 @@ fn parse_seed(seed: &str) -> Result<Seed, MeshError> {
 /// Gives a starting node a moment to find its cluster.
 async fn wait_for_a_peer(roster: &mut watch::Receiver<Roster>) {
     if tokio::time::timeout(FIRST_PEER_PATIENCE, roster.changed()).await.is_err() {
-        debug!("no peer yet");
+        debug!("no peer found during startup; continuing alone while discovery goes on");
     }
 }
 

@@ -16,7 +16,7 @@ use crate::id::NodeId;
 /// How long a node waits for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The longest question, in bytes after [`QUESTION`]. It has room for a message and what to do with it.
+/// The longest question, in bytes after [`QUESTION`]. It has room for a message plus the request that carries it.
 pub(super) const MAX_QUESTION_BYTES: usize = 2 << 20;
 
 /// The longest answer, in bytes.
@@ -37,7 +37,7 @@ const NOBODY: u32 = 0x40;
 /// A function that returns the answer to a question of a peer, which may be any bytes.
 pub(crate) type Answerer = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// The questions between this node and its peers.
+/// Sends requests ("questions") to peers, and answers theirs.
 pub(crate) struct Questions {
     answerer: OnceLock<Answerer>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
@@ -133,7 +133,7 @@ pub(super) async fn read_to_end(
     Ok(Some(whole.freeze()))
 }
 
-/// Why a node did not answer. It may still do what it was asked for.
+/// Why a request to another node failed. That node may still carry out the request.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum AskError {

@@ -195,7 +195,7 @@ pub(crate) enum SecretError {
     /// The file does not hold a valid secret. Trying again does not help.
     #[error("the secret in {} is invalid", path.display())]
     Invalid { path: PathBuf, source: InvalidSecret },
-    /// Trying again helps once HOME is set, or a secret or its path is configured.
+    /// The user has no home directory. Trying again helps once HOME is set, or a secret or its path is configured.
     #[error(
         "this user has no home directory to keep a secret in: set HOME, or give the node a secret"
     )]
@@ -203,14 +203,14 @@ pub(crate) enum SecretError {
     /// The path is not a regular file. Trying again does not help.
     #[error("{} is not a regular file, so it cannot hold a secret", path.display())]
     NotAFile { path: PathBuf },
-    /// Trying again helps once only the user that runs the node can use the file. Others may know the
-    /// secret by now.
+    /// Other users can access the secret file, and may know the secret by now. Trying again helps once only the
+    /// user that runs the node can access it.
     #[error("{} is not private", path.display())]
     Exposed { path: PathBuf, source: Exposure },
-    /// Trying again helps once the file can be read.
+    /// The secret file cannot be read. Trying again helps once it can.
     #[error("cannot read the secret in {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    /// Trying again helps once its directory can be written.
+    /// The secret file cannot be created. Trying again helps once its directory is writable.
     #[error("{} does not exist, and a new secret cannot be stored there (is the directory writable?)", path.display())]
     Create { path: PathBuf, source: io::Error },
 }
@@ -218,14 +218,15 @@ pub(crate) enum SecretError {
 /// The shortest passphrase, in bytes.
 const MIN_PASSPHRASE_BYTES: usize = 12;
 
-/// The costs that RFC 9106 recommends where memory is scarce (section 4).
+/// The Argon2id cost parameters that RFC 9106 recommends where memory is scarce (section 4).
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
 
 const SALT: &[u8] = b"exosphere/v1 passphrase\0";
 
-/// Returns whether a person may have written the character, with an editor or in a shell.
+/// Returns whether the character can occur in typed text: any except control characters other than tab and line
+/// ends.
 fn is_written(c: char) -> bool {
     !c.is_control() || matches!(c, '\n' | '\r' | '\t')
 }

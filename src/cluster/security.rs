@@ -221,28 +221,28 @@ fn load_all(sources: &[Source], cluster: &str) -> Result<Vec<Vec<Secret>>, Secur
 /// Two kinds of security that cannot be combined.
 #[derive(Clone, Copy, Debug, Error)]
 pub(crate) enum Mixed {
-    #[error("`Security::accepting` combines secrets, and nothing else")]
+    #[error("`Security::accepting` works only with secrets, not with certificates")]
     Accepting,
-    #[error("`Security::sealing` adds a secret to certificates, and nothing else")]
+    #[error("`Security::sealing` must be called on `Security::pki`, with a secret as its argument")]
     Sealing,
 }
 
 /// Why a node has no credentials. It was not started.
 #[derive(Debug, Error)]
 pub(crate) enum SecurityError {
-    /// Trying again does not help.
+    /// The configured secret or passphrase is invalid. Trying again does not help.
     #[error(transparent)]
     Given(#[from] InvalidSecret),
-    /// Trying again does not help.
+    /// Incompatible kinds of security were combined. Trying again does not help.
     #[error(transparent)]
     Mixed(#[from] Mixed),
-    /// Trying again helps once the files have changed.
+    /// The certificates cannot be used. Trying again helps once the files have changed.
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// The secret cannot be loaded. The inner error says how to fix that.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// Trying again does not help.
+    /// Too many secrets are configured. Trying again does not help.
     #[error("there are {count} secrets, but a node may have only {MAX_SECRETS}")]
     TooMany { count: usize },
 }
@@ -330,13 +330,13 @@ impl PkiFiles {
 /// Why there is no certificate that the node can use.
 #[derive(Debug, Error)]
 pub(crate) enum PkiError {
-    /// Trying again does not help.
+    /// No certificate can be derived from the secret. Trying again does not help.
     #[error("cannot make a certificate from the secret")]
     Made(#[source] IdentityError),
-    /// Trying again helps once the file has changed.
+    /// A PEM file cannot be read. Trying again helps once the file has changed.
     #[error("cannot read the certificate or key in {}", path.display())]
     Pem { path: PathBuf, source: PemError },
-    /// Trying again helps with another certificate.
+    /// Peers would reject the certificate. Trying again helps with another certificate.
     #[error("no node of this cluster would accept the certificate in {}", path.display())]
     Unfit { path: PathBuf, source: IdentityError },
 }

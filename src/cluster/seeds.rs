@@ -239,10 +239,10 @@ pub(crate) struct InvalidSeed {
 /// The pause between lookups of a node that has just become alone.
 const EAGER: Duration = Duration::from_secs(1);
 
-/// How long a node counts as having just become alone.
+/// How long a node without peers keeps the short `EAGER` interval between lookups.
 const EAGER_FOR: Duration = Duration::from_secs(10);
 
-/// The pause between lookups of a node that has been alone for longer.
+/// The pause between lookups once a node has had no peer for longer than `EAGER_FOR`.
 const ALONE: Duration = Duration::from_secs(10);
 
 /// The pause between lookups of a node that has peers.

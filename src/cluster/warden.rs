@@ -35,7 +35,7 @@ pub(crate) struct Denied {
     pub(crate) max: u32,
     /// How many nodes were active before this one.
     pub(crate) active: u32,
-    /// Why the licence that would have allowed it is not in force.
+    /// If a licence would have allowed this node to serve clients, why that licence is not in force.
     pub(crate) reason: Option<NotInForce>,
 }
 
@@ -96,7 +96,7 @@ impl Warden {
         }
     }
 
-    /// Returns the permit and the licence, to be watched.
+    /// Returns watch receivers for the node's permit and licence.
     pub(super) fn licensed(&self) -> Licensed {
         Licensed { permits: self.permit.subscribe(), license: self.license.subscribe() }
     }
@@ -187,7 +187,7 @@ impl Warden {
                 info!("licence state: active ({max_nodes} nodes, {customer})");
             }
             (Permit::Granted, None) => info!("licence state: active without a licence"),
-            (Permit::Pending, _) => info!("licence state: waiting for a place"),
+            (Permit::Pending, _) => info!("licence state: waiting for a free node slot"),
             (Permit::Denied(Denied { max, active, .. }), _) => {
                 info!("licence state: refused ({active} nodes are active, {max} may be)");
             }

@@ -74,7 +74,7 @@ impl Warnings {
         }
     }
 
-    /// Returns how often it happened since the last warning, if another warning is due.
+    /// Counts an offence. If a warning is due, returns the number of such offences since the last warning.
     fn count(&self, offence: Offence, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock();
         let count = counts.entry(offence).or_default();

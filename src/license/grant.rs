@@ -170,7 +170,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Returns whether there is any limit.
+    /// Returns whether these settings limit the number of active nodes.
     pub(crate) fn limits(&self) -> bool {
         self.license.is_some() || self.unlicensed.is_some()
     }

@@ -18,7 +18,7 @@ const IDENTITY: &str = "exosphere.store";
 /// The temporary name of the identity file while it is written.
 const NEW_IDENTITY: &str = "exosphere.store.new";
 
-/// The file that is locked.
+/// The name of the lock file, which keeps other processes out of the directory.
 const LOCK: &str = "lock";
 
 /// The directory that some file systems create at their root. It does not count as a foreign file.
@@ -73,7 +73,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Opens something, with a descriptor from the reserve if the process has no other left.
+    /// Calls `open`. If the process is out of file descriptors, frees a reserved one and tries again.
     fn open_by<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut reserve = self.reserve.borrow_mut();
         while reserve.len() < RESERVED

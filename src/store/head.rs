@@ -13,7 +13,7 @@ pub(crate) enum FileKind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Head {
     pub(crate) kind: FileKind,
-    /// A journal continues the checkpoint with the same number.
+    /// The number of the file. A journal continues the checkpoint with the same number.
     pub(crate) number: u64,
     /// The node that wrote it.
     pub(crate) node: NodeId,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_back_and_a_damaged_one_is_rejected() {
+    fn a_file_header_round_trips_and_a_damaged_one_is_rejected() {
         let node = NodeId::from_bits(0x0198_c9c4_0000_0001);
         let head = Head { kind: FileKind::Checkpoint, number: 0x0102, node };
         assert_eq!(Head::decode(&head.encode()), Some(head));

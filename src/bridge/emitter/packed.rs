@@ -11,7 +11,7 @@ use serde::{
 
 use crate::socketio::Binary;
 
-/// A value of JavaScript.
+/// A JavaScript value, decoded from MessagePack.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(super) enum Packed {

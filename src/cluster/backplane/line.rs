@@ -97,8 +97,7 @@ impl Datagrams {
     }
 }
 
-/// Knows whether the node's own announcements come back from the broker, which shows that both directions
-/// work.
+/// Tracks whether the node's own announcements come back from the broker, which shows that both directions work.
 #[derive(Debug)]
 struct Health {
     broker: String,
@@ -331,7 +330,7 @@ const EAGER: [Duration; 5] = [
     Duration::from_secs(2),
 ];
 
-/// The pause after all later announcements.
+/// The interval between announcements after the first few on a connection.
 const SELDOM: Duration = Duration::from_secs(5);
 
 /// How long announcements may fail to come back until the connection counts as lost.

@@ -106,7 +106,7 @@ impl Carrier for Nats {
 /// How long connecting may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The pause between the attempts of a client that is no longer in use.
+/// The reconnect delay of an abandoned NATS client, which cannot be stopped while it is disconnected.
 const ABANDONED: Duration = Duration::from_secs(60);
 
 /// How often the client checks a silent connection. It gives up after two pings without an answer.

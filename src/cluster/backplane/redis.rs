@@ -64,7 +64,7 @@ impl Redis {
         in_time(connecting).await
     }
 
-    /// Connects to subscribe. The caller limits the time.
+    /// Opens a pub/sub connection. The caller must apply a timeout.
     pub(crate) async fn subscriber(&self) -> Result<PubSub, Failure> {
         Ok(PubSub::new(self.info.redis_settings(), self.connect().await?).await?)
     }
@@ -97,7 +97,7 @@ impl Carrier for Redis {
     }
 }
 
-/// Waits for the server, for a limited time.
+/// Awaits a Redis operation, and fails if it times out.
 pub(crate) async fn in_time<T>(
     answering: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -127,7 +127,7 @@ fn trusting_the_system() -> Result<Arc<ClientConfig>, Failure> {
     Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
-/// How long connecting may take, and an answer of the server.
+/// The timeout for connecting, and for each response of the server.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// How many datagrams are published at once.

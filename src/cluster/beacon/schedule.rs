@@ -53,13 +53,14 @@ impl Schedule {
 const EAGER: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(400)];
 
-/// The pause after each of the next beacons.
+/// The interval between beacons after the initial burst, for `SOON_BEACONS` beacons.
 const SOON: Duration = Duration::from_secs(1);
 
 /// How many beacons are sent a second apart, including the one at 700 ms.
 const SOON_BEACONS: u32 = 11;
 
-/// The pause after all later beacons. It has 20% jitter, so that nodes do not synchronize.
+/// The interval between beacons once the node is no longer new. It has 20% jitter, so that nodes do not
+/// synchronize.
 const SELDOM: Duration = Duration::from_secs(10);
 
 /// The answers that a node has yet to send, and the nodes that it answered lately.
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_queries_is_bounded() {
+    fn the_answers_to_a_flood_of_queries_are_limited() {
         let (mut answers, now) = (Answers::default(), clock::now());
         for node in 0..10_000 {
             answers.handle_query(NodeId::from_bits(node), from(1), Duration::ZERO, now);

@@ -30,9 +30,9 @@ use crate::cluster::{
 pub(super) struct Sockets {
     /// Receives what is sent to the group.
     group: Arc<dyn network::Socket>,
-    /// Sends, and receives answers.
+    /// Sends this node's beacons, and receives the answers to them.
     own: Arc<dyn network::Socket>,
-    /// The same two sockets, if they are the system's.
+    /// The same two sockets as OS sockets. `None` on a simulated network.
     system: Option<System>,
 }
 

@@ -231,7 +231,7 @@ const RESCAN_EVERY: Duration = Duration::from_secs(30);
 /// How often the node tries to open the sockets, if it could not.
 const REOPEN_EVERY: Duration = Duration::from_secs(5);
 
-/// How long the node does not receive after an error.
+/// How long the node pauses after a receive error before it reads the socket again.
 const AFTER_ERROR: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::precheck::EMPTY_ACK;
 /// A message for chitchat, with the address that its sender advertises.
 pub(super) type Incoming = (SocketAddr, ChitchatMessage);
 
-/// A transport that is opened once.
+/// The transport that chitchat opens to get its socket. It can be opened only once.
 pub(super) struct GossipTransport(Mutex<Option<Channels>>);
 
 impl GossipTransport {
@@ -70,7 +70,7 @@ impl Socket for Channels {
             self.activity.round.notify_one();
         }
         let bytes = message.serialize_to_vec();
-        // In an idle cluster each third message is such an `Ack`, and chitchat does not wait for it.
+        // Skip empty `Ack`s: they are a third of an idle cluster's messages, and chitchat does not wait for them.
         let is_sent = bytes == EMPTY_ACK || self.enqueue(to, bytes);
         // Both of these message kinds carry all of this node's own state that the receiver lacks.
         if is_sent

@@ -229,7 +229,7 @@ pub(crate) enum Refusal {
     OtherCluster,
     #[error("the message does not name its sender")]
     Anonymous,
-    #[error("the message gives this node, or its sender, another address")]
+    #[error("the message claims a wrong address for this node or for its sender")]
     Impostor,
     #[error("the message tries to set this node's own gossip state")]
     AboutUs,

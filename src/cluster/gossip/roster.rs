@@ -26,15 +26,15 @@ pub(super) struct Roster {
     alive: BTreeMap<NodeId, SocketAddr>,
     left: BTreeSet<NodeId>,
     shown: BTreeMap<NodeId, SocketAddr>,
-    /// When the last input came.
+    /// When the roster was last updated. A long time since then means that the process was paused.
     awake: Instant,
     hold_until: Instant,
     longest_gap: Duration,
 }
 
 impl Roster {
-    /// Returns a roster with only `own`. While it [shows others](Self::is_alone), it must have an input at least
-    /// every `longest_gap`.
+    /// Returns a roster with only `own`. Unless it [is alone](Self::is_alone), it must be updated at least every
+    /// `longest_gap`, or it assumes that the process was paused.
     pub(super) fn new(own: (NodeId, SocketAddr), longest_gap: Duration, now: Instant) -> Self {
         let alive = BTreeMap::from([own]);
         let own = own.0;
@@ -88,7 +88,7 @@ impl Roster {
     }
 }
 
-/// How long deaths are ignored after a gap: as long as the failure detector takes to declare one.
+/// How long deaths are ignored after a process pause: as long as the failure detector takes to declare one.
 pub(super) const HOLD: Duration = Duration::from_secs(2);
 
 /// The members, alive or dead, that chitchat knows or is about to hear of.
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_bounded_until_some_are_forgotten() {
+    fn members_beyond_the_limit_are_refused_until_others_are_forgotten() {
         let mut known = Known::default();
         let most = Known::MAX_MEMBERS as u64;
         assert_eq!(known.admit(many(0..most)), Ok(()));

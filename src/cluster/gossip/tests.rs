@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::{forge::*, *};
 use crate::proto::MemberState;
 
-/// The nodes of a test, and what carries their messages.
+/// A simulated network: the nodes of a test, and the channels between them.
 #[derive(Clone, Default)]
 struct Net {
     nodes: Arc<Mutex<BTreeMap<SocketAddr, Arc<Gossip>>>>,
@@ -105,7 +105,7 @@ async fn a_crash_is_seen_by_all_within_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_leaves_is_gone_at_once() {
+async fn a_node_that_leaves_is_removed_from_the_members_at_once() {
     let net = Net::default();
     let nodes = net.start_all(5).await;
     let left = now();
@@ -118,7 +118,7 @@ async fn a_node_that_leaves_is_gone_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaving_takes_two_rounds_at_most() {
+async fn a_leaving_node_waits_at_most_two_gossip_rounds() {
     let net = Net::default();
     let nodes = net.start_all(2).await;
     net.cut.lock().insert(member(2).1);
@@ -147,7 +147,7 @@ async fn a_paused_node_does_not_declare_the_others_dead_when_it_resumes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn gossip_ends_with_its_tasks() {
+async fn gossip_stops_when_the_tasks_of_its_node_end() {
     let net = Net::default();
     let tasks = Tasks::default();
     let node = net.start(1, &tasks).await;

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const CONTROL: u8 = 1;
 const JOURNAL: u8 = 3;
 
-/// A cluster for one test.
+/// The temporary directory of one test's cluster.
 struct Place(TempDir);
 
 impl Place {
@@ -316,7 +316,7 @@ async fn a_peer_that_leaves_is_gone_at_once_and_another_may_join() {
 }
 
 #[tokio::test]
-async fn the_longest_question_is_answered() {
+async fn a_peer_request_of_the_maximum_size_is_answered() {
     let length = |question: Bytes| async move { Bytes::from(question.len().to_string()) };
     let place = Place::new();
     let (_hub, asking) = place.node().await;

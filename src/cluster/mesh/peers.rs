@@ -29,12 +29,12 @@ pub(super) struct Peer<C> {
 #[derive(Debug)]
 pub(super) struct Peers<C>(BTreeMap<NodeId, Peer<C>>);
 
-/// The next step after a peer's connections have changed.
+/// What the mesh must do after a peer's connections have changed.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Next {
     /// Send on this connection from now on.
     SendOn(usize),
-    /// Continue as before.
+    /// Keep sending on the same connection.
     Same,
     /// There is no connection left.
     Unlinked,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_remaining_connection_takes_over() {
+    fn sending_moves_to_a_spare_connection_when_the_active_one_closes() {
         let (own, peer) = (NodeId::from_bits(1), NodeId::from_bits(2));
         let addr = SocketAddr::from(([127, 0, 0, 1], 5701));
         let mut peers = Peers::default();

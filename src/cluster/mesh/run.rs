@@ -157,7 +157,7 @@ struct MeshTask {
     /// The peers that gossip has believed to be alive at some time. Any other peer counts as a member only
     /// while it has a link.
     known: BTreeSet<NodeId>,
-    /// The nodes that are gone for certain, since when, and how.
+    /// The nodes that are certainly gone, each with the time and the manner of its departure.
     departed: BTreeMap<NodeId, (Instant, Departure)>,
     /// The connection to send on, for each peer.
     sending: BTreeMap<NodeId, watch::Sender<usize>>,

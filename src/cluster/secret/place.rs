@@ -53,7 +53,7 @@ impl UserDirs {
             Ok(secret) => Some(secret),
             Err(error) => {
                 // After `su`, the file is another user's.
-                debug!(path = %path.display(), %error, "no secret of an earlier version");
+                debug!(path = %path.display(), %error, "cannot load an earlier version's secret");
                 None
             }
         });
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_name_never_leaves_its_directory() {
+    fn a_cluster_name_cannot_move_the_secret_file_out_of_its_directory() {
         assert_eq!(file_name("chat"), "chat.secret");
         assert_eq!(file_name("../../etc/x"), "%2E%2E%2F%2E%2E%2Fetc%2Fx.secret");
         assert_eq!(file_name("caf\u{e9}"), "caf%C3%A9.secret");
