@@ -305,7 +305,7 @@ struct MessageParts {
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected the text of an id")]
 enum ReadableId<T> {
-    /// The form that binary formats use. The first releases wrote it into JSON, too.
+    /// The id's raw value, as in binary formats. The first releases wrote it into JSON, too.
     Bare(T),
     Text(String),
 }

@@ -259,7 +259,7 @@ impl FromStr for TraceContext {
         let trace = number(fields.next(), 32)?;
         let span = number(fields.next(), 16)?;
         let flags = number(fields.next(), 2)?;
-        // A later version may add fields, but 255 is not a version.
+        // Versions after 0 may add fields. Version 255 is forbidden by the specification.
         let is_longer = fields.next().is_some();
         if version == 0xff || (version == 0 && is_longer) || trace == 0 || span == 0 {
             return Err(InvalidTraceContext);
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_utf8_is_text() {
+    fn a_text_message_must_be_valid_utf8() {
         assert_eq!(Message::from("hi").as_text(), Some("hi"));
         assert_eq!(Message::from(vec![0xff]).as_text(), None);
         assert!(Message::from_utf8(Bytes::from_static(b"\xff")).is_err());

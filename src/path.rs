@@ -16,7 +16,7 @@ pub(crate) enum InvalidPath {
     NotText,
     #[error("invalid path: `.` and `..` are not allowed")]
     Dots,
-    #[error("nothing is served at the root")]
+    #[error("nothing is served at the root path `/`")]
     Root,
     #[error(transparent)]
     Name(#[from] InvalidTopicName),

@@ -183,7 +183,7 @@ pub(crate) trait AnyHandler: Send + Sync {
         false
     }
 
-    /// Returns the client's key for an event, and the event as a message. `None` if it has no key.
+    /// Returns an event's idempotency key, and the event as a message. `None` if it has no such key.
     #[cfg(feature = "socketio")]
     fn to_push(&self, event: &Emitted) -> Option<(String, Message)> {
         event.to_push()
@@ -411,7 +411,7 @@ impl Handler for BoxHandler {
         self.0.request(session, request).await
     }
 
-    // The calls below never fail, so their results are ignored.
+    // The handler methods below return no error, so the results of `call` are ignored.
 
     async fn detached(&self, session: &Session, why: Detachment) {
         let _ = self.0.call(session, Call::Detached(why)).await;

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_last_value_is_kept_although_a_broader_history_came_first() {
+    fn a_last_value_rule_wins_over_an_earlier_broader_history_rule() {
         let mut retention = Retention::default();
         retention.add_history("*", History::default()).unwrap();
         retention.add_last_value("/prices/{symbol}").unwrap();

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changed_and_the_stream_return_each_change_once() {
+    async fn each_membership_change_is_returned_once_by_changed_or_the_stream() {
         let sender = watch::Sender::new(roster(1));
         let mut members = Members::new(sender.subscribe());
         assert_eq!(members.changed().now_or_never(), None, "nothing has changed");

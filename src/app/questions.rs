@@ -66,7 +66,7 @@ impl Session {
             }
             Err(_) => return,
         };
-        // If this node is shutting down, the node that takes over calls its handler and answers.
+        // This fails if the node is shutting down. The session's next node then handles the push and answers.
         let _ = self.answer_to(question, answer, message);
     }
 
@@ -77,7 +77,7 @@ impl Session {
         let session = self.clone();
         let question = current_question(self.id())?;
         Some(Box::new(move |payload| {
-            // If this node is shutting down, the node that takes over calls its handler and answers.
+            // This fails if the node is shutting down. The session's next node then handles the push and answers.
             let _ = session.answer_to(question, Answer::Message, payload.to_answer());
         }))
     }

@@ -221,7 +221,7 @@ const MESSAGES: &str = "messages";
 /// The segment in the names of the topics that carry a room's other events: joins, leaves and typing.
 const EVENTS: &str = "events";
 
-/// A room, as one of its sessions uses it.
+/// One session's handle to a room and to its topics.
 struct Room<'a> {
     session: &'a Session,
     name: &'a str,

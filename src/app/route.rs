@@ -48,7 +48,7 @@ use table::SessionRoute;
 pub(crate) struct Routes {
     directory: Arc<Directory>,
     clients: Tasks,
-    /// A mailbox lives as long as a task delivers to it or runs it.
+    /// The queue of handler calls for each session. It lives as long as a task fills it or runs it.
     mailboxes: Mutex<Mailboxes>,
 }
 
@@ -294,7 +294,7 @@ impl BoundSession {
                 self.route.log_no_topics();
             }
         }
-        // An unknown session may be replicated here later and still need its `ready` call.
+        // If this node does not know the session yet, it may be replicated here later and still need `ready`.
         self.was_ready.store(known.is_some(), Ordering::Relaxed);
         Ok(())
     }
@@ -309,7 +309,7 @@ impl BoundSession {
             return Ok(());
         };
         if key.answered().is_some() {
-            // This push answers `Session::ask`, whose caller has received it already.
+            // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
             hub.with(|core, now| core.finish_push(id, &key, now));
             return Ok(());
         }

@@ -273,7 +273,7 @@ impl Topic {
         })
     }
 
-    /// Passes a message through the filters, and counts a refusal.
+    /// Passes a message through the publish filters. If one refuses it, the refusal is counted in the metrics.
     pub(super) fn filter(&self, message: Message) -> Result<Message, PublishError> {
         let filtered = self.hub.filters().publish(&self.name, message);
         Ok(filtered.inspect_err(|_| self.hub.counters().refused())?)

@@ -13,7 +13,7 @@ use crate::proto::dice::Dice;
 #[derive(Debug)]
 pub(super) struct Backoff {
     nodes: NonZeroUsize,
-    /// Which node is next.
+    /// The index of the node to dial next.
     next: usize,
     /// How many attempts have failed since one succeeded.
     failed: usize,
@@ -43,7 +43,7 @@ impl Backoff {
         dice.shorten(longer.min(longest))
     }
 
-    /// Adds one node after the `listed` ones, and makes it the next.
+    /// Adds a redirect's target to the rotation, after the `listed` nodes, and makes it the next to dial.
     pub(super) fn add_next(&mut self, listed: NonZeroUsize) {
         self.nodes = listed.saturating_add(1);
         self.next = listed.get();
@@ -73,7 +73,7 @@ const LATER: Duration = Duration::from_secs(1);
 pub(super) struct Renewal {
     /// The expiry of the credential that a node accepted last.
     expires: Option<Instant>,
-    /// When the client connects again.
+    /// When the client reconnects to present a new credential.
     due: Option<Instant>,
     /// The expiry of the last credential whose renewal was due. A credential is renewed only once. Otherwise
     /// the client would reconnect in a loop if the application has no newer one.
@@ -93,12 +93,12 @@ impl Renewal {
         self.due = due.map(|(end, left)| end - dice.shorten(left) / 5);
     }
 
-    /// Returns when the client connects again, if it will.
+    /// Returns when the client reconnects to present a new credential, if that is scheduled.
     pub(super) const fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Returns whether the client has to connect again now.
+    /// Returns whether a renewal is due now, and if so removes it from the schedule.
     pub(super) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due.take_if(|due| *due <= now).is_some();
         if is_due {

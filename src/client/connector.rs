@@ -112,7 +112,7 @@ pub(super) struct Header {
 #[derive(Clone)]
 pub(super) enum Value {
     Fixed(String),
-    /// Called for each connection.
+    /// A function that returns a fresh value for each request.
     Renewed(Arc<dyn Fn() -> String + Send + Sync>),
 }
 
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_sent_and_cannot_break_the_handshake() {
+    fn custom_headers_are_sent_and_invalid_or_reserved_ones_are_refused() {
         let renewed = |value: fn() -> String| Header {
             name: "authorization".to_owned(),
             value: Value::Renewed(Arc::new(value)),

@@ -67,7 +67,7 @@ use crate::{
 #[must_use = "a client that is dropped ends its session"]
 pub struct Client {
     pub(super) shared: Arc<Shared>,
-    /// Resolves, with an error, when the client's task has ended.
+    /// Resolves when the client's task has ended and dropped the sender. No value is ever sent.
     pub(super) ended: oneshot::Receiver<()>,
 }
 
@@ -301,7 +301,7 @@ impl Future for Pushed {
 pub enum ConnectError {
     /// A header is invalid, or one that the client sets itself. Trying again does not help.
     #[error(
-        "invalid header {name:?}: only printable ASCII is allowed, and no header of the client's own"
+        "invalid header {name:?}: it must be printable ASCII, and not one that the client sets itself"
     )]
     InvalidHeader {
         /// The name of the header.

@@ -74,7 +74,7 @@ impl ReceiveQueue {
         Self { is_push_only, ..Self::default() }
     }
 
-    /// Handles a new session, which misses what was published before it began.
+    /// Handles a new session: forgets where live delivery began, because the new session starts elsewhere.
     pub(super) fn handle_new_session(&mut self) {
         self.live_since = None;
         self.seen.handle_new_session();
@@ -189,7 +189,7 @@ impl ReceiveQueue {
         }
     }
 
-    /// Queues a refusal, unless one is already queued after the last message.
+    /// Queues an `Event::Refused`, unless one is already queued after the last message.
     fn refuse(&mut self, event: Event) {
         let last = self.waiting.iter().rev().map(|item| &item.event);
         let mut since = last.take_while(|event| !is_counted(event));
@@ -199,7 +199,7 @@ impl ReceiveQueue {
         }
     }
 
-    /// Handles a new connection, or one that continues on another node.
+    /// Queues the event that reports a reconnect or a move to another node. It may merge with the previous one.
     fn reconnect(&mut self, event: Event) {
         match self.waiting.back_mut() {
             Some(Item { event: last @ Event::Expired { .. }, .. }) => {

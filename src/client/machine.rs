@@ -162,7 +162,7 @@ impl Machine {
         }
     }
 
-    /// Handles anything that comes from the node, as a sign of life.
+    /// Records that the node has sent something, which proves that it is alive.
     pub(super) fn handle_heard(&mut self, now: Instant) {
         if let State::Live { since, heard, ping } = &mut self.state {
             *heard = now;
@@ -201,7 +201,7 @@ impl Machine {
             return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
         self.handle_lost(&lost, now);
-        // The close frame may redirect. Dial its target at once, then the list, then the target again.
+        // The close frame may redirect. Dial its target at once, then the listed nodes, then the target again.
         if let Some(url) = Close::destination(code, reason)
             && let State::Waiting { until } = &mut self.state
         {
@@ -226,7 +226,8 @@ impl Machine {
         }
     }
 
-    /// Schedules the next attempt within `longest`. Returns whether the client was connected or connecting.
+    /// Records a lost connection, and schedules the next attempt within `longest`. Returns whether the client was
+    /// connected or connecting.
     fn lose(&mut self, reason: &dyn Display, longest: Duration, now: Instant) -> bool {
         if !self.is_connected() {
             return false;

@@ -34,7 +34,7 @@ pub(super) type Settled = (Ticket, Result<Acknowledgement, PushError>);
 #[derive(Debug)]
 pub(super) struct Outbox {
     epoch: u64,
-    /// `None` is a push that was refused while others before it were still in flight.
+    /// The unacknowledged pushes. `None` is one that was refused while earlier ones were still in flight.
     queue: VecDeque<Option<(Ticket, Message)>>,
     /// The number of the first push in `queue`.
     oldest: u64,
@@ -49,7 +49,7 @@ pub(super) struct Outbox {
     backoff: Duration,
     /// `backoff`, with some jitter.
     retry_after: Duration,
-    /// When to send again.
+    /// When the pushes in flight are sent again, unless they are acknowledged first.
     due: Option<Instant>,
     settled: VecDeque<Settled>,
 }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_moves_with_acknowledgements() {
+    fn acknowledgements_make_room_for_more_pushes_in_flight() {
         let mut world = World::new(40);
         assert_eq!(world.numbers(), Vec::from_iter(1..=32));
         world.acknowledge(3);

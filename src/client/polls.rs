@@ -32,7 +32,7 @@ const LONGEST_POLL_SECONDS: u64 = 25;
 /// How long a response may take, on top of the time that a poll is held open.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How long the next poll waits for a confirmation, after another node has answered.
+/// How long the next poll waits for the client's confirmation to be accepted, after a switch of nodes.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
 /// The size limit for a post with several pushes. A larger push is posted alone.
@@ -190,7 +190,7 @@ impl<'a> Polls<'a> {
             StatusCode::OK if !frames.is_empty() => {}
             StatusCode::NO_CONTENT if self.series.lock().is_some() => {}
             status => {
-                // A node would have closed a WebSocket with this code.
+                // Treat these statuses as the close codes that a node would have sent on a WebSocket.
                 let code = match status {
                     StatusCode::GONE => Some(CloseCode::Normal),
                     StatusCode::SERVICE_UNAVAILABLE => Some(CloseCode::GoingAway),
@@ -228,7 +228,7 @@ impl<'a> Polls<'a> {
         false
     }
 
-    /// Takes what the machine has to send, as far as it fits into one post. The machine sends the rest again.
+    /// Takes as many outgoing frames from the state machine as fit into one post. It sends the rest later.
     fn take(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
         let mut post = Post::default();
         let mut is_ping = false;

@@ -60,7 +60,7 @@ impl Questions {
         self.unstored.retain(|(unstored, ..)| unstored != key);
     }
 
-    /// Queues the answer to a question of the application, or the reason for a refusal.
+    /// Queues the client's answer to the question `id` from the node's application, or its reason to refuse.
     pub(super) fn answer(&mut self, id: &str, answer: Result<Message, String>) {
         let key = PushKey::answer(id, answer.is_err());
         let message = answer.unwrap_or_else(Message::text);
@@ -79,13 +79,15 @@ impl Questions {
         self.unstored.iter_mut().for_each(|(.., is_sent)| *is_sent = false);
     }
 
-    /// Handles a node that answers no questions. To its handler, they would be ordinary messages.
+    /// Fails all open questions, because the node is of an earlier version that would treat them as ordinary
+    /// messages.
     pub(super) fn handle_old_node(&mut self) {
         self.unstored.clear();
         self.give_up(|_| true, &AnswerError::NoNode);
     }
 
-    /// Handles a new session, in which nobody will answer the questions of the one before.
+    /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
+    /// The others are sent again.
     pub(super) fn handle_new_session(&mut self) {
         self.give_up(|is_stored| is_stored, &AnswerError::SessionOver);
         self.handle_connected();

@@ -15,7 +15,7 @@ use crate::id::{MessageId, NodeId, Seq, TopicName};
 /// The record of received messages that detects duplicates.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// The progress of each topic and origin.
+    /// How far the client has received, for each topic and publishing node.
     progress: LruCache<(TopicName, NodeId), Progress>,
     causes: LruCache<String, ()>,
 }
@@ -78,7 +78,7 @@ impl Seen {
         true
     }
 
-    /// Handles a new session, which begins to read at another place.
+    /// Handles a new session: forgets where live delivery began, because the new session starts elsewhere.
     pub(super) fn handle_new_session(&mut self) {
         self.progress.iter_mut().for_each(|(_, progress)| progress.live = None);
     }

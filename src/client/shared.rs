@@ -98,7 +98,7 @@ impl Shared {
         done
     }
 
-    /// Runs `act` on the machine for the application, and wakes the task.
+    /// Runs `act` on the state machine for a call by the application, and wakes the connection task.
     pub(super) fn command<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
         let done = self.update(|machine, _| act(machine));
         self.reading.notify_one();
@@ -107,7 +107,7 @@ impl Shared {
         done
     }
 
-    /// Polls `look`, and is ready once it returns `Some`.
+    /// Returns `Ready` if `look` returns `Some`. Otherwise the caller is woken when the client's state changes.
     pub(super) fn poll_news<T>(
         &self,
         cx: &Context<'_>,
@@ -213,7 +213,7 @@ impl Shared {
     }
 }
 
-/// A question whose caller waits.
+/// A guard for a question whose caller waits for the answer. Dropping it cancels the question.
 struct Asking<'a> {
     shared: &'a Shared,
     key: PushKey,

@@ -111,7 +111,7 @@ impl Task {
             }
             Err(err) => Lost::Failed(err),
         };
-        debug!(node = %address, reason = %lost, "not connected");
+        debug!(node = %address, reason = %lost, "connection ended or could not be opened");
         self.shared.handle(|machine, now| match &lost {
             Lost::Refused(HttpResponse { status, .. }) if matches!(status.as_u16(), 401 | 403) => {
                 machine.handle_refused(status.as_u16(), &lost, now);
@@ -207,7 +207,7 @@ impl Task {
             self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
             self.shared.transmit.notify_one();
         }
-        // Outside the loop, or this task and an application waiting for events would keep waking each other.
+        // Wake the application only after the loop. Inside it, the two would keep waking each other.
         self.shared.news.wake();
     }
 
@@ -230,7 +230,7 @@ pub(super) enum Lost {
     #[error(transparent)]
     Failed(tungstenite::Error),
     /// The client's state machine dropped the connection, and has recorded the reason.
-    #[error("the connection was given up")]
+    #[error("the client dropped the connection itself")]
     GivenUp,
     /// The node, or a proxy in front of it, refused a request.
     #[error("the node refuses this client: {}: {}", .0.status, .0.reason())]

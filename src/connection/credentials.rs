@@ -42,7 +42,7 @@ const CREDENTIALS: [&str; 36] = [
     "xsrf",
 ];
 
-/// Words that are written together with those for credentials, as in `accesstoken` and `JSESSIONID`.
+/// Words that may be joined to a credential word without a separator, as in `accesstoken` and `JSESSIONID`.
 const COMPANIONS: [&str; 16] = [
     "access", "admin", "api", "app", "client", "code", "hash", "id", "j", "login", "php",
     "private", "refresh", "secure", "user", "web",
@@ -225,9 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn headers_that_skip_the_check_would_also_pass_it() {
+    fn no_header_exempt_from_the_credential_check_names_a_credential() {
         for name in USUAL_HEADERS {
-            // Names in upper case do not skip the check.
+            // Upper case bypasses the `USUAL_HEADERS` shortcut, so the name's words are really checked.
             assert!(!names_credential(&name.to_uppercase()), "{name}");
         }
     }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_words_and_words_with_two_meanings_are_recognized() {
+    fn credential_names_with_joined_or_ambiguous_words_are_recognized() {
         let credentials = [
             "JSESSIONID",
             "PHPSESSID",

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_never_read_as_more_than_one_value() {
+    fn a_header_with_a_tab_or_invalid_utf8_stays_one_value() {
         let mut headers = HeaderMap::new();
         headers.insert("x-a", HeaderValue::from_bytes(b"one\xff\ttwo").unwrap());
         let uri: Uri = "/?a=1".parse().unwrap();

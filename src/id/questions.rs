@@ -52,7 +52,8 @@ impl PushKey {
         id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
     }
 
-    /// Returns the text of this key without the attempt of an event, so that all retries have the same text.
+    /// Returns the text of this key. For a Socket.IO event, the attempt number is left out, so that all retries
+    /// have the same text.
     pub(crate) fn lasting(&self) -> String {
         let text = self.to_string();
         match text.rsplit_once('.').filter(|_| self.failed().is_some()) {
@@ -107,7 +108,7 @@ impl Cause {
         Self::new(session, PushKey::Named(format!("{QUESTION}{id}").into()), 0)
     }
 
-    /// Returns the kind of the answer, if this is the cause of an answer to the client's question `key`.
+    /// Returns the kind of the answer, if this is the cause of an answer to a client's question.
     pub(crate) fn as_answer(&self) -> Option<Answer> {
         let kinds = [Answer::Message, Answer::Refusal, Answer::Nothing];
         kinds.into_iter().find(|kind| self.key.is_question() && self.index == kind.index())
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_a_question_whose_name_is_stable_across_retries() {
+    fn a_retryable_socket_io_event_is_a_question_with_a_stable_name() {
         let [first, second] = [1, 2].map(|attempt| PushKey::event(0xab, attempt));
         assert!(first.is_question() && first.answered().is_none());
         assert_eq!(first.lasting(), second.lasting());

@@ -127,7 +127,9 @@ pub enum InvalidTopicName {
     #[error("invalid topic name: it has {0} bytes, and 1 to {max} are allowed", max = TopicName::MAX_BYTES)]
     Length(usize),
     /// The name begins with `~`.
-    #[error("invalid topic name: names that start with ~ are reserved for single sessions")]
+    #[error(
+        "invalid topic name: names that start with ~ are reserved for private topics of sessions"
+    )]
     Private,
 }
 

@@ -172,7 +172,8 @@ impl Questions {
         self.answers.extend(self.open.remove(key).then_some(answer));
     }
 
-    /// Handles a message if it is an answer, or a question that the client answers. Returns whether it is.
+    /// Handles a message if it is an answer, or a question that the client answers. Returns whether it was
+    /// handled.
     pub(super) fn take(&mut self, entry: &Entry) -> bool {
         let Some(cause) = entry.cause() else { return false };
         let message = entry.message().clone();

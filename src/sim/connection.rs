@@ -40,7 +40,7 @@ pub(super) enum Intent {
     Over,
 }
 
-/// The test's end of a [`Dialer`].
+/// The handle with which a test tells a client's [`Dialer`] to connect, disconnect or close.
 #[derive(Clone, Debug)]
 pub(super) struct Controls {
     intent: watch::Sender<Intent>,
@@ -208,7 +208,7 @@ fn push(feed: &Feed, state: &Mutex<ClientState>) {
     }
 }
 
-/// Passes a batch to the client.
+/// Applies a batch from the node to the client's state: acknowledgements, gaps and messages.
 fn hand_over(batch: &Batch, state: &mut ClientState) {
     batch.acknowledged.iter().for_each(|stored| state.handle_acknowledged(&stored.key));
     state.gaps += batch.gaps.len();

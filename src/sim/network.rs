@@ -58,7 +58,7 @@ struct State {
     views: BTreeMap<(NodeId, NodeId), View>,
 }
 
-/// The link between two places.
+/// The link between two nodes, which are identified by their indices.
 #[derive(Default)]
 struct Link {
     /// The nodes that the link connects, while there is a link.
@@ -104,12 +104,12 @@ impl Network {
         self.state.lock().machines.len()
     }
 
-    /// Returns the node at a place, unless it has crashed.
+    /// Returns the node with the index `place`, unless it has crashed.
     pub(super) fn machine(&self, place: usize) -> Option<Arc<Machine>> {
         self.state.lock().machines[place].clone()
     }
 
-    /// Returns the node at a place or, if that node has crashed, at the next one.
+    /// Returns the node with the index `place` or, if it has crashed, the next running one.
     pub(super) fn machine_from(&self, place: usize) -> Option<Arc<Machine>> {
         let state = self.state.lock();
         let (before, after) = state.machines.split_at(place);
@@ -120,7 +120,7 @@ impl Network {
         self.state.lock().machines.iter().flatten().cloned().collect()
     }
 
-    /// Puts another node at a place, or none. Returns the node that was there before.
+    /// Replaces or removes the node with the index `place`. Returns the node that was there before.
     pub(super) fn put(&self, place: usize, machine: Option<Machine>) -> Option<Arc<Machine>> {
         let before =
             std::mem::replace(&mut self.state.lock().machines[place], machine.map(Arc::new));
@@ -128,7 +128,7 @@ impl Network {
         before
     }
 
-    /// Blocks everything from one place to another.
+    /// Blocks all traffic from the node with the index `from` to the one with the index `to`.
     pub(super) fn cut(&self, from: usize, to: usize) {
         let mut state = self.state.lock();
         let places = state.machines.len();
@@ -280,7 +280,7 @@ impl Network {
 }
 
 impl State {
-    /// Returns the nodes at two places, if each reaches the other.
+    /// Returns the ids of the nodes with these two indices, if each reaches the other.
     fn reach_each_other(&self, (a, b): (usize, usize)) -> Option<(NodeId, NodeId)> {
         let is_cut = self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a));
         let one = self.machines[a].as_ref()?;
@@ -304,7 +304,7 @@ impl State {
     }
 }
 
-/// How much is taken from the core at once.
+/// How many bytes of outgoing frames are taken from a node at once.
 const BATCH_BYTES: usize = 64 << 10;
 
 /// How many frames of a lane may be in flight. At the limit the sender waits, as with flow control.
@@ -313,7 +313,7 @@ const UNDER_WAY: usize = 256;
 /// When a frame arrives, and its bytes.
 type Parcel = (Instant, Bytes);
 
-/// One lane in one direction of a link.
+/// One direction of one lane of a link. A lane is an ordered stream of frames.
 #[derive(Clone)]
 struct Wire {
     network: Arc<Network>,
@@ -322,7 +322,7 @@ struct Wire {
     lane: Lane,
 }
 
-/// Connects two nodes with a link, which lasts until its generation is over.
+/// Connects two nodes with a link. It lasts until the link's `generation` counter changes.
 fn make_links(
     network: &Arc<Network>,
     (a, b): (usize, usize),

@@ -345,7 +345,7 @@ impl State {
     }
 
     fn handle_frame(&mut self, parser: &ParserState, frame: Frame) -> Result<(), Malformed> {
-        // The codecs are made for servers, and read neither the first packet nor a refusal.
+        // The server's codecs cannot decode the open packet (`0`) or a connect error (`44`), so do that here.
         let incoming = match frame {
             Frame::Text(text) if text.starts_with('0') => {
                 self.frames.packet(packet::connect(&self.namespace, self.auth.to_string()));
@@ -405,7 +405,7 @@ impl State {
     }
 }
 
-/// Reads a refusal from its namespace and its JSON.
+/// Parses the body of a connect error packet: an optional namespace, then a JSON object.
 fn read_refusal(text: &str) -> Option<Refusal> {
     let json = if text.starts_with('/') { text.split_once(',')?.1 } else { text };
     let error: Value = json.parse().ok()?;
@@ -438,7 +438,7 @@ impl Sink for Vec<Frame> {
     }
 }
 
-/// Lets the Socket.IO server of a node ask the other nodes.
+/// Connects a node's Socket.IO server to the simulated network, so that it can reach the other nodes.
 pub(super) fn connect_to_network(machine: &Machine, network: &Arc<Network>) {
     if let Some(endpoint) = &machine.socket_io {
         endpoint.set_peers(Arc::new(SimulatedPeers {

@@ -272,7 +272,7 @@ impl fmt::Debug for Event {
     }
 }
 
-/// How a client has connected.
+/// The details of a client's connect: its `auth` data, and whether it has recovered its session.
 #[derive(Clone, Debug)]
 pub struct Connected {
     auth: String,

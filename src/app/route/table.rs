@@ -23,7 +23,7 @@ pub(crate) struct Table {
     handlers: BTreeMap<String, Arc<dyn AnyHandler>>,
 }
 
-/// The handler of a template's paths.
+/// What serves the paths of one route template: a handler of sessions, or of bare WebSockets.
 #[derive(Clone)]
 pub(crate) enum Route {
     Sessions(Arc<SessionRoute>),
@@ -48,9 +48,9 @@ impl Route {
 pub(crate) struct SessionRoute {
     pub(super) template: String,
     current: RwLock<NamedHandler>,
-    /// Counts the sessions that the handler has ended with an error.
+    /// Rate-limits the warning that the handler has ended a session with an error.
     pub(super) ended: WarningLimiter,
-    /// Counts the messages that the handler could not handle.
+    /// Rate-limits the warning that the handler could not handle a message.
     pub(super) failed: WarningLimiter,
     /// Ensures that the hint about sessions that join no topic is logged once per route.
     no_topics_logged: Once,
@@ -185,7 +185,7 @@ impl Table {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct RouteInfo {
-    /// Its path, with its parameters.
+    /// The route's path template, such as `/chat/{room}`.
     pub template: String,
     /// The name of the handler that serves the route's sessions. It is the template itself, unless the
     /// route was [switched](crate::Node::swap) to another handler. `None` for a route of bare WebSockets.

@@ -113,7 +113,7 @@ pub struct Stored {
     pub nodes: usize,
     /// Whether fewer nodes have stored the message than were asked for, because there are no more.
     pub short: bool,
-    /// The storage level that this amounts to.
+    /// How safely the message is stored, given the number of `nodes` that have it.
     pub level: Level,
 }
 
@@ -123,8 +123,7 @@ pub struct Stored {
 pub struct MessageReport {
     /// How many other live nodes have stored the message, as far as this node has heard.
     pub nodes: usize,
-    /// The storage level that this amounts to. Only a message that this node published can have
-    /// [`Level::Disk`].
+    /// How safely the message is stored. Only a message that this node published can have [`Level::Disk`].
     pub level: Level,
     /// What became of the message on this node.
     pub fate: Fate,

@@ -333,7 +333,7 @@ fn an_invalid_frame_ends_only_the_connection() {
 }
 
 #[test]
-fn a_final_close_ends_the_session() {
+fn a_close_code_that_forbids_reconnecting_ends_the_session() {
     for code in [1000, 4403, 4409] {
         let mut world = World::connected(1);
         world.hear_message(1);
