@@ -177,13 +177,13 @@ impl Node {
         Ok(())
     }
 
-    /// Returns Tower Control as a service for your own server, which has it below `path`: the console is at
-    /// `path`, and the API, the metrics and everything else are below it. Call this once, and clone the service.
+    /// Returns Tower Control as a service for your own server, mounted at `path`: the console is at `path`, and
+    /// the API, the metrics and everything else are below it. Call this once, and clone the service.
     ///
-    /// The tokens protect it as they do on an address of its own. Every request needs one, except those for
-    /// the console's files, which hold no data. The rest is up to your server: anyone who can reach the server
-    /// can reach Tower Control, and without TLS tokens are readable on their way. Your server may ask for more,
-    /// for example with a layer around this service.
+    /// The tokens protect it as they do on an address of its own. Every request needs one, except those for the
+    /// console's files, which hold no data. The rest is up to your server: anyone who can reach the server can
+    /// reach Tower Control, and tokens can be read in transit without TLS. Your server may add its own access
+    /// checks, for example with a layer around this service.
     ///
     /// The service answers whether or not your server removes `path` from the requests.
     ///
@@ -256,7 +256,7 @@ pub enum ControlError {
     /// There is no token, so nobody would have access.
     #[error("Tower Control has no token: add one with `Control::token`")]
     NoToken,
-    /// `Control::tls` has a certificate, but your own server serves Tower Control.
+    /// A certificate was set with `Control::tls`, but it has no effect when your own server serves Tower Control.
     #[error("`Control::tls` has no effect in your own server: give the certificate to that server")]
     NotItsOwnServer,
     /// The node has ended: it has failed, or the cluster had more nodes than its licence allows.

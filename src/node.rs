@@ -142,8 +142,8 @@ impl Node {
     }
 
     /// Returns the licence that is in force for this node: the best one that the node was
-    /// [given](Builder::license) or that other nodes have shown. `None` if there is none, or if the node
-    /// has no limit of nodes.
+    /// [given](Builder::license) or that other nodes have shared with it. `None` if there is none, or if the node
+    /// does not limit the size of the cluster.
     pub fn license(&self) -> Option<License> {
         self.inner.mesh.licensed()?.license.borrow().clone()
     }
@@ -236,8 +236,8 @@ impl Node {
     ///
     /// The service implements both `tower`'s and `hyper`'s `Service`, for paths that begin with
     /// `/org.atmosphere.grpc.AtmosphereService/`, `/grpc.health.v1.Health/`,
-    /// `/grpc.reflection.v1.ServerReflection/` and the predecessor of the last. Your server must allow
-    /// HTTP/2.
+    /// `/grpc.reflection.v1.ServerReflection/` and the reflection service's older version, `v1alpha`. Your server
+    /// must allow HTTP/2.
     #[cfg(feature = "grpc")]
     pub fn grpc_service(&self) -> NodeService {
         NodeService::grpc(Arc::clone(&self.inner.grpc))
@@ -304,7 +304,8 @@ impl Node {
         &self.inner.audit
     }
 
-    /// Returns the licence in force, now and after each change. `None` if the node has no limit of nodes.
+    /// Returns the licence in force, now and after each change. `None` if the node does not limit the size of the
+    /// cluster.
     pub(crate) fn licenses(&self) -> Option<tokio::sync::watch::Receiver<Option<License>>> {
         Some(self.inner.mesh.licensed()?.license.clone())
     }
@@ -314,7 +315,7 @@ impl Node {
         self.inner.mesh.cluster()
     }
 
-    /// Returns the limit of connections of clients.
+    /// Returns the slots that limit the number of client connections.
     pub(crate) fn slots(&self) -> &Slots {
         &self.inner.slots
     }

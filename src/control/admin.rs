@@ -78,7 +78,7 @@ pub(super) fn routes() -> Router<SharedState> {
         .fold(routes, |routes, name| routes.route(&format!("/api/admin/{name}"), nothing()))
 }
 
-/// Adds the error message as `error`, where Atmosphere's tools look for it.
+/// Copies the message of an error response into the JSON field `error`, where Atmosphere's tools look for it.
 pub(super) async fn name_errors(request: Request, next: Next) -> Response {
     let is_read_by_tools = request.uri().path().starts_with("/api/admin/");
     let mut response = next.run(request).await;
@@ -95,7 +95,7 @@ async fn overview(State(state): State<SharedState>) -> Json<Value> {
     let cluster = state.node.cluster_report().await;
     let connections: usize = cluster.nodes.iter().map(|node| node.sessions).sum();
     let listed = state.broadcasters.list(&state.node).await.len();
-    // A full list may be incomplete.
+    // A list of `MAX_ITEMS` entries may have been cut off, so use the cluster's topic count if it is higher.
     let broadcasters = if listed < MAX_ITEMS.get() { listed } else { cluster.topics.max(listed) };
     let node = state.node.report();
     Json(json!({
@@ -304,7 +304,7 @@ fn session(node: &Node, uuid: &str) -> Result<Session, Problem> {
     node.locate(id).ok_or_else(|| Problem::missing("resource"))
 }
 
-/// The sums over all nodes that answered.
+/// The figures for Atmosphere's dashboard, summed over all nodes that answered.
 #[derive(Debug, Default)]
 struct Figures {
     active: u64,
@@ -374,7 +374,7 @@ impl Figures {
     }
 }
 
-/// Returns the figures by category, and again by their full names.
+/// Returns the metrics as JSON, both nested by category and flat under their full meter names.
 async fn nested_metrics(State(node): State<Node>) -> Json<Value> {
     let figures = Figures::gather(&node).await;
     let messages = &figures.messages;

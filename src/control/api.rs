@@ -27,7 +27,7 @@ use super::{
 
 pub(super) use cluster::audit_entries;
 
-/// The head of the API's description.
+/// The title and general information of the OpenAPI description.
 #[derive(OpenApi)]
 #[openapi(info(
     title = "Tower Control",
@@ -110,7 +110,7 @@ impl Paging {
         limit.ok_or_else(|| Problem::invalid("`limit` must be 1 to 1000"))
     }
 
-    /// Returns where the page begins.
+    /// Parses `after`, the key after which the page begins.
     fn after<T: FromStr>(&self) -> Result<Option<T>, Problem> {
         let after = self.after.as_deref().map(str::parse).transpose();
         after.map_err(|_| Self::wrong())

@@ -52,7 +52,8 @@ const MAX_FOLLOWERS: usize = 256;
 /// The publishing side of a node's event streams.
 pub(super) struct Events {
     topic: Topic,
-    /// The topic of Atmosphere's tools, and the handler that counts messages for them.
+    /// The topic that carries the events in Atmosphere's format. `feed` is its handler, and counts published
+    /// messages.
     tools: Topic,
     feed: Arc<Feed>,
 }
@@ -162,11 +163,11 @@ impl Events {
 pub(super) async fn publish(topic: &Topic, event: &impl Serialize) {
     let Ok(text) = serde_json::to_string(event) else { return };
     if let Err(error) = topic.publish(text).await {
-        warn!(%error, "event not published");
+        warn!(%error, "cannot publish an event to the Tower Control event stream");
     }
 }
 
-/// Reports what happened on node `own`, or what it learned from other nodes.
+/// Converts an event that node `own` observed, locally or through its peers, into a report for the event stream.
 fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
     match event {
         NodeEvent::SessionAttached { session, node, path, resumed } => {
@@ -191,7 +192,7 @@ fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
     }
 }
 
-/// Reports that node `own` has another licence, or none.
+/// Returns the event that reports a change of node `own`'s licence. `None` means that it now has no licence.
 fn license_event(own: NodeId, license: Option<&License>) -> EventReport {
     match license.map(License::grant) {
         Some(grant) => {
@@ -220,7 +221,7 @@ fn member_event(event: &MemberEvent) -> EventReport {
     report(kind, member.id, member.addr, event)
 }
 
-/// Returns an event that happens now.
+/// Builds an event report with the current time.
 pub(super) fn report(
     kind: &str,
     node: impl ToString,

@@ -51,7 +51,7 @@ const OPERATE: &[&str] = &[
     "/api/admin/resources/{uuid}/resume",
 ];
 
-/// Answers a request, or refuses it.
+/// Passes a request on if it clears the access checks, or refuses it. Adds security headers to either response.
 pub(super) async fn admit(
     State(state): State<SharedState>,
     mut request: Request,

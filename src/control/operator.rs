@@ -45,7 +45,8 @@ impl Operator {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    /// Records an action with its result and the text that it has published, and returns the result.
+    /// Writes an action and its result to the audit log, and returns the result. `message` is the text that the
+    /// action published, if any.
     pub(super) fn record<T>(
         &self,
         what: &str,
@@ -59,7 +60,7 @@ impl Operator {
         result
     }
 
-    /// Returns an entry for the audit log, which numbers it.
+    /// Builds an audit log entry for this operator. The log assigns its number later.
     pub(super) fn entry(&self, what: &str, target: &str, done: bool, detail: String) -> AuditEntry {
         AuditEntry {
             at_ms: now_ms(),

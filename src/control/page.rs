@@ -57,7 +57,7 @@ impl File {
 /// The page, which loads the other files.
 const PAGE: &str = "index.html";
 
-/// Includes files of `page/`.
+/// Embeds the named files of the folder `page/` in the binary.
 macro_rules! files {
     ($($name:literal)*) => { [$(File::new($name, include_str!(concat!("page/", $name)))),*] };
 }
@@ -71,7 +71,7 @@ static FILES: LazyLock<Box<[File]>> = LazyLock::new(|| {
     })
 });
 
-/// Returns the page for a console below `base`.
+/// Returns `index.html`, with the path prefix `base` added to its links.
 pub(super) fn below(base: &str) -> File {
     let page = include_str!("page/index.html");
     File::new(PAGE, page.replace("\"/console/", &format!("\"{base}/console/")))

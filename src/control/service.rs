@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// The first parts of the paths of Tower Control.
+/// The prefixes of the paths that Tower Control serves.
 const ROOTS: [&str; 5] = ["/api/v1/", "/api/admin/", "/atmosphere/", "/console/", "/metrics"];
 
 /// Maximum length of a body in bytes: a published message, and the JSON around it.
@@ -88,7 +88,7 @@ impl Base {
     /// Reads a path such as `/tower`.
     pub(super) fn parse(path: &str) -> Result<Self, ControlError> {
         let base = path.strip_suffix('/').unwrap_or(path);
-        // These characters mean nothing special, neither in a URL nor in HTML.
+        // Allow only characters that need no escaping in a URL or in HTML.
         let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-._~".contains(&it);
         let mut parts = base.split('/');
         let is_valid = parts.next() == Some("")

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_change_completes_after_its_client_disconnects() {
+    async fn a_mutating_request_completes_even_if_its_client_disconnects() {
         let (begun, go_on, done) = <(Arc<Notify>, Arc<Notify>, Arc<Notify>)>::default();
         let steps = (Arc::clone(&begun), Arc::clone(&go_on), Arc::clone(&done));
         let act = async move |_: String| {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_beyond_the_limits_wait_and_then_are_refused() {
+    fn excess_requests_wait_in_the_queue_and_are_refused_once_it_is_full() {
         let queue = RequestQueue::default();
         let mut turns: Vec<_> =
             (0..MAX_AT_ONCE).map(|_| queue.acquire().now_or_never().unwrap().unwrap()).collect();

@@ -142,8 +142,8 @@ async fn current_state(
     }
 }
 
-/// Adds the connection that is known from the last check, if the session still has the same epoch and node:
-/// each connection has an epoch of its own.
+/// Copies the connection details from the last check, if the session still has the same node and epoch. The epoch
+/// changes with each new connection.
 fn with_known_connection(
     mut now: SessionDetails,
     before: Option<&SessionDetails>,
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_connection_is_remembered_until_the_epoch_changes() {
+    fn connection_details_are_reused_until_the_session_has_a_new_epoch() {
         let before = attached(1, Some("websocket"));
         let seen = |now| with_known_connection(now, Some(&before));
         assert_eq!(seen(attached(1, None)), before);

@@ -20,7 +20,7 @@ const MAX_TEXT_BYTES: usize = 512;
 /// The end of a text that was cut.
 const CUT: &str = "...";
 
-/// How many entries may wait for a follower. At the limit, the follower loses the oldest.
+/// How many entries may be queued for a subscriber to the log. At the limit, the subscriber loses the oldest.
 const MAX_WAITING: usize = 256;
 
 /// What operators did on this node, the oldest first. Each entry is also logged, for anyone who needs it

@@ -74,7 +74,7 @@ impl Node {
         value(&self.bridges())
     }
 
-    /// Starts the bridges. What is published from now on is sent.
+    /// Starts the bridges. Outgoing bridges forward every message that is published from now on.
     ///
     /// Waits for the peers' bridge positions, because peers may be stopped as soon as this node has started.
     pub(super) async fn start_bridges(&self) {
@@ -200,7 +200,8 @@ impl Election {
                 let is_reported = reports.iter().any(|(of, it)| *of == id && it.node.is_some());
                 is_reported || id == self.node.id() && task.is_chosen()
             };
-            // A bridge that would lose messages by a move stays on its node.
+            // A bridge whose broker stores no messages would lose some by moving, so prefer the node that already
+            // runs it.
             let weighed = |id| ((task.reads_live() && runs(id), weight(task.name(), id)), id);
             let rivals = reports.iter().map(|(id, _)| *id).filter(|id| is_active(*id));
             let strongest = rivals.map(weighed).max();
@@ -234,7 +235,7 @@ fn weight(bridge: &str, node: NodeId) -> u64 {
 /// How often a node asks the nodes that run bridges for their positions.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How often a node asks while it waits for another one to stop.
+/// How often a node polls its peers while it waits for one of them to stop a bridge.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// How long a node waits for a peer to answer or to stop a bridge. If two nodes run a bridge, its messages

@@ -131,7 +131,7 @@ impl Builder {
         }
     }
 
-    /// Adds a way to find the other nodes. May be called several times, with any kinds.
+    /// Adds a way to find the other nodes. May be called several times, to combine different kinds of discovery.
     ///
     /// Defaults to [`Discovery::loopback`] if peers reach the node at a loopback address, and otherwise to
     /// none. Adding any way replaces the default.
@@ -321,10 +321,10 @@ impl Builder {
         self
     }
 
-    /// Sets the size of the flight recorder, which lets this node [explain](crate::Node::explain) why a
-    /// session got a message or did not. `sessions` is the number of events of sessions, and `deliveries`
-    /// the number of messages that were handed to clients' connections, or confirmed. At a limit the oldest
-    /// record is removed.
+    /// Sets the size of the flight recorder, which lets this node [explain](crate::Node::explain) why a session
+    /// got a message or did not. `sessions` is how many session events it keeps. `deliveries` is how many records
+    /// it keeps of messages that were handed to clients' connections, or confirmed. At a limit the oldest record
+    /// is removed.
     ///
     /// Defaults to 32,768 and 65,536 records. They take some 100 and 48 bytes each, as they are used: 6 MiB
     /// in total. With zeros the node records nothing, and can explain less.
@@ -386,12 +386,12 @@ impl Builder {
         self
     }
 
-    /// Sets whether a node waits for a free licence slot if the licence does not allow it to be active,
-    /// instead of failing to start. [`start`](Self::start) then takes as long as that. Defaults to false.
+    /// Sets whether a node waits for a free licence slot if the licence does not allow it to be active, instead of
+    /// failing to start. [`start`](Self::start) then returns only once a slot is free. Defaults to false.
     ///
-    /// A waiting node is a member that keeps a copy of everything and has no clients. A slot becomes free at
-    /// once when a node leaves, and after a minute when a node dies. If further nodes fail to start, the
-    /// cluster is lost when its active nodes die. If they wait, the cluster goes on.
+    /// A waiting node is a member that keeps a copy of everything and has no clients. A slot becomes free at once
+    /// when a node leaves, and after a minute when a node dies. Without waiting nodes, the cluster is lost when
+    /// its active nodes die. With them, it goes on.
     pub fn standby(mut self, waits: bool) -> Self {
         self.mesh.licensing.waits = waits;
         self

@@ -67,12 +67,17 @@ impl Node {
         #[cfg(feature = "grpc")]
         self.inner.grpc.stop_serving().await;
         if roster.borrow().members().len() == 1 {
-            warn!("no other node is available for the clients of this node");
+            warn!(
+                "this is the cluster's only node: its clients have nowhere to go after the drain"
+            );
         }
         let clients = hub.attachments();
         let began = clock::now();
         let total = clients.len();
-        info!(clients = total, "draining");
+        info!(
+            clients = total,
+            "draining this node: disconnecting its clients gradually, then shutting down"
+        );
         for (number, client) in clients.into_iter().enumerate() {
             sleep_until((began + pace.turn(number, total)).into()).await;
             let close = farewell(&roster.borrow(), number);
@@ -161,7 +166,8 @@ impl Node {
         self.inner.hub.tasks().essential_names()
     }
 
-    /// Makes one of these tasks panic. The store does so when it next has something to write.
+    /// Makes the essential task `name` panic, for tests. The store's task panics when it next has something to
+    /// write.
     #[doc(hidden)]
     pub fn break_task(&self, name: &str) {
         self.inner.hub.tasks().sabotage(name);

@@ -15,7 +15,7 @@ impl Node {
     /// Explains why a session got a message or did not, as far as this node alone can tell. The node
     /// searches its records of the last 100,000 events, and does nothing else meanwhile.
     ///
-    /// Another node knows better what it accepted itself and what it gave to its own clients: see
+    /// Other nodes know more about the messages that they accepted or delivered to their own clients: see
     /// [`explain_everywhere`](Self::explain_everywhere).
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
@@ -88,8 +88,8 @@ impl Node {
         details.topic.is_some().then_some(details)
     }
 
-    /// Returns what this node knows of a message and a session. `topic` is where the message was published,
-    /// for a node that does not know it.
+    /// Returns this node's evidence on whether a session got a message. `topic` names the message's topic, in case
+    /// this node does not know the message.
     pub(super) async fn testify(
         &self,
         message: MessageId,

@@ -168,7 +168,8 @@ fn filter(filter: FilterInfo) -> FilterReport {
     FilterReport { name, pattern, deliveries }
 }
 
-/// Returns what a node has announced. That is all that is known of a node that did not answer.
+/// Builds a member's report from only what that node has announced. Nothing more is known of a node that did not
+/// answer.
 fn member(member: &Member) -> MemberReport {
     MemberReport {
         id: member.id.to_string(),
@@ -265,14 +266,14 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
 }
 
-/// The time from one inspection to the next, as a multiple of the first one's duration. So inspections take
-/// at most a fifth of a node's time, however many there are.
+/// The time between the starts of two inspections (reads of the core for a report), as a multiple of the first
+/// one's duration. So inspections take at most a fifth of a node's time, however many there are.
 const PERIOD: u32 = 5;
 
 /// The cap on an inspection's measured duration. A longer one probably means that the process was paused.
 const MAX_LOOK: Duration = Duration::from_millis(500);
 
-/// A pause up to this length is skipped, and added to the next one.
+/// A pause between inspections of up to this length is skipped, and added to the next pause.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
 /// When the next inspection may begin. The caller that is next in line holds the lock until then.
@@ -303,7 +304,7 @@ impl Node {
     }
 }
 
-/// Returns when the next inspection may begin, after one that was allowed from `due` on.
+/// Returns the earliest start of the next inspection. `due` was the earliest start of the one that just ended.
 fn next_turn(due: Option<Instant>, began: Instant, ended: Instant) -> Instant {
     let took = ended.saturating_duration_since(began).min(MAX_LOOK);
     let last = ended.checked_sub(took).unwrap_or(ended);
@@ -315,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constant_inspection_takes_a_fifth_of_the_time() {
+    fn back_to_back_inspections_are_throttled_to_a_fifth_of_the_time() {
         const LOOK: Duration = Duration::from_micros(100);
         let start = clock::now();
         let (mut now, mut due, mut looked) = (start, None, Duration::ZERO);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_inspection_causes_a_limited_pause() {
+    fn the_pause_after_a_very_long_inspection_is_capped() {
         let start = clock::now();
         let due = next_turn(None, start, start + Duration::from_secs(9));
         assert_eq!(due - (start + Duration::from_secs(9)), MAX_LOOK * (PERIOD - 1));

@@ -25,7 +25,7 @@ const POSTED_BYTES: usize = 64 << 20;
 /// The default number of plain long polls that may wait.
 const PARKED_POLLS: usize = 50_000;
 
-/// The smallest memory budget. Its journals hold a few of the longest messages.
+/// The smallest allowed memory budget. With it, the journals still have room for a few messages of maximum size.
 const MIN_MEMORY_BYTES: usize = 64 << 20;
 
 /// The allowed values of a duration, and the error that describes them.
@@ -190,7 +190,7 @@ impl Default for Limits {
     }
 }
 
-/// A limit has an invalid value. Nothing changed; another value helps.
+/// A limit has an invalid value. No limit was changed; correct the value and try again.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[error("`Limits::{name}` is invalid: {why}")]
 #[non_exhaustive]
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_only_the_core_has_stay_unchanged() {
+    fn applying_node_limits_keeps_core_limits_that_have_no_node_setting() {
         let limits = Limits { topics: 7, topic_bytes: 9, ..Limits::default() };
         let mut before = proto::CoreLimits::default();
         before.log.floor = Duration::from_secs(77);

@@ -218,7 +218,7 @@ impl Node {
             crate::server::serve(listener, service, tls, slots, &self.inner.clients, limits).await;
         };
         logging::guard(serving).await;
-        // If this returned earlier, `main` could end and cut the shutdown short.
+        // Wait for the node to end. Otherwise `main` could return and cut the shutdown short.
         self.ended().await
     }
 }
@@ -392,7 +392,7 @@ impl fmt::Debug for NodeServer {
     }
 }
 
-/// Returns how to serve this service. `whom` names its users in a log line, in the plural.
+/// Returns a function that serves `service` on a listener. `whom` names its users in a log line, in the plural.
 fn how_to_serve<S, B>(whom: &'static str, service: S) -> Serve
 where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
@@ -491,7 +491,7 @@ pub enum ServeError {
     MaxLicenses {
         /// How many nodes may be active.
         max: u32,
-        /// How many nodes are active that came before this one.
+        /// How many active nodes rank ahead of this one because they came earlier.
         active: u32,
     },
     /// The node cannot use the certificate. The node goes on. Use other files.

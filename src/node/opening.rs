@@ -53,7 +53,7 @@ impl LoadedStore {
         opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
     }
 
-    /// Stores everything that happens from now on.
+    /// Starts writing every later change of the hub to the store.
     pub(super) fn begin(self, hub: &Arc<Hub>, span: &Span) -> Result<(), StartError> {
         let Self { store, recovered, path } = self;
         let scribe = Scribe::start(hub, store, recovered, span.clone());
@@ -123,7 +123,7 @@ async fn admit(node: &Node) -> Result<(), StartError> {
 async fn catch_up(hub: &Hub) {
     let caught_up = hub.until(|core| !core.is_restoring() && core.is_caught_up());
     if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
-        debug!("started before catching up with peers");
+        debug!("timed out catching up with peers; the node starts anyway");
     }
 }
 

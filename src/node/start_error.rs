@@ -34,7 +34,7 @@ pub enum StartError {
     /// [`Builder::advertise`](crate::Builder::advertise) is not an IP address with a port.
     #[error("invalid address {address:?}: expected an IP address and a port, such as 0.0.0.0:5701")]
     InvalidAddress {
-        /// The text.
+        /// The text that could not be parsed as an address.
         address: String,
     },
     /// A [bridge](crate::Builder::bridge) is invalid.
@@ -135,7 +135,7 @@ pub enum StartError {
     /// The node cannot use the cluster's secret or its own certificate.
     #[error("the {what} cannot be used")]
     Security {
-        /// Which of the two.
+        /// What cannot be used: the secret or the certificate.
         what: &'static str,
         /// What is wrong with it.
         source: Box<dyn std::error::Error + Send + Sync>,

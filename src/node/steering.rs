@@ -232,7 +232,7 @@ pub(super) struct LogFilter {
 
 type Reload = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// The application's functions for requests of operators, and its bridges.
+/// The application's callbacks for operator requests (log filter and reload), and the node's bridges.
 #[derive(Default)]
 pub(super) struct Hooks {
     #[cfg(any(feature = "nats", feature = "redis"))]

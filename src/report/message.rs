@@ -20,7 +20,7 @@ pub struct MessageEntry {
     pub text: Option<String>,
     /// The content of a binary message, in base64: the first 4,096 bytes.
     pub base64: Option<String>,
-    /// Whether the content is cut here.
+    /// Whether `text` or `base64` holds only the beginning of the content.
     pub cut: bool,
     /// The recipients: `everyone`, `only` the named sessions, or all `except` the named sessions.
     pub to: String,
@@ -32,8 +32,8 @@ pub struct MessageEntry {
     pub cause: Option<String>,
     /// When the node that answers stored the message.
     pub stored_ms: Option<u64>,
-    /// How many recipients have not confirmed the message, as far as this node has heard. None if there are
-    /// too many sessions to count: then see what became of the message.
+    /// How many recipients have not confirmed the message, as far as this node has heard. None if there are too
+    /// many sessions to count: request the message's details instead.
     pub waiting: Option<usize>,
 }
 
@@ -87,7 +87,7 @@ pub struct FateReport {
     pub waiting: Vec<String>,
 }
 
-/// What became of the accepted messages. Each message is in exactly one of the other figures.
+/// What became of the accepted messages. Each accepted message also counts in exactly one of the other fields.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -248,7 +248,7 @@ pub struct SubscriptionReport {
     pub topics: String,
     /// The name of the subscription.
     pub name: String,
-    /// The id of the node that reads. None if no live node does.
+    /// The id of the node that currently consumes the subscription. None if no live node does.
     pub node: Option<String>,
     /// When its position or its node changed last.
     pub changed_ms: u64,

@@ -165,7 +165,7 @@ pub struct UsageReport {
     pub topics: usize,
     /// The number of sessions in the cluster, attached or not.
     pub sessions: usize,
-    /// The largest number of operations kept of one journal.
+    /// The largest number of operations that this node keeps of any one node's journal.
     pub tail_operations: usize,
 }
 
@@ -272,7 +272,7 @@ pub struct LinkReport {
     pub rtt_us: u64,
     /// How many operations of the node's journal the peer has not confirmed.
     pub lag: u64,
-    /// How many frames wait to be sent, without those of the journal.
+    /// How many frames wait to be sent, not counting those that replicate the journal.
     pub queued: usize,
     /// Bytes sent, in datagrams.
     pub sent_bytes: u64,
@@ -383,7 +383,7 @@ pub struct BridgeReport {
     pub direction: String,
     /// The broker, and the stream or subject there.
     pub broker: String,
-    /// The topics.
+    /// The topics that the bridge forwards messages from or to.
     pub topics: String,
     /// `connected`, or `retrying` while the broker cannot be used. `standby` if another node runs the bridge.
     pub state: String,
@@ -391,15 +391,15 @@ pub struct BridgeReport {
     pub node: Option<String>,
     /// How many messages the bridge has forwarded.
     pub messages: u64,
-    /// How many messages one side did not accept. They were left out.
+    /// How many messages the bridge skipped because the broker or this cluster did not accept them.
     pub refused: u64,
-    /// How often messages were gone before the bridge had read them.
+    /// How often the source had dropped messages before the bridge could read them.
     pub gaps: u64,
     /// How many messages were lost, as far as the source reports it.
     pub lost: u64,
     /// The last error or loss.
     pub last_error: Option<String>,
-    /// How far the bridge has sent the topics, as a position.
+    /// The position in the topics up to which the bridge has forwarded messages to the broker.
     pub position: Option<String>,
 }
 
@@ -417,7 +417,7 @@ pub struct StatisticsReport {
     pub disconnects_dirty: u64,
     /// Connections of sessions that ended, by reason.
     pub disconnects: Vec<ReasonCount>,
-    /// Clients that connected, by the browser that they name.
+    /// How many clients connected, by the browser in their `User-Agent`.
     pub browsers: Vec<BrowserCount>,
     /// Requests of clients.
     pub requests: u64,
@@ -439,9 +439,11 @@ pub struct StatisticsReport {
     pub sessions_closed: Vec<ReasonCount>,
     /// Polls that are waiting now.
     pub parked_polls: u64,
-    /// The time from storing a message on the node to handing it to a connection. A sample.
+    /// The time from storing a message on the node to handing it to a connection. Measured for a sample of
+    /// messages.
     pub delivery: TimesReport,
-    /// The time from publishing a message on the node until all its recipients had it. A sample.
+    /// The time from publishing a message on the node until all its recipients had it. Measured for a sample of
+    /// messages.
     pub settled: TimesReport,
     /// The time that handlers took for a call.
     pub handler: TimesReport,
@@ -496,9 +498,9 @@ pub struct TimesReport {
     pub count: u64,
     /// The mean duration.
     pub mean_ms: Option<f64>,
-    /// The median duration: the upper bound of a bucket.
+    /// The median duration, rounded up to the upper bound of its histogram bucket.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile: the upper bound of a bucket.
+    /// The 99th percentile, rounded up to the upper bound of its histogram bucket.
     pub p99_ms: Option<f64>,
 }
 

@@ -38,7 +38,7 @@ pub struct SessionReport {
 #[serde(default)]
 #[non_exhaustive]
 pub struct SessionDetails {
-    /// The session.
+    /// The session's summary, as lists show it.
     pub session: SessionReport,
     /// How many times the session has been attached to a connection.
     pub epoch: u64,
@@ -50,11 +50,11 @@ pub struct SessionDetails {
     pub open_pushes: usize,
     /// The request of the client. None if it is not connected, or if its node did not answer.
     pub request: Option<RequestReport>,
-    /// Whether operators of the node that answers follow this session step by step.
+    /// Whether an operator tracks this session on the answering node, whose event stream then reports its changes.
     pub tracked: bool,
 }
 
-/// A person who is present: a user with all sessions, or a session without a user.
+/// A person who is present: an authenticated user with all their sessions, or one anonymous session.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -89,7 +89,8 @@ pub struct PresenceReport {
     pub until_ms: Option<u64>,
     /// The answer and its reason, as a sentence for people.
     pub sentence: String,
-    /// The sessions that make the person count, at most 100: the connected ones, or the last one.
+    /// The sessions that make the person count as present, at most 100: the connected ones, or else the one that
+    /// disconnected last.
     pub counted: Vec<SessionReport>,
     /// The person's other sessions, at most 100: their clients are gone, or they are not in the topic.
     pub others: Vec<SessionReport>,

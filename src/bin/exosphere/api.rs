@@ -29,9 +29,9 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// Creates a client for the API at `url`, which may be a link that includes the token. White space
-    /// around the URL and the token is removed, because environment variables that are filled from files
-    /// have line ends. No error shows the token.
+    /// Creates a client for the API at `url`, which may be a link that includes the token. White space around the
+    /// URL and the token is removed, because environment variables that are filled from files often end in a
+    /// newline. No error shows the token.
     pub(crate) fn new(
         url: &str,
         token: Option<&str>,
@@ -43,7 +43,7 @@ impl Api {
         let in_link = in_link.find(|(name, _)| name == "token").map(|(_, token)| token);
         let token = token.map(Cow::Borrowed).or(in_link);
         let token = token.ok_or("there is no token: give --token, or EXOSPHERE_TOKEN")?;
-        // Leaves out a user name and password.
+        // Rebuild the origin from host and port, which drops any user name and password in the URL.
         let port = authority.port().map(|port| format!(":{port}")).unwrap_or_default();
         let origin = format!("{scheme}://{}{port}", authority.host());
         // The link may point to the console or to an API endpoint.
@@ -82,7 +82,7 @@ impl Api {
         self.read(request.header("Authorization", format!("Bearer {}", self.token)).send_json(body))
     }
 
-    /// Returns the content of an answer. Errors include how to fix them.
+    /// Returns the JSON body of a response. Each error says how to fix the problem.
     fn read(
         &self,
         answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,

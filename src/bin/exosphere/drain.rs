@@ -14,7 +14,7 @@ use crate::{
     show,
 };
 
-/// The interval between two checks.
+/// The interval between two checks of the drain's progress.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// How many requests in a row may fail before the program gives up.
@@ -32,7 +32,8 @@ pub(crate) fn drain(
         let ids: Vec<_> = nodes.iter().map(|it| show::text(&it["id"])).collect();
         return Err(format!("there is no node {node:?}; there are: {}", ids.join(", ")).into());
     };
-    // A node that drains itself stops answering before its list of nodes shows that it is gone.
+    // If the node that we query is the one being drained, it becomes unreachable instead of reporting that it is
+    // gone.
     let is_asked = found["self"] == true;
     let path = format!("nodes/{}/drain", encoded(node));
     let begun = api.post(&path, &json!({ "per_second": per_second }))?;
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_answers_with_an_error_is_not_gone() {
+    fn drain_does_not_report_a_node_as_stopped_if_it_answers_with_an_error() {
         const NODE: &str = r#"{"nodes":[{"id":"feed","self":true,"answered":true}]}"#;
         let answers = &[(200, NODE), (202, "{}"), (401, r#"{"detail":"show a token"}"#)];
         let api = Api::new(&served(answers), None, None).unwrap();

@@ -120,7 +120,7 @@ enum Command {
         topic: String,
         /// The message.
         message: String,
-        /// Only to these sessions of the topic.
+        /// Delivers the message only to these sessions of the topic.
         #[arg(long)]
         to: Vec<String>,
     },
@@ -161,7 +161,7 @@ fn refuse(error: &clap::Error) -> ! {
     }
 }
 
-/// Returns whether the error is only a closed output, as after `head`.
+/// Returns whether the error only means that standard output was closed, as when it is piped into `head`.
 fn is_broken_pipe(error: &(dyn Error + 'static)) -> bool {
     let broken = error.downcast_ref::<io::Error>().map(io::Error::kind);
     broken == Some(io::ErrorKind::BrokenPipe)

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_this_machine_is_asked_directly() {
+    fn requests_to_a_node_on_this_machine_bypass_the_proxy() {
         let variables = [
             ("http_proxy", "http://proxy:1"),
             ("https_proxy", "http://proxy:1"),

@@ -67,7 +67,7 @@ impl Broadcasters {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
-        // After a timeout, either a session has joined again, or a node does not answer.
+        // Ignore a timeout: it only means that a session has joined again, or that a node does not answer.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, is_left).await;
         let mut destroyed = self.destroyed.lock();
         destroyed.insert(topic.name().clone());

@@ -31,7 +31,7 @@ type Counts = BTreeMap<String, (u64, usize)>;
 /// first client connected are not reported.
 pub(in crate::control) struct Feed {
     node: Node,
-    /// `None` while no client follows.
+    /// The topics' counts at the last check. `None` while no client follows the events.
     counted: Mutex<Option<Counts>>,
     joined: Notify,
 }
@@ -115,7 +115,7 @@ impl Feed {
         let before = counted.replace(counts.clone()).unwrap_or_else(|| counts.clone());
         let mut published = Vec::new();
         for (topic, (count, resources)) in counts {
-            // A topic that was forgotten in between is counted from 0 again.
+            // A count that went down means that the topic was removed and created again, so count from 0.
             let known = before.get(&topic).map(|it| it.0).filter(|before| *before <= count);
             let messages = count - known.unwrap_or_default();
             if messages > 0 {

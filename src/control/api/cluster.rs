@@ -81,10 +81,10 @@ struct Draining {
     per_second: Option<u32>,
 }
 
-/// An operation that has begun.
+/// The response for an operation that has started and continues in the background.
 #[derive(Debug, Serialize, ToSchema)]
 struct Begun {
-    /// The name of the operation.
+    /// What the node is now doing: `draining`.
     status: &'static str,
 }
 
@@ -177,7 +177,7 @@ async fn statistics(
     Ok(Json(counted))
 }
 
-/// Switch for statistics.
+/// A request to switch the collection of statistics on or off.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Counting {

@@ -40,7 +40,7 @@ struct LogLevel {
     filter: String,
 }
 
-/// Maximum length of a filter in bytes.
+/// Maximum length of a log filter in bytes.
 const MAX_FILTER_BYTES: usize = 1_024;
 
 /// Sets which log lines are written, on one node or on all.
@@ -291,7 +291,7 @@ impl Outcomes {
 }
 
 impl Operator {
-    /// Sends an operation to one node or to all, and records it. It fails unless some node succeeds.
+    /// Sends an operation to one node or to all, and records it in the audit log. Fails if no node succeeds.
     pub(super) async fn apply(
         &self,
         what: &str,

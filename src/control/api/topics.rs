@@ -262,7 +262,7 @@ async fn cancel(
     operator.run("cancel a scheduled message", &format!("{name} {schedule}"), act).await
 }
 
-/// Lists the exclusive subscriptions of the application, each with the node that reads.
+/// Lists the exclusive subscriptions of the application, each with the node that currently consumes it.
 #[utoipa::path(get, path = "/api/v1/subscriptions", tag = "topics", params(Paging), responses((status = 200, body = Page<SubscriptionReport>)))]
 async fn subscriptions(
     State(node): State<Node>,

@@ -18,10 +18,10 @@ impl Builder {
     /// principal, a session with this id does not exist. So a client that signs in or out begins a new
     /// session.
     ///
-    /// The function is called for every request of every transport: once for a WebSocket or a stream,
-    /// however long it lasts, and for each poll and POST. The node checks the origin of a page before.
-    /// [`Principal::until`] ends the WebSocket or stream when the client's credential expires, so that the client
-    /// connects again with a new one.
+    /// The function is called for every request of every transport: once for a WebSocket or a stream, however long
+    /// it lasts, and for each poll and POST. The node checks the request's origin first. [`Principal::until`] ends
+    /// the WebSocket or stream when the client's credential expires, so that the client connects again with a new
+    /// one.
     ///
     /// Without this setting, the client's principal is the `Principal` that a layer in front of the node
     /// has put into the request's extensions. If there is none, the client is anonymous. gRPC clients are

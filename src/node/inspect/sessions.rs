@@ -30,7 +30,8 @@ use crate::{
 const MAX_LOOKED_AT: usize = 200_000;
 const MAX_ASKED_ABOUT: usize = 20_000;
 
-/// Replaces [`PENDING_WITHIN`] in the details of one session.
+/// How many of a topic's newest messages are checked to count pending ones, in the details of a single session.
+/// Lists use the lower [`PENDING_WITHIN`].
 const PENDING_WITHIN_ALONE: usize = 1_024;
 
 /// The most sessions that are listed of one person.
@@ -141,8 +142,8 @@ impl Node {
     /// Explains why somebody counts as present in a topic, or as connected to any node, or does not. `person` is a
     /// principal, or the id of one of the person's sessions.
     ///
-    /// This node answers from what it knows, as [`Presence`](crate::Presence) does. It asks the others only since when
-    /// clients are connected to them.
+    /// This node answers from what it knows, as [`Presence`](crate::Presence) does. It asks other nodes only for
+    /// the times at which their clients connected.
     ///
     /// # Errors
     ///
@@ -317,7 +318,7 @@ fn ended(id: SessionId) -> SessionReport {
     }
 }
 
-/// Returns how many messages must be compared for a report on a session.
+/// Returns how many messages must be checked to count a session's pending ones for its report.
 fn to_compare(core: &Core, session: SessionId) -> usize {
     let topics = core.replica().topics();
     let kept = core.replica().topics_of(session).iter().map(|&key| topics.get(key).log.len());
@@ -431,7 +432,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A value of a [`SessionFilter`] is invalid, so that no session can match. Another value helps.
+/// A value of a [`SessionFilter`] is invalid, so that no session can match. Correct the value and try again.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[error("invalid session filter: `{name}`: {why}")]
 #[non_exhaustive]

@@ -21,7 +21,7 @@ const MAX_SHOWN_BYTES: usize = 4 << 10;
 /// How much of the content of all messages of a page is shown, in bytes.
 const MAX_PAGE_BYTES: usize = 512 << 10;
 
-/// How many of the sessions that a message names are shown.
+/// How many of the session ids in a message's list of included or excluded recipients are shown.
 const MAX_NAMED: usize = 64;
 
 impl Node {
@@ -98,7 +98,7 @@ impl Node {
     }
 
     /// Returns the [exclusive subscriptions](crate::Topic::subscribe_exclusive) of the cluster, each with the node
-    /// that reads. `after` is the `next` of the previous page.
+    /// that currently consumes it. `after` is the `next` of the previous page.
     pub fn subscription_reports(
         &self,
         after: Option<&str>,

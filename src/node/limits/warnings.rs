@@ -129,7 +129,7 @@ mod tests {
     };
 
     #[test]
-    fn each_limit_is_logged_once_a_minute_at_most() {
+    fn the_warning_for_each_limit_is_logged_at_most_once_a_minute() {
         let (mut logged, start) = (Logged::default(), clock::now());
         assert!(logged.is_due(LimitKind::Topics, start));
         assert!(logged.is_due(LimitKind::Sessions, start));
