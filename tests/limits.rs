@@ -33,7 +33,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// How many sessions are in one topic.
 const CROWD: usize = 500;
 
-/// Cores, and which of them are linked.
+/// A simulated cluster: the state machines of the nodes, and the links between them.
 struct World {
     now: Instant,
     cores: BTreeMap<NodeId, Core>,
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// Lets a node take one step, and records how many sessions it learned of.
+    /// Runs `act` on a node's state machine, and records how many new sessions the node learned of in that step.
     fn with(&mut self, node: NodeId, act: impl FnOnce(&mut Core, Instant)) {
         let core = self.cores.get_mut(&node).unwrap();
         let before = core.replica().session_count();

@@ -273,7 +273,7 @@ async fn an_unusable_secret_is_refused_with_its_file_and_advice() {
 }
 
 #[tokio::test]
-async fn a_chat_that_cannot_start_prints_one_sentence() {
+async fn a_chat_that_cannot_start_prints_its_error_as_one_sentence() {
     let _alone = alone().await;
     let place = Place::new("sentence");
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -390,7 +390,7 @@ async fn a_connection_beyond_the_limit_is_refused_until_another_closes() {
     }
     assert_eq!((answer.status, client.text().await), (200, "fine".to_owned()));
     client.cut();
-    // The connections of this client and of the request before it are free now.
+    // The two connections that the client and the last post used are free now.
     let (mut one, mut two) = (None, None);
     while one.is_none() || two.is_none() {
         for place in [&mut one, &mut two] {

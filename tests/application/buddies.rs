@@ -163,8 +163,8 @@ async fn three(place: &Place, database: &Postgres) -> Vec<Chat> {
     nodes
 }
 
-/// Kills a node in each of `ROUNDS` rounds, mostly the one that publishes, and restarts the database in every
-/// fourth. `grows` waits until the users have sent more messages.
+/// Kills a node in each of `ROUNDS` rounds, mostly the one that publishes the outbox. Restarts the database in
+/// every fourth round. `grows` waits until the users have sent more messages.
 async fn disturb(
     place: &Place,
     nodes: &mut [Chat],

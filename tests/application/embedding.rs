@@ -189,7 +189,7 @@ async fn a_new_member_watch_does_not_report_earlier_changes() {
     let (first, _second) = (chat(&place).await, chat(&place).await);
     sees(&first, 2).await;
     let mut members = first.members();
-    // A node's description arrives shortly after the node joins, and counts as another change.
+    // A node's metadata arrives shortly after the node joins, and the watch reports that as another change.
     let has_told = async {
         while !members.current().members().iter().all(|member| member.has_told()) {
             members.changed().await.unwrap();
@@ -303,7 +303,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
 ///
 /// Method: two nodes publish to a topic without members, and wait until the topic is closed.
 #[tokio::test]
-async fn every_message_is_accounted_for() {
+async fn each_node_counts_what_became_of_every_message() {
     let place = Place::new("accounting");
     let nodes = [chat(&place).await, chat(&place).await];
     sees(&nodes[0], 2).await;
@@ -510,7 +510,7 @@ impl Handler for Slow {
 /// Goal: a client is connected only once it has joined, however long that takes the handler. Without this, a
 /// test of the stock clients failed now and then.
 #[tokio::test]
-async fn a_connected_client_misses_no_message() {
+async fn a_client_misses_no_message_although_its_handler_joins_the_topic_late() {
     let place = Place::new("connected");
     let node = place.node().route("/chat/{room}", Slow).start().await.unwrap();
     let http = serve(&node);

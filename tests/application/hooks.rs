@@ -32,7 +32,7 @@ impl Handler for Room {
 }
 
 #[tokio::test]
-async fn a_json_handler_can_have_other_hooks() {
+async fn a_json_handler_can_implement_hooks_other_than_message() {
     let place = Place::new("json-hooks");
     let node = place.node().route("/chat/{room}", Room).start().await.unwrap();
     let http = serve(&node);
@@ -173,7 +173,7 @@ impl Handler for Double {
 }
 
 #[tokio::test]
-async fn a_session_survives_an_error_of_the_application() {
+async fn a_session_stays_open_when_its_handler_returns_an_error() {
     let place = Place::new("double");
     let node = place.node().route("/double", Double).start().await.unwrap();
     let http = serve(&node);

@@ -85,7 +85,7 @@ async fn a_client_is_greeted_with_its_session_and_its_node() {
 }
 
 #[tokio::test]
-async fn a_plugin_of_a_stock_client_gets_two_greetings_and_framed_messages() {
+async fn a_client_that_speaks_atmosphere_and_postman_gets_both_handshakes_and_framed_messages() {
     let node = chat(&Place::new("plugin")).await;
     let query = "X-Exosphere-Postman=1&X-Atmosphere-tracking-id=0&X-atmo-protocol=true\
                  &X-Atmosphere-Framework=3.1.3&X-Atmosphere-TrackMessageSize=true";

@@ -130,7 +130,7 @@ async fn a_certificate_that_no_peer_would_accept_is_refused_with_its_file_and_th
 
 /// Goal: secrets that differ only by what shells, editors and Windows add are the same secret.
 #[tokio::test]
-async fn a_secret_is_the_same_however_it_was_saved() {
+async fn a_secret_file_is_read_the_same_whatever_editors_and_shells_add() {
     let place = Place::new("saved");
     let text = "a secret that somebody has written";
     let utf16 = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -159,7 +159,7 @@ async fn a_secret_is_the_same_however_it_was_saved() {
 /// read, on a read-only file system.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_mounted_secret_is_used_with_a_warning() {
+async fn a_world_readable_kubernetes_secret_is_used_with_a_warning() {
     let mounts = std::process::Command::new("unshare").args(["--mount", "true"]).output();
     if !mounts.is_ok_and(|output| output.status.success()) {
         assert!(!support::is_ci(), "a mount needs root and `unshare`");
@@ -240,7 +240,7 @@ async fn a_node_with_cookies_or_multicast_does_not_start_without_a_secret() {
     let error = with(&place, certified()).browser_cookies(true).start().await.unwrap_err();
     assert!(matches!(error, StartError::NothingToSeal { .. }), "{error}");
     let multicast = || Discovery::multicast_on(["127.0.0.1"]);
-    // The user's secret file stays on disk, so the name of this cluster is the same each time.
+    // The user's secret file outlives the test, so a fixed cluster name avoids a new file at each run.
     for (cluster, security) in [(place.cluster(), certified()), ("test-seal", Security::auto())] {
         let builder = Node::builder(cluster).security(security).discover(multicast());
         let error = builder.start().await.unwrap_err();
@@ -323,7 +323,7 @@ async fn a_node_bound_to_all_addresses_advertises_one_that_peers_can_dial() {
             let ip = found.addr().ip();
             assert!(!ip.is_unspecified() && !ip.is_loopback(), "{ip}");
         }
-        // This happens on a machine without a network.
+        // A machine without a network has no address to advertise.
         Err(error) => assert!(matches!(error, StartError::Unspecified { .. }), "{error}"),
     }
     let nowhere = place.node().advertise(([0, 0, 0, 0], 5701));

@@ -260,8 +260,8 @@ impl Handler for Comings {
     }
 }
 
-/// Goal: if the node of a client dies, one handler of the cluster learns that the client is away. If the node
-/// was only cut off, a handler then learns that the client is there.
+/// Goal: if a client's node dies, one handler in the cluster learns that the client is disconnected. If the node
+/// was only partitioned, a handler learns afterwards that the client is back.
 #[test]
 fn a_handler_learns_that_the_node_of_a_client_died() {
     for seed in 0..20 {
@@ -392,7 +392,7 @@ fn a_crashed_node_sends_nothing() {
 }
 
 #[test]
-fn a_client_that_joins_a_room_in_both_dialects_gets_each_message_once_until_it_leaves() {
+fn a_client_that_joins_a_room_with_both_join_formats_gets_each_message_once_until_it_leaves() {
     let cluster = Cluster::builder(1).route("/rooms", Rooms::new).start().unwrap();
     let ada = cluster.client(0, "/rooms");
     let bob = cluster.client(1, "/rooms");

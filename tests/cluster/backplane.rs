@@ -202,7 +202,7 @@ async fn an_application_can_supply_its_own_backplane() {
     sees(&first, 2).await;
     sees(&second, 2).await;
     let mut reader = Client::bare(serve(&second), PATH).await;
-    // Longer than several datagrams.
+    // This message needs several datagrams.
     let long = "x".repeat(100_000);
     Client::bare(serve(&first), PATH).await.send(&*long).await;
     assert_eq!(reader.text().await, long);

@@ -74,7 +74,7 @@ async fn a_route_of_the_application_replaces_the_health_check() {
 }
 
 #[tokio::test]
-async fn head_gets_the_response_of_get_without_the_body() {
+async fn a_head_request_gets_the_get_response_without_its_body() {
     let place = Place::new("head");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let http = serve(&node);

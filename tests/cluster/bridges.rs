@@ -232,7 +232,7 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
 struct Load {
     stop: watch::Sender<bool>,
     added: JoinHandle<usize>,
-    /// How many were published, and how long the slowest call took.
+    /// The task that publishes. It returns the number of messages, and the duration of the slowest call.
     published: JoinHandle<(usize, Duration)>,
 }
 
@@ -328,8 +328,8 @@ async fn bridges_survive_a_jetstream_leader_election() {
     load.arrives(orders, seen, other).await;
 }
 
-/// Returns the number of a stream's leader, once all replicas have caught up. Otherwise, no replica could
-/// take over when the test kills the leader.
+/// Returns the index of the server that leads a stream. First waits until all replicas have caught up, so that one
+/// can take over when the test kills the leader.
 async fn leader(context: &jetstream::Context, stream: &str) -> usize {
     let all_current = async {
         loop {

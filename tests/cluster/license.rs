@@ -102,9 +102,10 @@ async fn a_standby_node_starts_once_a_licence_place_is_free() {
     let first = product(&place).start().await.unwrap();
     let waiting = spawn(product(&place).standby(true).start());
     sees(&first, 2).await;
-    // A later node without standby is refused. By then, the waiting node would be active if it could be.
+    // A later node without standby is refused. That takes long enough for the standby node to have started, if it
+    // wrongly could.
     let refused = product(&place).start().await.unwrap_err();
-    // On a busy machine, the refused node may not know yet that the waiting one has given up its place.
+    // Only `max` is checked: on a busy machine, the refused node may still count the standby node as active.
     assert!(matches!(refused, StartError::MaxLicenses { max: 1, .. }), "{refused:?}");
     assert!(!waiting.is_finished());
     sees(&first, 2).await;

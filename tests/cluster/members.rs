@@ -35,7 +35,7 @@ async fn processes_form_one_cluster_and_notice_a_killed_member() {
     let (mut joins, mut deaths) = (Vec::new(), [Vec::new(), Vec::new()]);
     for round in 0..rounds(5) {
         let place = Place::new("many");
-        // This is the default cluster. Its secret belongs to this test, and so do its members.
+        // The processes use the default cluster name. Only they have this test's secret, so no others join.
         let spawn = |_| Chat::spawn(&place, &["--http", "127.0.0.1:0"]);
         let mut chats: Vec<_> = (0..nodes).map(spawn).collect();
         let started = Stamp::now();
@@ -93,7 +93,7 @@ async fn a_node_of_another_cluster_is_rejected_and_both_sides_warn_once() {
     let common = ["--http", "127.0.0.1:0", "--seed", &seed];
     let other_name = [&common[..], &["--cluster", "x", "--secret", secret.to_str().unwrap()]];
     let other_secret = [&common[..], &["--cluster", place.cluster()]];
-    // Repeated warnings are logged at this level.
+    // A node logs the repetitions of a warning at `debug` level only.
     let launcher = ["env", "RUST_LOG=info,exosphere::cluster::warnings=debug"].map(str::to_owned);
     let mut strangers = [
         Chat::spawn_by(&launcher, &place, &other_name.concat()),

@@ -167,7 +167,7 @@ fn nodes_stay_members_on_a_saturated_network() {
         let mut reader = Client::bare(chats[1].http(), "/chat/hosts").await;
         let before = marks(&chats);
         let long = "x".repeat(64 << 10);
-        // The network needs some seconds to carry this much.
+        // The throttled network needs some seconds to carry these messages.
         for number in 0..24 {
             let text = format!("{number} {long}");
             let answer = post(chats[0].http(), "/chat/hosts", text.as_bytes()).await;

@@ -61,7 +61,7 @@ async fn an_application_can_bring_its_own_socket() {
 
 /// Goal: nodes reach each other through anything that carries datagrams, even if it loses some.
 #[tokio::test]
-async fn an_application_can_carry_datagrams_itself() {
+async fn nodes_communicate_over_a_lossy_custom_socket_implementation() {
     let (place, sent) = (Place::new("datagrams"), Arc::<AtomicUsize>::default());
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let addr = socket.local_addr().unwrap();
@@ -72,7 +72,7 @@ async fn an_application_can_carry_datagrams_itself() {
     let second = builder().seed(addr.to_string()).start().await.unwrap();
     sees(&first, 2).await;
     let mut reader = Client::bare(serve(&second), "/chat/room").await;
-    // Longer than several datagrams.
+    // This message needs several datagrams.
     let long = "x".repeat(100_000);
     Client::bare(serve(&first), "/chat/room").await.send(&*long).await;
     assert_eq!(reader.text().await, long);

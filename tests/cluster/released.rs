@@ -77,7 +77,7 @@ async fn the_released_example_hello_serves_clients() {
 
 #[cfg(feature = "client")]
 #[tokio::test]
-async fn the_released_torture_finds_no_loss_when_a_node_is_killed() {
+async fn the_released_torture_example_finds_no_loss_when_a_node_is_killed() {
     let _alone = crate::support::alone().await;
     let args = ["--rounds", "1", "--fault", "kill", "--rate", "200"];
     let output = Command::new(example("released-torture")).args(args).output().await.unwrap();

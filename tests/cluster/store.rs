@@ -187,7 +187,7 @@ async fn a_message_is_durable_once_it_is_on_disk_and_never_without_a_store() {
     let place = Place::new("durable");
     let stored = node(&place, &place.dir().join("store")).await.unwrap();
     let receipt = stored.topic(PATH).unwrap().publish("kept").await.unwrap();
-    // This runs in a task, as in a handler.
+    // Await the receipt in a spawned task, as a handler would.
     let durable = support::spawn(async move { receipt.durable().await });
     within(PATIENCE, "the message is durable", durable).await.unwrap().unwrap();
     let plain = place.node().start().await.unwrap();

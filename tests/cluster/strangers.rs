@@ -62,7 +62,7 @@ async fn a_process_survives_garbage_input_without_memory_growth() {
     assert_eq!(client.text().await, "fine");
     let said = chat.since(mark);
     let mut warnings: Vec<_> = said.iter().filter(|line| line.contains(" WARN ")).collect();
-    // Other tests on this machine forge beacons, and their nodes dial ports that their dead peers had.
+    // Ignore warnings that other tests cause: they forge beacons, and their nodes may dial a reused port.
     warnings.retain(|line| !line.contains(BEACON) && !line.contains("UnknownIssuer"));
     assert!(warnings.is_empty(), "{warnings:#?}");
     drop(second);
@@ -159,7 +159,7 @@ const LOOKUP: &str = "cannot look up other nodes";
 async fn a_repeated_problem_is_logged_as_one_warning() {
     let _alone = alone().await;
     let place = Place::new("again");
-    // Repeated warnings are logged at this level.
+    // A node logs the repetitions of a warning at `debug` level only.
     let launcher = ["env", "RUST_LOG=info,exosphere::cluster::warnings=debug"].map(str::to_owned);
     let secret = place.secret();
     let secret = ["--cluster", place.cluster(), "--secret", secret.to_str().unwrap()];

@@ -127,7 +127,7 @@ async fn clients_that_reopen_the_event_stream_do_not_lock_out_others() {
 ///
 /// Method: resume on one node with a position from another node, which has sent more events.
 #[tokio::test]
-async fn a_position_from_before_a_restart_skips_no_event() {
+async fn an_event_stream_resumed_from_before_a_node_restart_skips_no_event() {
     let (before, after) = (Place::new("events-before"), Place::new("events-after"));
     let before = Tower::start(chat(before.node())).await;
     let after = Tower::start(chat(after.node())).await;
@@ -463,7 +463,7 @@ async fn tower_control_closes_idle_connections_after_the_configured_time() {
     let mut stream = TcpStream::connect(tower.control).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
-    // The default timeout is longer than this wait.
+    // The default idle timeout is longer than this wait, so only the configured one can close the connection.
     within(PATIENCE, "the connection closes", stream.read_to_end(&mut answer)).await.unwrap();
     assert!(answer.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&answer));
 }

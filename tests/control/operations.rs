@@ -144,8 +144,8 @@ async fn sessions_are_added_removed_resumed_and_closed() {
         let id = client.id.clone();
         towers[0].act("POST", &path, None).await;
         assert_eq!(client.closed().await, 1001, "{path}");
-        // A node that learns of the command only after the client has returned would end
-        // the new connection, too.
+        // Wait until all nodes have the command. A node that got it only after the client has reconnected would
+        // end the new connection, too.
         let said = say(&towers, &path).await.parse().unwrap();
         let said = towers[0].node.receipt(said);
         assert_eq!(within(PATIENCE, "all nodes know of it", said.stored(2)).await.nodes, 2);

@@ -122,7 +122,7 @@ async fn explained(tower: &Tower, message: &str, session: &str, verdict: &str) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn top_follows_the_cluster_until_its_output_is_closed() {
+async fn the_top_command_keeps_updating_until_its_output_is_closed() {
     let place = Place::new("top");
     let towers = Tower::three(&place, chat).await;
     let _clients = clients(&towers).await;
@@ -223,7 +223,7 @@ async fn a_process_ends_once_its_node_is_drained() {
 async fn the_licence_in_force_is_shown() {
     let place = Place::new("license");
     let vendor = SigningKey::from_bytes([7; 32]);
-    // The 21st of November 2026.
+    // The licence is valid from the 21st of November 2026.
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(1_795_219_200);
     let grant = Grant::new("Example Ltd", 3).unwrap().for_days(from, 40_000);
     let token = vendor.issue(&grant).unwrap().to_string();

@@ -48,9 +48,9 @@ const STATES: usize = 5_000_000;
 struct Outcome {
     states: usize,
     took: Duration,
-    /// The broken rules, and the states that the scenario had to reach.
+    /// The names of the rules that were broken, and of the required states that were reached.
     found: BTreeSet<&'static str>,
-    /// The steps that led to each of them.
+    /// The steps that led to each entry of `found`.
     paths: Vec<String>,
 }
 

@@ -83,7 +83,7 @@ impl Chat {
         let words: Vec<_> = words.chain(args.iter().map(OsStr::new)).collect();
         let mut child = Command::new(words[0])
             .args(&words[1..])
-            // The user's secret is stored here, in this version and in earlier ones.
+            // The chat stores the user's secret under one of these directories, depending on its version.
             .env("HOME", place.dir())
             .env("XDG_RUNTIME_DIR", place.dir())
             .env("RUST_LOG", std::env::var("CHAT_LOG").unwrap_or_else(|_| "info".to_owned()))

@@ -185,7 +185,7 @@ impl Publisher {
                         Message::Ping(_) => sink.flush().await.unwrap(),
                         other => panic!("the publisher received {other:?}"),
                     },
-                    // Checks the loop's condition regularly.
+                    // Wake up regularly, so that the loop checks its condition even if nothing arrives.
                     () = tokio::time::sleep(Duration::from_millis(20)) => {}
                 }
             }
@@ -260,7 +260,7 @@ impl RawSocket {
                 self.stream.read_exact(&mut payload).await.unwrap();
                 if first == 0x88 {
                     code = Some(u16::from_be_bytes([payload[0], payload[1]]));
-                    // The client has to end the connection now.
+                    // After the close frame, the node waits for the client to end the TCP connection.
                     let _ = self.stream.shutdown().await;
                 }
             }

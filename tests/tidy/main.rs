@@ -93,7 +93,7 @@ impl File {
 }
 
 #[test]
-fn imports_flow_one_way() {
+fn modules_import_only_from_lower_layers() {
     let lib = fs::read_to_string(root().join("src/lib.rs")).expect("there is a library");
     let rule = |file: &File| imports_against_the_flow(file, LAYERS, &lib);
     hold(rule);
@@ -155,7 +155,7 @@ fn no_function_is_too_long() {
 }
 
 #[test]
-fn proto_iterates_in_a_fixed_order() {
+fn proto_uses_no_collection_with_a_random_iteration_order() {
     hold(random_order);
     for map in ["HashMap", "HashSet", "RandomState"] {
         assert_broken(random_order, "src/proto/x.rs", &format!("use std::collections::{map};\n"));
@@ -163,7 +163,7 @@ fn proto_iterates_in_a_fixed_order() {
 }
 
 #[test]
-fn no_leftovers_and_no_ignored_tests() {
+fn no_file_has_debug_macros_unfinished_code_or_ignored_tests() {
     hold(leftovers);
     for macro_name in ["todo", "unimplemented", "dbg"] {
         assert_broken(leftovers, "src/x.rs", &format!("fn f() {{ {macro_name}!() }}\n"));
@@ -209,7 +209,7 @@ fn the_top_level_has_only_known_entries() {
 ///
 /// Method: compare what cargo would pack with what its source files include.
 #[test]
-fn the_package_has_every_file_that_it_includes() {
+fn the_published_crate_contains_every_file_that_its_source_includes() {
     let cargo = ["package", "--list", "--allow-dirty", "--offline"];
     let output = Command::new(env!("CARGO")).args(cargo).current_dir(root()).output();
     let output = output.expect("cargo can run");
@@ -226,7 +226,7 @@ fn the_package_has_every_file_that_it_includes() {
 }
 
 #[test]
-fn every_dependency_has_a_reason() {
+fn every_dependency_has_a_comment_that_justifies_it() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("there is a manifest");
     assert_eq!(unexplained(&manifest), [""; 0]);
     assert_eq!(

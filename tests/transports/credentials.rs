@@ -51,7 +51,7 @@ async fn start(name: &str) -> (Place, Node) {
 /// misses nothing.
 #[cfg(feature = "client")]
 #[tokio::test]
-async fn the_rust_client_renews_its_credential_without_an_event() {
+async fn the_rust_client_renews_its_credential_unnoticed_by_the_application() {
     use exosphere::client::{Client, Event};
     use std::sync::{
         Arc,
@@ -86,7 +86,7 @@ async fn the_rust_client_renews_its_credential_without_an_event() {
 
 /// Goal: `exosphere.js` also renews its credential in time and misses nothing, over each of its transports.
 #[tokio::test]
-async fn the_script_renews_its_credential_over_every_transport() {
+async fn exosphere_js_renews_its_credential_over_every_transport() {
     if !support::has_stock_clients() {
         return;
     }
@@ -100,7 +100,7 @@ async fn the_script_renews_its_credential_over_every_transport() {
 /// Goal: a client that cannot renew its credential is disconnected in time, with a code after which clients
 /// come back. With a new credential it gets what it missed.
 #[tokio::test]
-async fn a_plain_client_comes_back_with_a_new_credential() {
+async fn a_client_disconnected_at_credential_expiry_resumes_with_a_new_credential() {
     let (_place, node) = start("expiry").await;
     let http = serve(&node);
     let ways = ["X-Atmosphere-Transport=sse", "X-Atmosphere-Transport=streaming"].map(|how| {

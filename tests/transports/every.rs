@@ -102,7 +102,7 @@ async fn an_event_source_resumes_after_its_last_event_on_any_node() {
 async fn a_poll_waits_for_messages_and_gets_all_that_follow_its_etag() {
     let (_place, _nodes, http) = two("tags").await;
     let (first, _) = tokio::join!(poll(http[0], "/chat/a", None, None), async {
-        // A message may come before or after the poll, so post until the session has joined, and once more.
+        // A post may arrive before the poll's session has joined, so post until it has joined, and once more.
         loop {
             post(http[1], "/chat/a", b"first").await;
             if _nodes[1].topic("/chat/a").unwrap().members().len() == 1 {
@@ -180,7 +180,8 @@ async fn messages_wait_between_polls_and_a_newer_poll_replaces_an_older_one() {
     let mut newer = Stream::open(http[0], &target, &[CLOSES]).await;
     assert_eq!(older.framed().await.as_deref(), Some("X"), "a heartbeat, which clients ignore");
     assert_eq!(older.framed().await, None);
-    // A stock client sends one poll at a time. So it has lost the older one, and expects another handshake.
+    // A stock client sends one poll at a time. So a second poll means that the client has lost the first, and
+    // expects another handshake.
     assert!(newer.framed().await.unwrap().starts_with(&session));
     assert_eq!(newer.framed().await, None);
     let mut next = Stream::open(http[0], &target, &[CLOSES]).await;

@@ -483,7 +483,7 @@ async fn a_newer_stream_takes_the_session_over() {
 }
 
 #[tokio::test]
-async fn a_stopped_reader_delays_no_other_client() {
+async fn a_client_that_stops_reading_delays_no_other_client() {
     let place = Place::new("stopped");
     let (node, grpc) = chat(&place).await;
     let mut stopped = Call::new(grpc).await;

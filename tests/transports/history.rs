@@ -33,7 +33,7 @@ fn numbers(page: &OlderMessages) -> Vec<u32> {
 }
 
 #[tokio::test]
-async fn older_and_new_messages_are_joined_without_a_gap_or_a_repetition() {
+async fn a_client_gets_history_and_live_messages_without_a_gap_or_a_duplicate() {
     let place = Place::new("history");
     let (one, first) = start(&place).await;
     let (two, second) = start(&place).await;
@@ -119,7 +119,7 @@ async fn a_history_page_omits_messages_that_filters_withhold() {
 }
 
 #[tokio::test]
-async fn exosphere_js_joins_older_and_new_messages_over_each_transport() {
+async fn exosphere_js_combines_history_and_live_messages_over_each_transport() {
     if !support::has_stock_clients() {
         return;
     }

@@ -43,7 +43,7 @@ async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
 /// Goal: the browser's console shows a developer's mistakes. A page reconnects after the machine has slept.
 /// The session of a page that the user leaves is closed.
 #[tokio::test]
-async fn a_page_reports_mistakes_survives_a_sleep_and_closes_its_session() {
+async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_session_on_leave() {
     let _alone = alone().await;
     let Some(chromium) = browser() else {
         return;

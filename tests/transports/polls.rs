@@ -158,7 +158,8 @@ async fn a_poll_to_another_node_returns_the_whole_backlog() {
             }
         }
         assert!((1..=COUNT).eq(heard.iter().copied()), "{version}");
-        // A node that learns too late which node the client polled last returns one message, to be safe.
+        // Some responses may have only one message: a node sends just one if it learns too late which node the
+        // client polled last.
         assert!(answers < heard.len(), "{version}: {answers} answers");
     }
 }

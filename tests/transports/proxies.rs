@@ -504,7 +504,7 @@ async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
                 support::node_js(&[&["proxied.mjs", &url, transport], &more[..]].concat());
             scripts.push(spawn(async move { script.output().await.unwrap() }));
         }
-        // A fast script may be done before a slow one has begun.
+        // A finished script counts as begun, because a fast one may be done before a slow one has begun.
         let has_begun = |number: usize| {
             let topic = proxy.nodes[1].topic(&format!("/chat/{number}")).unwrap();
             !topic.members().is_empty() || scripts[number].is_finished()

@@ -423,7 +423,7 @@ async fn an_ambiguous_request_gets_its_one_defined_response() {
 
 /// Method: each request has one part that is too long.
 #[tokio::test]
-async fn a_head_that_is_too_long_is_refused() {
+async fn a_request_head_that_is_too_long_is_refused() {
     let place = Place::new("heads");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let http = serve(&node);

@@ -93,7 +93,7 @@ async fn be_the_node() {
     let place = Place::new("slow");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     println!("\nlistening {}", serve(&node));
-    // Wait until the other process ends.
+    // Serve until the parent process ends, which closes this standard input.
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
 }
 
@@ -133,8 +133,8 @@ impl Server {
     }
 }
 
-/// Publishes to all clients, each of which must get every message in order. Returns the 99th percentile of
-/// the delays. Publishes as many long messages to `aside`.
+/// Publishes to all clients, each of which must get every message in order. Returns the 99th percentile of the
+/// delays. If `aside` is set, also publishes as many long messages there, for the stopped readers.
 async fn exchange(
     http: SocketAddr,
     clients: Vec<Client>,

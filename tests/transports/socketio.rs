@@ -43,7 +43,7 @@ async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests() {
 }
 
 #[tokio::test]
-async fn a_socket_io_client_has_recovered_exactly_if_it_missed_nothing() {
+async fn a_socket_io_client_is_reported_as_recovered_only_if_it_missed_nothing() {
     if !support::has_stock_clients() {
         return;
     }

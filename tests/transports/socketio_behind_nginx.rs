@@ -39,7 +39,7 @@ impl Site {
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             socket
         });
-        // Otherwise nginx avoids a new node for 10 s, because the one before it was killed.
+        // Without `max_fails=0`, nginx avoids a killed node's address for 10 s, even if a new node listens there.
         let nodes = held.each_ref().map(|it| format!("{} max_fails=0", it.local_addr().unwrap()));
         let (http, nginx) = start(Kind::NginxWithUpgrades, &place, &nodes).await;
         let port = http.port().to_string();

@@ -109,7 +109,7 @@ async fn emit_with_ack_is_answered_across_an_upgrade_to_another_node() {
 
 /// Goal: a drain closes a connecting client. The stock client reconnects after a close, not after a refusal.
 #[tokio::test]
-async fn a_client_that_is_sent_away_while_it_connects_is_not_refused() {
+async fn a_drain_closes_a_connecting_client_instead_of_refusing_it() {
     let barrier = Arc::new(Barrier::new(2));
     let shared = Arc::clone(&barrier);
     let slow = move |_: Socket, _: Connected| {

@@ -1,4 +1,4 @@
-//! Bare WebSockets, which a handler has to itself: the calls to the handler, and what it can send.
+//! Bare WebSockets, which have no session or client protocol: the calls to their handler, and what it can send.
 
 use std::net::SocketAddr;
 
@@ -141,7 +141,7 @@ impl World {
 const MIB: usize = 1 << 20;
 
 #[tokio::test]
-async fn a_handler_has_the_socket_to_itself() {
+async fn a_bare_socket_exchanges_messages_with_its_handler_without_a_client_protocol() {
     let mut world = World::new("bare", MIB).await;
     let mut listener = Client::bare(world.http, "/chat/lobby").await;
     let mut client = Client::bare(world.http, "/bare/caf%C3%A9?token=7").await;

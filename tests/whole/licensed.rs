@@ -7,7 +7,7 @@ use futures_util::{FutureExt, future::join_all};
 
 use super::{cluster::Cluster, dice::Dice, isolated, net::Weather, simulate};
 
-/// How long after a partition too many nodes may still run.
+/// The time limit, after a partition heals, for nodes beyond the licensed number to stop.
 const GIVEN_WAY: Duration = Duration::from_secs(40);
 
 /// How long unreachable nodes keep their licence places: a minute, plus the time to notice their loss.
@@ -69,7 +69,7 @@ fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
 /// Method: three nodes run with a licence for four. A partition separates two of them from the third. Then
 /// further nodes take the places of the unreachable ones.
 #[test]
-fn after_a_partition_the_newest_nodes_stop() {
+fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
     isolated(|| {
         for seed in 0..4 {
             simulate(seed, async |dice: Dice| {

@@ -114,7 +114,7 @@ pub(crate) async fn live(machines: usize, mut dice: Dice) -> Result<Lived, Strin
     story.end().await
 }
 
-/// One run of a machine's node.
+/// A node as a publisher of messages. Each restart of a machine makes a new origin.
 struct Origin {
     machine: usize,
     published: u64,

@@ -211,7 +211,7 @@ async fn split_and_heal(cluster: &Cluster, crowds: &mut [Crowd], lasts: Duration
 
 /// Goal: an idle node sends at most 12 KB/s, in clusters of three and of ten.
 #[test]
-fn idle_nodes_send_little() {
+fn an_idle_node_sends_at_most_12_kb_per_second() {
     isolated(|| {
         for (machines, limit_bytes) in [(3, 12_000), (10, 12_000)] {
             let seconds = 30;

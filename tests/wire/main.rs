@@ -30,7 +30,7 @@ const OPERATION: u8 = 1;
 const NO_KIND: u8 = 200;
 
 #[test]
-fn this_version_writes_every_vector_of_the_notes() {
+fn every_golden_vector_encodes_to_the_bytes_in_the_protocol_notes() {
     let notes = notes();
     for (name, frame) in frame_values() {
         let written = hex(&encode(&frame).to_bytes());
@@ -51,7 +51,7 @@ fn every_vector_decodes_to_its_value() {
 }
 
 #[test]
-fn every_token_encodes_and_decodes_as_the_notes_say() {
+fn every_position_token_encodes_and_decodes_as_the_protocol_notes_say() {
     let notes = notes();
     let noted = notes.values().filter(|vector| !vector.text.is_empty()).count();
     let values = token_values();
@@ -300,7 +300,7 @@ fn a_frame_that_announces_too_many_bytes_is_refused_at_once() {
 }
 
 #[test]
-fn contradictory_lengths_are_refused() {
+fn a_frame_with_contradictory_length_fields_is_refused() {
     let good = frame(2, 0, &[0x91, 0x90], b"");
     assert!(Frame::decode(&good).is_ok());
     for (at, value) in [(3, 7), (3, 9), (9, 3), (9, 255), (6, 255)] {

@@ -73,7 +73,7 @@ async fn an_unreadable_bridge_position_is_replaced() {
 
 /// Goal: a bridge delivers all entries before one for a closed topic. The rest wait until the topic opens.
 #[tokio::test]
-async fn a_closed_topic_holds_back_later_messages_only() {
+async fn a_bridge_pauses_at_an_entry_for_a_closed_topic_until_the_topic_opens() {
     let Some(broker) = redis_server().await else { return };
     let (place, mut redis) = (Place::new("closed"), connected(&broker).await);
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", broker.port), "orders");
@@ -141,7 +141,7 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
     for subscription in &mut subscriptions {
         assert_eq!(text(subscription).await, "1");
     }
-    // The bridge cannot read the stream between these commands.
+    // The commands run as one transaction, so the bridge cannot read the stream between them.
     let mut commands = pipe();
     commands.atomic();
     for number in 2..=4 {
@@ -170,7 +170,7 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
 /// Goal: brokers that hang without closing their connections are noticed, publishers do not wait for them, and
 /// each message arrives once when the brokers go on.
 #[tokio::test]
-async fn a_broker_that_hangs_delays_messages_only() {
+async fn a_broker_that_hangs_delays_messages_but_loses_none() {
     let _alone = alone().await;
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
     let urls = [format!("redis://127.0.0.1:{}", redis.port), nats.nats_url()];

@@ -39,7 +39,7 @@ struct World {
     now: Instant,
     start: Instant,
     linked: bool,
-    /// The newest sessions.
+    /// The ids of the most recently created sessions.
     sessions: [SessionId; 4],
     next_session: u128,
     /// The frames in flight to each node, by lane.
@@ -174,7 +174,8 @@ impl World {
         }
     }
 
-    /// Returns the run's remaining time. Nodes may diverge if a partition outlasts closed sessions' records.
+    /// Returns the run's remaining virtual time. Runs are limited because nodes may diverge if a partition lasts
+    /// longer than they remember closed sessions.
     fn time_left(&self) -> Duration {
         Duration::from_secs(500).saturating_sub(self.now.saturating_duration_since(self.start))
     }
@@ -217,7 +218,8 @@ impl World {
         }
     }
 
-    /// Checks convergence, except of topic memberships: a stale join applies once a newer leave is forgotten.
+    /// Checks that both nodes have the same operations and sessions. Topic memberships may differ, because a node
+    /// applies a stale join once it has forgotten the newer leave.
     fn check(&self) {
         let [a, b] = &self.nodes;
         assert_eq!(a.replica().applied(), b.replica().applied(), "both have stored the same");

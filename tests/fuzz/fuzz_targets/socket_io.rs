@@ -1,4 +1,5 @@
-//! Any post of a Socket.IO client is refused, or its events have a list of arguments.
+//! Any `POST` body from a Socket.IO client is either rejected, or parses to events that each have an argument
+//! list.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -34,7 +34,7 @@ fn all_positions() -> impl Iterator<Item = Upto> {
 }
 
 #[test]
-fn small_positions_behave_like_the_real_ones() {
+fn the_models_compact_positions_behave_like_the_real_ones() {
     for a in all_positions() {
         for (origin, seq) in (0..NODES).flat_map(|it| (0..MOST).map(move |seq| (it, seq))) {
             let id = Id::new(origin, seq);

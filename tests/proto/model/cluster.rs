@@ -21,7 +21,7 @@ pub(crate) enum Action {
     Acknowledge,
     /// The client that pushes connects to another node.
     PushMove(Place),
-    /// The last owner of the client's session tells this node what it knew.
+    /// The previous owner of the pushing client's session answers this node's takeover request.
     Release(Place),
     /// A handler receives a push.
     Tell(Place),
@@ -65,7 +65,7 @@ pub(crate) enum Action {
     Restart(Place, Place),
 }
 
-/// Lets a caller stop after the first event that it needs.
+/// The result of a callback that is offered possible events. `Break` stops the enumeration.
 type Flow = ControlFlow<()>;
 
 impl Model for Scenario {
@@ -99,7 +99,7 @@ impl Model for Scenario {
 
 /// Events that happen by themselves, sooner or later.
 impl Scenario {
-    /// Returns whether nothing more happens by itself.
+    /// Returns whether the state is at rest: only faults and other optional events can still happen.
     pub(crate) fn is_at_rest(&self, state: &State) -> bool {
         self.progress(state, &mut |_| Flow::Break(())).is_continue()
     }

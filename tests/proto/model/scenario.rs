@@ -41,7 +41,7 @@ pub(crate) struct Scenario {
     pub(crate) log_limit: u8,
     /// True if journals keep only operations that a live node lacks. Other nodes receive a snapshot.
     pub(crate) short_tails: bool,
-    /// True if messages are kept until joins that are on their way have arrived.
+    /// True if a log keeps its messages until joins from other nodes that are still in transit have arrived.
     pub(crate) floor: bool,
     /// True if each node notices the death of another at a different time.
     pub(crate) slow_notice: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Scenario {
     pub(crate) broken: Option<Break>,
     /// The rule that must be found broken. If there is none, all rules must hold.
     pub(crate) finds: Option<&'static str>,
-    /// True if acknowledged messages may be lost, beyond what was promised.
+    /// True if the scenario has more crashes than an acknowledgement covers, so acknowledged pushes may be lost.
     pub(crate) loses: bool,
 }
 
@@ -97,8 +97,7 @@ impl Scenario {
         Self { finds: Some(finds), ..self }
     }
 
-    /// Allows losses: more nodes die than have stored an acknowledged push, according to its
-    /// acknowledgement.
+    /// Allows acknowledged pushes to be lost, for scenarios in which more nodes die than had stored a push.
     pub(crate) const fn losing(self) -> Self {
         Self { loses: true, ..self }
     }
@@ -121,9 +120,9 @@ pub(crate) enum Break {
     Confirmation,
     /// Dead nodes do not count as having stored a push.
     LiveCopies,
-    /// A client shows only one message for each cause.
+    /// A client removes duplicates: it shows only one of the messages that were published for the same push.
     Causes,
-    /// A client's pushes to one node follow its earlier pushes to another.
+    /// Pushes that a client sends to a new node are ordered after those that it sent to the previous node.
     Follows,
     /// A takeover transfers the pushes, not only their numbers.
     WholePushes,
@@ -146,11 +145,11 @@ pub(crate) enum Break {
     LostInSnapshots,
     /// A node stops waiting for operations that only dead nodes had.
     GivingUp,
-    /// If a handler's messages are given up, its push does not count as handled.
+    /// If a node stops waiting for the messages that a handler published, the push does not count as handled.
     GivenUpToo,
     /// A push is on disk before it is acknowledged.
     Sync,
-    /// A log keeps messages that all sessions have until joins on their way have arrived.
+    /// A log keeps even fully delivered messages until joins that are still in transit have arrived.
     Floor,
     /// A client learns that its session is over.
     Telling,

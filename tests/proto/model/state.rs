@@ -22,9 +22,9 @@ const MAX_MESSAGES: usize = 8;
 pub(crate) enum Takeover {
     /// There is no takeover.
     None,
-    /// The node asks the last owner, or waits until that one is known to be dead.
+    /// The node asks the session's previous owner, or waits until that owner is known to be dead.
     Asking(Place),
-    /// The last owner has answered where its journal ends.
+    /// The previous owner has reported where its journal ends. The node waits for the operations up to there.
     Waiting(Place, u8),
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Node {
     pub(crate) up: bool,
     /// True if it has ever run.
     pub(crate) was: bool,
-    /// True if another process has its disk.
+    /// True if this node has died, and a restarted node has taken over its disk.
     pub(crate) inherited: bool,
     /// The peers that it considers live, one bit for each.
     pub(crate) live: u8,
@@ -73,10 +73,10 @@ pub(crate) struct Node {
     pub(crate) handler: Handler,
     /// The operations of other nodes that its own journal depends on.
     pub(crate) followed: Upto,
-    /// For each journal, the first operation that follows a given-up one, counted from 1. 0 if there is
-    /// none.
+    /// For each journal, the first operation that depends on one that the node stopped waiting for, counted from
+    /// 1. 0 if there is none.
     pub(crate) given_up: Upto,
-    /// The pushes that it knows only by number. Used only without `Break::WholePushes`.
+    /// The pushes that it knows only by number. Used only in scenarios that remove `Break::WholePushes`.
     pub(crate) numbers: u8,
 }
 
@@ -248,7 +248,8 @@ impl State {
         self.nodes.iter().filter(|node| node.up)
     }
 
-    /// Returns the operations that count for a node. After a given-up operation, `Handled` does not count.
+    /// Returns the operations that a node has applied. Omits each `Handled` that comes after a dependency which
+    /// the node stopped waiting for.
     pub(crate) fn ops_at(&self, place: Place) -> impl Iterator<Item = (Id, Op)> {
         let node = &self.nodes[place];
         self.ops(node.applied).filter(move |&(id, op)| {

@@ -259,14 +259,15 @@ impl Scenario {
         state.nodes[place].takeover =
             if owner == place { Takeover::None } else { Takeover::Asking(owner) };
         for peer in 0..NODES {
-            // The last owner learns of the claim when it is asked.
+            // Skip the previous owner: it learns of the claim only from the takeover request.
             if peer != owner && state.is_linked(place, peer) {
                 learn_owner(state, peer, place, epoch);
             }
         }
     }
 
-    /// Tells the last owner of the claim. It accepts no further push, and answers where its journal ends.
+    /// Delivers a takeover request to the session's previous owner. That node accepts no further push, and answers
+    /// where its journal ends.
     fn release(&self, state: &mut State, place: Place) {
         let Takeover::Asking(from) = state.nodes[place].takeover else {
             return;
@@ -523,7 +524,7 @@ fn heal(state: &mut State) {
             state.nodes[place].live |= 1 << peer;
         }
         let node = &state.nodes[place];
-        // A last owner that a takeover has yet to ask learns of the new owner only when it is asked.
+        // Skip a previous owner with a pending takeover request: it learns of the new owner from that request.
         let is_asked = up.iter().any(|&it| state.nodes[it].takeover == Takeover::Asking(place));
         if (node.epoch, node.owner) != (epoch, owner) && !is_asked {
             learn_owner(state, place, owner, epoch);

@@ -348,8 +348,8 @@ impl World {
         self.after(node)
     }
 
-    /// Records a session that is about to be claimed by a node which does not know the last claim. That
-    /// node asks the wrong node, or none, what the client did, and both nodes may continue.
+    /// Records a session that is about to be claimed by a node which does not know the last claim. That node sends
+    /// its takeover request to the wrong node, or to none, so two nodes may continue the session.
     fn note_hurried(&mut self, node: usize, session: SessionId) {
         let claim =
             |node: usize| self.core(node).replica().session(session).map(|known| known.claim);

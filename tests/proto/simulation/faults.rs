@@ -13,11 +13,11 @@ use super::blows::Blow;
 pub(super) struct Faults {
     /// Of a thousand frames, how many are lost although the link stays up.
     pub(super) drop: u64,
-    /// How many arrive twice.
+    /// Of a thousand frames, how many arrive twice.
     pub(super) duplicate: u64,
-    /// How many are overtaken by later frames of their lane.
+    /// Of a thousand frames, how many are overtaken by later frames of their lane.
     pub(super) reorder: u64,
-    /// How many take much longer than others.
+    /// Of a thousand frames, how many take much longer than others.
     pub(super) delay: u64,
     /// True if frames of a closed link may arrive on the next one.
     pub(super) stale: bool,

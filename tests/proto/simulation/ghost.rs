@@ -69,12 +69,12 @@ pub(super) struct End {
     pub(super) at: MessageId,
     /// The operations that this node knew.
     pub(super) known: Position,
-    /// True if another node knew of a claim that this node did not know.
+    /// True if another node knew of a claim on the session that the reporting node did not know.
     pub(super) raced: bool,
 }
 
-/// The effects of pushes that a session has read, for each topic and each run of pushes. Each item names
-/// the push and the effect, in the order in which they were first read.
+/// The messages that a session has read and that handlers published for pushes, by topic and by run of the pushing
+/// client. Each item names the push and the message, in the order in which they were first read.
 type Read = BTreeMap<(TopicName, SessionId, u64), Vec<((u64, u32), Cause, MessageId)>>;
 
 /// The record of one simulation.
@@ -106,8 +106,8 @@ pub(super) struct Ghost {
     pub(super) stranded: BTreeSet<(MessageId, SessionId)>,
     /// The withdrawals of each message: the operation, and the sessions from which it was withdrawn.
     pub(super) withdrawn: BTreeMap<MessageId, Vec<(MessageId, Recipients)>>,
-    /// Operations that some node ignored at some time, because they came after an operation that it had
-    /// given up.
+    /// Operations that some node ignored at some time, because they came after an operation that it had stopped
+    /// waiting for.
     pub(super) doubted: BTreeSet<MessageId>,
     /// Operations that died with the last node that had them: the origin, and the range of numbers.
     perished: Vec<(NodeId, Seq, Seq)>,
@@ -162,8 +162,8 @@ impl Ghost {
         of_topic.filter_map(|((_, session), steps)| promise(*session, steps)).collect()
     }
 
-    /// Returns the promise of a message that is sent to one session only. It depends on the session's
-    /// claim.
+    /// Returns the delivery promise for a message that is sent to one session only. The operation that claimed the
+    /// session takes the place of a join.
     pub(super) fn private_promise(session: SessionId, claim: Stamp) -> Promise {
         Promise { session, by: MessageId::new(claim.node, claim.seq), stamp: claim }
     }
@@ -252,7 +252,7 @@ impl Ghost {
                 self.perished.push((origin, left.get(origin), next));
             }
         }
-        // The other nodes may not know which ends this node has reported, so they may report them again.
+        // Other nodes may not know which session ends the dead node reported, so they may report them again.
         self.ends.values_mut().for_each(|ends| ends.retain(|end| end.node != node));
     }
 
@@ -296,8 +296,8 @@ impl Ghost {
         self.check_silence(session, &topic, (id.origin, before, id.seq))
     }
 
-    /// Checks rule S3: a promised message does not arrive after a later one of the same origin.
-    /// One that has the same key as another may be given again on another node.
+    /// Checks rule S3: a promised message does not arrive after a later one of the same origin. Messages that
+    /// share a key with another are exempt, because another node may deliver them again.
     fn check_order(&self, session: SessionId, id: MessageId, before: Seq) -> Checked {
         let is_due = self.is_promised(session, id) && self.twins(id).next().is_none();
         match is_due && !self.was_told(&self.received[&session], id) {
@@ -335,7 +335,8 @@ impl Ghost {
         let topic = giver.topics().find(&published.topic);
         let member = topic.and_then(|key| giver.topics().get(key).members.get(&session));
         let knows = giver.known();
-        // The session may have rejoined. A claim can show that even if the join, or a later leave, was lost.
+        // The session may have rejoined. A node can learn that from a claim on the session, even if the join
+        // itself, or a later leave, was lost.
         let is_due = |member: &Membership| match &member.until {
             None => true,
             Some(until) => until.covers(id) && !member.stamp.is_known_at(knows),

@@ -18,7 +18,7 @@ const WINDOW_BYTES: usize = 8 << 10;
 /// One direction between two nodes, as the sending node sees it.
 #[derive(Debug, Default)]
 pub(super) struct Wire {
-    /// How many links there have been.
+    /// How many links there have been between these two nodes. It tells the current link from earlier ones.
     pub(super) generation: u64,
     /// True if this end believes that the link is up.
     pub(super) up: bool,
@@ -28,7 +28,7 @@ pub(super) struct Wire {
     pub(super) slow_until: Micros,
     dirty: [bool; 4],
     ready_at: Micros,
-    /// When the node has its next reports for the peer.
+    /// When the node's next reports to the peer are due.
     reports_at: Option<Micros>,
     free_at: [Micros; 4],
     /// Frames that wait until the direction is open, or the other end is up.

@@ -10,7 +10,7 @@ use exosphere::{
 
 use super::{Checked, ghost::Ghost, violated, world::short};
 
-/// The start of a node's handler for a push.
+/// The record that a node has passed a push to its handler.
 #[derive(Debug)]
 pub(super) struct Begun {
     pub(super) node: usize,

@@ -32,7 +32,7 @@ const NOTICED_WITHIN: Micros = 6 * SECOND;
 /// Maximum number of causes that a client remembers.
 const REMEMBERED: usize = 1_024;
 
-/// One run of a client: its pushes, and the data with which it removes duplicates.
+/// One run of a client program, from its start to its restart: its pushes, and its data for removing duplicates.
 #[derive(Debug)]
 pub(super) struct Run {
     name: u64,
@@ -295,7 +295,7 @@ impl World {
             let is_due = promised
                 .filter(|promise| promise.session == session)
                 .any(|promise| self.ghost.is_due(id, promise));
-            // A message from before this run is not new, even if this run has not shown it.
+            // A message that the session received in an earlier run of the client is not new either.
             let is_new = !run.shown.contains(&id) && !self.ghost.has(session, id);
             return match is_new && is_due {
                 true => violated("S2 once", format!("{} removes {id}, a new one", short(session))),

@@ -1,4 +1,5 @@
-//! Checks the receipts of publishers: each request for the fate of a message gets a true answer.
+//! Checks publishers' receipts: each request to report whether a message was delivered or dropped gets a true
+//! answer.
 
 use exosphere::{
     id::MessageId,

@@ -23,7 +23,7 @@ pub(super) struct Scheduled {
     /// Its text, which no other message has.
     text: String,
     due: Micros,
-    /// True if another scheduled message may have replaced it, or it is a cancellation.
+    /// True if another scheduled message may have replaced this one, or if this entry is a cancellation.
     is_replaced: bool,
     /// The key with which it was published, once it was.
     cause: Option<Cause>,

@@ -15,7 +15,8 @@ use super::{
     world::{World, short},
 };
 
-/// A session, the name of a topic that it reads or an empty string, and further details.
+/// A key for comparing the states of nodes: a session, one of its topics (empty for the session's own record), and
+/// that entry's fields as text.
 type Known = (String, String, String);
 
 impl World {

@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Returns whether a node had died when another one started. The cluster may have forgotten it by then.
+    /// Returns whether `origin` died before `node` started. If so, `node` may never have learned of `origin`.
     fn had_died(&self, origin: exosphere::id::NodeId, node: usize) -> bool {
         let died_at = self.index_of(origin).and_then(|origin| self.nodes[origin].died_at);
         died_at.is_some_and(|died_at| died_at < self.nodes[node].started_at)
@@ -151,7 +151,8 @@ impl World {
                     && !subscriber.from.covers(**id)
                     && !self.had_died(id.origin, node)
             };
-            // Among duplicates of a message, the first counts. It may be older than the subscription.
+            // Only the first of several messages with one key is delivered, and it may be older than the
+            // subscription.
             let has = |id: MessageId| {
                 let is_in = |gap: &Gap| gap.to.covers(id) && !gap.from.covers(id);
                 subscriber.got.contains(&id)

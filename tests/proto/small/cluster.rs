@@ -32,9 +32,9 @@ const KEYS: usize = 6;
 struct Node {
     core: Core,
     audience: AudienceKey,
-    /// The end of the history, once the application has read that.
+    /// The position at which the topic's history ended, once the application has read the history.
     end: Option<Position>,
-    /// The subscription, which begins there some time later.
+    /// The application's subscription. It is opened some time after the history was read, and starts at `end`.
     reader: Option<SubscriptionKey>,
     read: Vec<String>,
     /// The exclusive subscription, which only one node of the cluster reads at a time.
@@ -75,14 +75,14 @@ pub(crate) struct Cluster {
     now: Instant,
     begun: Instant,
     nodes: BTreeMap<NodeId, Node>,
-    /// The number of the link between two nodes, both ways.
+    /// The id of the current link between two nodes, stored under both orders of the pair.
     links: BTreeMap<(NodeId, NodeId), u64>,
     /// When the last frame of a lane arrives.
     arrivals: BTreeMap<(NodeId, NodeId, Lane), Instant>,
     happenings: BTreeMap<(Instant, u64), Happening>,
     count: u64,
     topic: TopicName,
-    /// What is to be published later, and the operation that accepted it.
+    /// The text of each scheduled message, and the operation that accepted it.
     later: Vec<(String, MessageId)>,
     /// What the exclusive subscriptions of all nodes have read.
     worked: BTreeSet<String>,
