@@ -47,7 +47,7 @@ impl ForgottenTopics {
         gone
     }
 
-    /// Changes the drop positions of a topic, without opening it.
+    /// Updates the record of how far a removed topic's messages were dropped, without creating the topic again.
     pub(super) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut Gone)) {
         let mut gone = self.take(topic);
         change(&mut gone);
