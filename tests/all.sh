@@ -146,10 +146,23 @@ fi
 cores=$(nproc 2>/dev/null || echo 4)
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores > 4 ? cores : 4))}
 
-cargo test --all-features "$@"
-# Arguments choose among the tests above, so these run only without any.
-if (($# == 0)); then
-    cargo test --manifest-path tests/proto/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/proto"
+if (($# > 0)); then
+    cargo test --all-features "$@"
+else
+    # The simulations of `proto` only compute, so they can use the processor time that the other tests leave.
+    log=$(mktemp)
+    set -m # The job gets its own process group, so that a failure below can end all of it.
+    nice -n 19 cargo test --manifest-path tests/proto/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/proto" \
+        </dev/null >"$log" 2>&1 &
+    simulations=$!
+    set +m
+    trap 'kill -- "-$simulations" 2>/dev/null || true; rm -f "$log"' EXIT
+    cargo test --all-features
+    status=0
+    wait "$simulations" || status=$?
+    trap 'rm -f "$log"' EXIT
+    cat "$log"
+    ((status == 0)) || exit "$status"
 fi
 
 for what in "${missing[@]}"; do
