@@ -43,14 +43,21 @@ impl Report {
         topic: TopicName,
         acknowledged: impl Iterator<Item = (SessionId, &'a Position)>,
     ) -> Option<Self> {
-        let mut sessions: Vec<_> = acknowledged.collect();
+        let ranked = acknowledged.map(|(session, position)| (position.total(), session, position));
+        let mut sessions: Vec<_> = ranked.collect();
         let few = Self::MAX_BEHIND.min(sessions.len().checked_sub(1)?);
-        let rank = |&(session, position): &(SessionId, &Position)| (position.total(), session);
+        let rank = |&(total, session, _): &(u64, SessionId, &Position)| (total, session);
         sessions.select_nth_unstable_by_key(few, rank).0.sort_unstable_by_key(rank);
         let (last, most) = sessions.split_at(few);
-        let mut common = most[0].1.clone();
-        most[1..].iter().for_each(|(_, position)| common.meet(position));
-        Some(Self::listing(as_of, topic, common, last))
+        let mut common = most[0].2.clone();
+        for &(_, _, position) in most {
+            // Most sessions have the same position, and comparing is cheaper than `meet`.
+            if *position != common {
+                common.meet(position);
+            }
+        }
+        let last: Vec<_> = last.iter().map(|&(_, session, position)| (session, position)).collect();
+        Some(Self::listing(as_of, topic, common, &last))
     }
 
     /// Creates a report that lists those of the `slowest` sessions that are behind `common`.
