@@ -344,7 +344,9 @@ impl Attachment {
         self.was_unmarked = self.unmarked;
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
-        batch.fleeting.extend(self.fleeting.take(&mut left).map(|it| it.entry));
+        if !self.fleeting.is_empty() {
+            batch.fleeting.extend(self.fleeting.take(&mut left).map(|it| it.entry));
+        }
         batch.more |= !left.has_room();
     }
 
@@ -438,7 +440,8 @@ impl Reader {
             && let Some((entry, next)) = topic.log.read(self.cursor)
         {
             let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.id()));
-            let is_gap = !has_left && !self.sent.covers(entry.id()) && entry.is_gap();
+            let is_new = !has_left && !self.sent.covers(entry.id());
+            let is_gap = is_new && entry.is_gap();
             if is_gap && batch.entries.len() > given {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
@@ -453,7 +456,7 @@ impl Reader {
                 batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
                 continue;
             }
-            if !self.sent.covers(entry.id()) && entry.to().include(session) {
+            if is_new && entry.to().include(session) {
                 left.spend(entry);
                 batch.entries.push(Arc::clone(entry));
             } else {

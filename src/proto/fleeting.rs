@@ -70,6 +70,10 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
         (before + 1 - self.0.len()) as u64
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Dequeues as many messages as the budget `left` allows, and deducts them from it.
     pub(super) fn take(&mut self, left: &mut Budget) -> impl Iterator<Item = Fleeting> {
         let fits = |message: &&Fleeting| {

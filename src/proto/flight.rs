@@ -78,14 +78,16 @@ pub(super) struct Flight {
     /// The time of the event that is being recorded. The field `began` holds the time of the first event.
     now: Option<Instant>,
     began: Option<Instant>,
+    /// The microseconds from `began` to `now`, once a delivery has needed them.
+    micros: Option<u64>,
     sessions: VecDeque<TimedEvent>,
     deliveries: VecDeque<Delivery>,
     /// The time since which the record of joins, leaves and gaps is complete. `None` if it always was.
     since: Option<Instant>,
-    /// The time of the newest evicted delivery. `forgotten_withheld` is the same for messages that a
-    /// filter withheld.
-    forgotten: Option<Instant>,
-    forgotten_withheld: Option<Instant>,
+    /// The time of the newest delivery that was evicted from the ring, in microseconds since `began`.
+    forgotten: Option<u64>,
+    /// The same for the deliveries that a filter withheld.
+    forgotten_withheld: Option<u64>,
     /// The counters. They do not change while `is_counting` is false.
     pub(super) counted: Deliveries,
     pub(super) is_counting: bool,
@@ -99,6 +101,7 @@ impl Flight {
     /// Sets the time of the entries that follow.
     pub(super) fn set_now(&mut self, now: Instant) {
         self.now = Some(now);
+        self.micros = None;
         self.began.get_or_insert(now);
     }
 
@@ -169,8 +172,8 @@ impl Flight {
 
     fn deliver(&mut self, delivery: Delivery) {
         let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
-        if let Some((forgotten, began)) = forgotten.zip(self.began) {
-            let at = Some(began + Duration::from_micros(forgotten.at_micros));
+        if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {
+            let at = Some(forgotten.at_micros);
             self.forgotten = at;
             if forgotten.is(DeliveryKind::Withheld) {
                 self.forgotten_withheld = at;
@@ -190,13 +193,14 @@ impl Flight {
 
     /// Returns whether the recorder still has every delivery to this node's sessions since `then`.
     pub(super) fn covers_given(&self, then: Instant) -> bool {
-        self.forgotten.is_none_or(|forgotten| forgotten < then)
+        self.forgotten.and_then(|it| self.instant(it)).is_none_or(|forgotten| forgotten < then)
     }
 
     /// Returns whether the recorder still has every message withheld from this node's sessions
     /// since `then`. `None` means since the start.
     pub(super) fn covers_withheld(&self, then: Option<Instant>) -> bool {
-        self.forgotten_withheld.is_none_or(|forgotten| then.is_some_and(|then| forgotten < then))
+        let forgotten = self.forgotten_withheld.and_then(|it| self.instant(it));
+        forgotten.is_none_or(|forgotten| then.is_some_and(|then| forgotten < then))
     }
 
     /// Returns the time since when all joins, leaves and gaps are remembered.
@@ -212,10 +216,9 @@ impl Flight {
     /// Returns when a session's connection was last given a message, and when its client confirmed it.
     pub(super) fn delivered(&self, session: SessionId, id: MessageId) -> Option<Delivered> {
         let (it, confirmed) = Delivery::find(self.deliveries.iter().rev(), session, id)?;
-        let instant = |micros: u64| Some(self.began? + Duration::from_micros(micros));
         Some(Delivered {
-            given: instant(it.at_micros)?,
-            confirmed: confirmed.and_then(instant),
+            given: self.instant(it.at_micros)?,
+            confirmed: confirmed.and_then(|at| self.instant(at)),
             is_withheld: it.is(DeliveryKind::Withheld),
         })
     }
@@ -233,9 +236,14 @@ impl Flight {
         (self.sessions.len(), self.deliveries.len())
     }
 
-    fn micros(&self) -> u64 {
-        let elapsed = self.now.zip(self.began).map(|(now, began)| now - began);
-        elapsed.map_or(0, |it| it.as_micros() as u64)
+    fn micros(&mut self) -> u64 {
+        *self.micros.get_or_insert_with(|| {
+            self.now.zip(self.began).map_or(0, |(now, began)| (now - began).as_micros() as u64)
+        })
+    }
+
+    fn instant(&self, micros: u64) -> Option<Instant> {
+        Some(self.began? + Duration::from_micros(micros))
     }
 }
 
