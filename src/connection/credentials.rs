@@ -79,9 +79,13 @@ const OF_PLAIN_KEYS: [&str; 6] = ["cache", "foreign", "idempotency", "partition"
 const ENDINGS: [&str; 8] =
     ["auth", "credential", "jwt", "passphrase", "passwd", "password", "secret", "token"];
 
-/// Headers that most clients send, and that hold no credentials. Checking their words would take a large part
-/// of the time for a new connection.
-const USUAL_HEADERS: [&str; 16] = [
+/// Headers and parameters that most clients send, and that hold no credentials. Checking their words would
+/// take a large part of the time for a new connection.
+const USUAL_NAMES: [&str; 20] = [
+    "X-Atmosphere-Framework",
+    "X-Atmosphere-TrackMessageSize",
+    "X-Atmosphere-Transport",
+    "X-atmo-protocol",
     "accept",
     "accept-encoding",
     "accept-language",
@@ -100,6 +104,9 @@ const USUAL_HEADERS: [&str; 16] = [
     "user-agent",
 ];
 
+/// The usual names that do count as credentials.
+const USUAL_CREDENTIALS: [&str; 3] = ["X-Atmosphere-tracking-id", "cookie", "sec-websocket-key"];
+
 /// The longest word that is checked, in bytes. All words for credentials are much shorter.
 const MAX_WORD_BYTES: usize = 64;
 
@@ -107,9 +114,10 @@ const MAX_WORD_BYTES: usize = 64;
 /// credential. Words are separated by other characters, as in `access_token` and `X-Auth-Token`, or by
 /// capital letters, as in `apiKey`.
 pub(super) fn names_credential(name: &str) -> bool {
-    if USUAL_HEADERS.contains(&name) {
-        return false;
-    }
+    !USUAL_NAMES.contains(&name) && (USUAL_CREDENTIALS.contains(&name) || has_credential_word(name))
+}
+
+fn has_credential_word(name: &str) -> bool {
     // Percent-encoding may hide a word.
     let Ok(name) = percent_decode_str(name).decode_utf8() else { return true };
     if name.contains('%') || name.eq_ignore_ascii_case("sec-websocket-protocol") {
@@ -225,10 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn no_header_exempt_from_the_credential_check_names_a_credential() {
-        for name in USUAL_HEADERS {
-            // Upper case bypasses the `USUAL_HEADERS` shortcut, so the name's words are really checked.
-            assert!(!names_credential(&name.to_uppercase()), "{name}");
+    fn names_that_skip_the_check_of_their_words_get_the_same_result() {
+        for name in USUAL_NAMES.into_iter().chain(USUAL_CREDENTIALS) {
+            assert_eq!(names_credential(name), has_credential_word(name), "{name}");
         }
     }
 

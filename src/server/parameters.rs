@@ -42,7 +42,9 @@ impl<'a> Parameters<'a> {
     }
 
     fn raw(self, name: &str) -> Option<Cow<'a, str>> {
-        if let Some(value) = self.headers.get(name) {
+        // A request has few headers, and a lookup by text would parse and hash the name first.
+        let mut headers = self.headers.iter();
+        if let Some((_, value)) = headers.find(|(it, _)| it.as_str().eq_ignore_ascii_case(name)) {
             return Some(String::from_utf8_lossy(value.as_bytes()));
         }
         let mut pairs = self.query.split('&').map(|it| it.split_once('=').unwrap_or((it, "")));
@@ -58,7 +60,7 @@ pub(super) fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item 
 }
 
 fn decode(text: &str) -> Cow<'_, str> {
-    percent_decode_str(text).decode_utf8_lossy()
+    if text.contains('%') { percent_decode_str(text).decode_utf8_lossy() } else { text.into() }
 }
 
 /// Refuses a request whose head can be read in two ways.
