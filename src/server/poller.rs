@@ -316,8 +316,8 @@ impl Poller {
 /// How often to look for clients that have stopped polling.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// How many sessions the sweep checks before it yields to other tasks.
-const SWEEP_SLICE: usize = 256;
+/// How many sessions the sweep checks before it yields to other tasks. Detaching them takes about 0.1 ms.
+const SWEEP_SLICE: usize = 16;
 
 /// The sessions of this node whose clients poll.
 ///
