@@ -440,12 +440,7 @@ fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
     let span = info_span!(parent: Span::current(), "certificate");
     local.hub.tasks().clone().spawn_essential("certificate", span, async move {
         let mut stamps = files.stamps();
-        loop {
-            tokio::select! {
-                biased;
-                () = local.hub.tasks().cancelled() => return,
-                () = local.hub.tasks().look_due() => {}
-            }
+        while local.hub.tasks().until_cancelled(local.hub.tasks().look_due()).await.is_some() {
             if std::mem::replace(&mut stamps, files.stamps()) == stamps {
                 continue;
             }
@@ -476,12 +471,7 @@ fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {
 /// gets no answer and the client keeps waiting.
 async fn probe_awaited_peers(local: Arc<LocalNode>) {
     let LocalNode { hub, questions, .. } = &*local;
-    loop {
-        tokio::select! {
-            biased;
-            () = hub.tasks().cancelled() => return,
-            () = hub.asked() => {}
-        }
+    while hub.tasks().until_cancelled(hub.asked()).await.is_some() {
         time::sleep(ANSWERS_WITHIN).await;
         let asked = hub.look(Core::asked);
         for (peer, connection) in questions.links() {

@@ -125,10 +125,7 @@ impl Events {
             state.tracker.run(node, &self.topic),
             self.feed.run(&state.broadcasters, &self.tools),
         );
-        tokio::select! {
-            () = node.client_tasks().cancelled() => {}
-            _ = sources => {}
-        }
+        node.client_tasks().until_cancelled(sources).await;
     }
 
     async fn forward_events(&self, node: &Node) {

@@ -150,7 +150,16 @@ impl Tasks {
         self.shared.token.cancelled().await;
     }
 
-    /// Returns whether the node is shutting down, or has.
+    /// Runs `work` until the node is to shut down. Returns `None` then, even if `work` is ready as well.
+    pub(crate) async fn until_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.cancelled() => None,
+            done = work => Some(done),
+        }
+    }
+
+    /// Returns whether the node is shutting down, or has shut down.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.shared.token.is_cancelled()
     }

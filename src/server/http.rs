@@ -123,12 +123,7 @@ pub(crate) async fn serve<S, B>(
     // The closure owns the service, which need not be `Sync`.
     let admit = move |accepted| admit(accepted, &service, tls, slots, tasks, limits);
     let mut refused = 0;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = tasks.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
+    while let Some(accepted) = tasks.until_cancelled(listener.accept()).await {
         match accepted {
             Ok(accepted) => {
                 refused = 0;
@@ -141,11 +136,7 @@ pub(crate) async fn serve<S, B>(
                 refused += 1;
                 let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
                 warn!(%error, ?pause, "cannot accept connections, retrying after a pause");
-                tokio::select! {
-                    biased;
-                    () = tasks.cancelled() => break,
-                    () = tokio::time::sleep(pause) => {}
-                }
+                tasks.until_cancelled(tokio::time::sleep(pause)).await;
             }
         }
     }

@@ -159,11 +159,7 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
 
 /// Waits for `news`, until `patience` is over or the node shuts down.
 async fn wait(tasks: &Tasks, patience: Duration, news: impl Future<Output = ()>) {
-    tokio::select! {
-        biased;
-        () = tasks.cancelled() => {}
-        _ = tokio::time::timeout(patience, news) => {}
-    }
+    tasks.until_cancelled(tokio::time::timeout(patience, news)).await;
 }
 
 /// Returns a session id that nobody can guess.

@@ -105,12 +105,7 @@ impl Tls {
         let ending = tasks.clone();
         tasks.spawn(tracing::Span::current(), async move {
             let mut stamps = stamps;
-            loop {
-                tokio::select! {
-                    biased;
-                    () = ending.cancelled() => return,
-                    () = ending.look_due() => {}
-                }
+            while ending.until_cancelled(ending.look_due()).await.is_some() {
                 match watched.upgrade() {
                     Some(tls) => tls.reload(&mut stamps),
                     None => return,

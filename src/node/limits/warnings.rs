@@ -34,12 +34,7 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
 /// Logs each limit that is near, at most once a minute, until the node ends.
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut logged = Logged::default();
-    loop {
-        tokio::select! {
-            biased;
-            () = hub.tasks().cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-        }
+    while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
         for near in hub.with(|core, _| core.near_limits()) {
             if logged.is_due(near.kind, clock::now()) {
                 warn!(kind = near.kind.name(), "{}", sentence(&near));
