@@ -1,7 +1,7 @@
 //! The runtime of a node: the core behind its lock, and the node's tasks, handlers, filters, store
 //! thread and statistics.
 //!
-//! The Rust client uses only the `clock` and `pem` modules.
+//! The Rust client uses only [`OnDrop`] and the `clock` and `pem` modules.
 
 pub(crate) mod clock;
 #[cfg(feature = "socketio")]
@@ -61,3 +61,24 @@ pub(crate) use crate::proto::Pattern;
 pub(crate) use event::{
     Acknowledge, Emitted, Handshake, Outline, Payload, Rejection, is_reserved, split,
 };
+
+/// Calls a function when it is dropped. It cleans up after a future, even one that is dropped while it waits.
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnDrop<F> {
+    pub(crate) fn new(clean_up: F) -> Self {
+        Self(Some(clean_up))
+    }
+
+    /// Drops the function without calling it.
+    #[cfg(feature = "node")]
+    pub(crate) fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(|clean_up| clean_up());
+    }
+}

@@ -23,7 +23,7 @@ use super::{
     questions::Answer,
 };
 use crate::{
-    hub::clock,
+    hub::{OnDrop, clock},
     id::PushKey,
     message::{AnswerError, Message},
     postman::FromClient,
@@ -189,7 +189,11 @@ impl Shared {
                 state.asking.insert(key.clone(), caller);
                 key
             };
-            let _asking = Asking { shared: self, key };
+            let _cancel = OnDrop::new(|| {
+                let mut state = self.state.lock();
+                state.machine.questions.forget(&key);
+                state.asking.remove(&key);
+            });
             self.transmit.notify_one();
             answer.await.unwrap_or(Err(AnswerError::SessionOver))
         };
@@ -210,20 +214,6 @@ impl Shared {
         let bytes = message.len().max(Self::LEAST_ROOM);
         let room = u32::try_from(bytes).expect("a push has at most 1 MiB");
         Arc::clone(&self.room).acquire_many_owned(room).await.ok()
-    }
-}
-
-/// A guard for a question whose caller waits for the answer. Dropping it cancels the question.
-struct Asking<'a> {
-    shared: &'a Shared,
-    key: PushKey,
-}
-
-impl Drop for Asking<'_> {
-    fn drop(&mut self) {
-        let mut state = self.shared.state.lock();
-        state.machine.questions.forget(&self.key);
-        state.asking.remove(&self.key);
     }
 }
 

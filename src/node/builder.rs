@@ -20,7 +20,7 @@ pub use address::IntoAddress;
 use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
-    opening::{LoadedStore, StopOnDrop, begin},
+    opening::{LoadedStore, begin},
 };
 use crate::{
     app::{
@@ -31,7 +31,7 @@ use crate::{
         websocket::WebSocketHandler,
     },
     cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
-    hub::{Front, Hub, Named, Tasks, clock, logging},
+    hub::{Front, Hub, Named, OnDrop, Tasks, clock, logging},
     license::{License, PublicKey},
     proto::{self, Durability, FlightLimits, SlowConsumers},
     server::{Admission, Authenticate, Cookies, Reception, Server, Slots},
@@ -443,7 +443,8 @@ impl Builder {
         let span = info_span!("node", id = %id.short());
         let tasks = Tasks::guarded();
         let clients = Tasks::default(); // `logging` says why these have no guard.
-        let stop = StopOnDrop::new(tasks.clone());
+        let stopped = tasks.clone();
+        let stop = OnDrop::new(move || stopped.cancel()); // If the start fails or is dropped.
         let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
         hub.filters().set(self.filters);
         swappable::apply_retention(&hub, self.retention);

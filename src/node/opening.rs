@@ -156,28 +156,6 @@ pub(super) fn too_many(max: u32, active: u32) -> String {
     format!("{running}: stop {one}, {helps} (Maximum Licenced Satellite {max})")
 }
 
-/// Stops the tasks of a node that did not finish its start.
-pub(super) struct StopOnDrop(Option<Tasks>);
-
-impl StopOnDrop {
-    pub(super) const fn new(tasks: Tasks) -> Self {
-        Self(Some(tasks))
-    }
-
-    /// Lets the tasks go on: the node has started.
-    pub(super) fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        if let Some(tasks) = &self.0 {
-            tasks.cancel();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -429,23 +429,3 @@ impl std::fmt::Debug for Endpoint {
         f.debug_struct("Endpoint").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
-
-/// Calls a function when it is dropped. It cleans up after a request, even one that is dropped while it waits.
-struct OnDrop<F: FnOnce()>(Option<F>);
-
-impl<F: FnOnce()> OnDrop<F> {
-    fn new(clean_up: F) -> Self {
-        Self(Some(clean_up))
-    }
-
-    /// Drops the function without calling it.
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl<F: FnOnce()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(|clean_up| clean_up());
-    }
-}

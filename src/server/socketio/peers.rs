@@ -14,7 +14,7 @@ use tracing::Span;
 use uuid::Uuid;
 
 use super::{
-    Endpoint, OnDrop,
+    Endpoint,
     channel::DirectPacket,
     conn::{Conn, ConnTransport, Work},
     packet::EnginePacket,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     connection::Transport,
-    hub::{Payload, clock},
+    hub::{OnDrop, Payload, clock},
     id::{NodeId, Principal, PushKey, Seq, SessionId},
     proto::Position,
 };

@@ -10,12 +10,11 @@ use std::{
 use socketioxide_core::parser::ParserState;
 
 use super::{
-    OnDrop,
     conn::{Conn, ConnTransport, End, State},
     packet::{self, Sink as _},
 };
 use crate::{
-    hub::clock,
+    hub::{OnDrop, clock},
     id::NodeId,
     proto::{AttachmentKey, Mark},
     server::signals::Alarm,
