@@ -230,8 +230,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         let hub_waker = Context::from_waker(&wakers.turn);
         // Check first whether the attachment has ended: the task must then stop reading, and must
         // close even if the write queue is full.
-        if self.signals.is_turn()
-            && (self.signals.is_reading() || !self.socket.has_room())
+        if self.signals.turn.is_set()
+            && (self.signals.reading.is_set() || !self.socket.has_room())
             && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
         {
             return Poll::Ready(End::Closed(close, Detachment::Other));
@@ -252,9 +252,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
                     // Retry only now that the hub has this task's waker, so that no wake-up is missed.
                     self.retry();
                     if std::mem::take(&mut self.is_held) {
-                        self.signals.set_reading();
+                        self.signals.reading.set();
                     }
-                    if self.blocked.is_none() && self.signals.is_reading() {
+                    if self.blocked.is_none() && self.signals.reading.is_set() {
                         cx.waker().wake_by_ref();
                     }
                     return Poll::Pending;
@@ -272,9 +272,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     /// Writes messages from the logs to the queue, as far as there is room. Ready once the session
     /// has ended. If it is pending and there is still room, everything was taken.
     fn poll_turns(&mut self, cx: &Context<'_>) -> Poll<Close> {
-        while self.socket.has_room() && self.signals.take_turn() {
+        while self.socket.has_room() && self.signals.turn.take() {
             match self.write_next(cx) {
-                Ok(true) => self.signals.set_turn(),
+                Ok(true) => self.signals.turn.set(),
                 Ok(false) => {}
                 Err(close) => return Poll::Ready(close),
             }
@@ -299,11 +299,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         match self.blocked.take() {
             Some(Blocked::Mailbox(call)) if self.feed.mailbox().poll_room(cx).is_ready() => {
                 self.feed.mailbox().post(call);
-                self.signals.set_reading();
+                self.signals.reading.set();
             }
             blocked => self.blocked = blocked,
         }
-        if self.blocked.is_some() || !self.signals.take_reading() {
+        if self.blocked.is_some() || !self.signals.reading.take() {
             return Poll::Pending;
         }
         let mut reader = Context::from_waker(reading);
@@ -343,7 +343,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
             read += 1;
             if read == MAX_READ {
-                self.signals.set_reading();
+                self.signals.reading.set();
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -421,7 +421,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
         }
         if self.blocked.is_none() {
-            self.signals.set_reading();
+            self.signals.reading.set();
         }
     }
 
@@ -480,7 +480,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     }
 
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
-        while self.signals.take_timing() {
+        while self.signals.timing.take() {
             let now = ready!(self.alarm.poll(cx));
             if self.heartbeat.due <= now
                 && let Some(close) = self.beat(now)
@@ -509,7 +509,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     /// Sets the alarm to what is due next.
     fn set_alarm(&mut self) {
         self.alarm.set(self.next_alarm());
-        self.signals.set_timing();
+        self.signals.timing.set();
     }
 
     /// Sends a heartbeat, or returns the close reason if the client has missed too many.

@@ -23,9 +23,12 @@ use crate::hub::clock;
 /// Flags for the wakers that have fired since the task last checked. Initially all are set.
 #[derive(Debug)]
 pub(super) struct Signals {
-    reading: AtomicBool,
-    timing: AtomicBool,
-    turn: AtomicBool,
+    /// Set if the task must read the socket.
+    pub(super) reading: Flag,
+    /// Set if the task must poll the timer.
+    pub(super) timing: Flag,
+    /// Set if the hub has a batch or has ended the attachment.
+    pub(super) turn: Flag,
     task: Mutex<Waker>,
 }
 
@@ -38,7 +41,7 @@ pub(super) struct Wakers {
 
 impl Signals {
     pub(super) fn new() -> Arc<Self> {
-        let fired = || AtomicBool::new(true);
+        let fired = || Flag(AtomicBool::new(true));
         Arc::new(Self {
             reading: fired(),
             timing: fired(),
@@ -52,51 +55,11 @@ impl Signals {
         self.task.lock().clone_from(task);
     }
 
-    /// Makes the task read the socket, as if the socket's waker had fired.
-    pub(super) fn set_reading(&self) {
-        self.reading.store(true, Ordering::Release);
-    }
-
-    /// Makes the task poll the timer, as if the timer's waker had fired.
-    pub(super) fn set_timing(&self) {
-        self.timing.store(true, Ordering::Release);
-    }
-
-    /// Makes the task poll the hub for a batch, as if the hub's waker had fired.
-    pub(super) fn set_turn(&self) {
-        self.turn.store(true, Ordering::Release);
-    }
-
-    /// Returns true if the socket must be read, without clearing the flag.
-    pub(super) fn is_reading(&self) -> bool {
-        self.reading.load(Ordering::Acquire)
-    }
-
-    /// Returns true if the socket must be read, and clears the flag.
-    pub(super) fn take_reading(&self) -> bool {
-        take(&self.reading)
-    }
-
-    /// Returns true if the timer must be polled, and clears the flag.
-    pub(super) fn take_timing(&self) -> bool {
-        take(&self.timing)
-    }
-
-    /// Returns true if the hub has a batch or has ended the attachment, without clearing the flag.
-    pub(super) fn is_turn(&self) -> bool {
-        self.turn.load(Ordering::Acquire)
-    }
-
-    /// Returns true if the hub must be polled for a batch, and clears the flag.
-    pub(super) fn take_turn(&self) -> bool {
-        take(&self.turn)
-    }
-
     pub(super) fn wakers(self: &Arc<Self>) -> Wakers {
         Wakers {
             reading: Waker::from(Arc::clone(self)),
-            timing: Waker::from(Arc::new(Timing(Arc::clone(self)))),
-            turn: Waker::from(Arc::new(Turning(Arc::clone(self)))),
+            timing: Waker::from(Arc::new(Signal(Arc::clone(self), |it| &it.timing))),
+            turn: Waker::from(Arc::new(Signal(Arc::clone(self), |it| &it.turn))),
         }
     }
 
@@ -106,10 +69,25 @@ impl Signals {
     }
 }
 
-/// Returns whether the flag was set, and resets it. A load comes first, because it costs less than
-/// a swap and the flag is rarely set.
-fn take(fired: &AtomicBool) -> bool {
-    fired.load(Ordering::Acquire) && fired.swap(false, Ordering::AcqRel)
+/// The flag of one waker.
+#[derive(Debug)]
+pub(super) struct Flag(AtomicBool);
+
+impl Flag {
+    /// Sets the flag, as if its waker had fired.
+    pub(super) fn set(&self) {
+        self.0.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the flag was set, and clears it. A load comes first, because it costs less than
+    /// a swap and the flag is rarely set.
+    pub(super) fn take(&self) -> bool {
+        self.is_set() && self.0.swap(false, Ordering::AcqRel)
+    }
 }
 
 impl Wake for Signals {
@@ -118,33 +96,21 @@ impl Wake for Signals {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.set_reading();
+        self.reading.set();
         self.wake_task();
     }
 }
 
-struct Timing(Arc<Signals>);
+/// A waker that sets the flag which its function selects.
+struct Signal(Arc<Signals>, fn(&Signals) -> &Flag);
 
-impl Wake for Timing {
+impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.0.set_timing();
-        self.0.wake_task();
-    }
-}
-
-struct Turning(Arc<Signals>);
-
-impl Wake for Turning {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.set_turn();
+        self.1(&self.0).set();
         self.0.wake_task();
     }
 }
@@ -198,18 +164,18 @@ mod tests {
     #[test]
     fn each_waker_wakes_the_task_and_sets_only_its_own_flag() {
         let (signals, task) = (Signals::new(), Arc::<Task>::default());
-        let take_all = || (signals.take_reading(), signals.take_timing(), signals.take_turn());
+        let take_all = || (signals.reading.take(), signals.timing.take(), signals.turn.take());
         assert_eq!(take_all(), (true, true, true), "at first, all count as called");
         assert_eq!(take_all(), (false, false, false));
         signals.register(&Waker::from(Arc::clone(&task)));
         signals.wakers().reading.wake_by_ref();
-        assert!(take(&task.0));
+        assert!(task.0.swap(false, Ordering::AcqRel));
         assert_eq!(take_all(), (true, false, false));
         signals.wakers().timing.wake();
-        assert!(take(&task.0));
+        assert!(task.0.swap(false, Ordering::AcqRel));
         assert_eq!(take_all(), (false, true, false));
         signals.wakers().turn.wake();
-        assert!(take(&task.0) && signals.is_turn());
+        assert!(task.0.swap(false, Ordering::AcqRel) && signals.turn.is_set());
         assert_eq!(take_all(), (false, false, true));
     }
 }

@@ -358,17 +358,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
                     Err(end) => return Poll::Ready(end),
                 };
             if self.update_alarm() {
-                self.signals.set_timing();
+                self.signals.timing.set();
             }
             // Check the timer and the shutdown only when signalled, not at each delivery: polling `shutdown`
             // takes locks that all clients share.
-            if self.signals.take_timing() {
+            if self.signals.timing.take() {
                 let timing = &mut Context::from_waker(timing);
                 if shutdown.as_mut().poll(timing).is_ready() {
                     return Poll::Ready(End::SentAway);
                 }
                 if self.alarm.poll(timing).is_ready() {
-                    self.signals.set_timing();
+                    self.signals.timing.set();
                     continue;
                 }
             }
@@ -391,13 +391,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
                     return Ok(());
                 }
                 self.work = None;
-                self.signals.set_reading();
+                self.signals.reading.set();
             }
-            if !self.signals.take_reading() {
+            if !self.signals.reading.take() {
                 return Ok(());
             }
             let Poll::Ready(incoming) = self.socket.poll_next(reading) else { return Ok(()) };
-            self.signals.set_reading(); // There may be more.
+            self.signals.reading.set(); // There may be more.
             let incoming = match incoming {
                 Incoming::Message(message) => match message.as_text() {
                     Some(text) => packet::parse(text)?,
