@@ -56,7 +56,7 @@ pub(crate) use greeting::{ClientVersion, Greeting};
 #[cfg(feature = "grpc")]
 pub(crate) use grpc::Grpc;
 pub(crate) use host::Hosts;
-pub(crate) use http::{HttpLimits, let_wait, listen, serve};
+pub(crate) use http::{HttpLimits, Responder, ResponseBody, let_wait, listen, serve};
 pub(crate) use negotiation::{Negotiation, NegotiationError, Purpose, TrackingId};
 pub(crate) use origin::Origin;
 pub(crate) use parameters::Parameters;

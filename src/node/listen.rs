@@ -14,7 +14,6 @@ use std::{
 };
 
 use http::{Request, Response};
-use hyper::body::Incoming;
 use thiserror::Error;
 use tower_service::Service;
 
@@ -23,7 +22,7 @@ use crate::{
     hub::logging::{self, info},
     proto::Pace,
     server::{
-        HttpLimits, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
+        HttpLimits, Responder, ResponseBody, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
         service::{AppService, RequestBody},
     },
 };
@@ -193,22 +192,15 @@ impl Node {
     }
 
     /// Serves a service on a socket that already listens. `slots` limits how many clients can connect.
-    pub(crate) async fn serve_to<S, B>(
+    pub(crate) async fn serve_to<B: ResponseBody>(
         &self,
         whom: &str,
         listener: TcpListener,
-        service: S,
+        service: impl Responder<B> + Clone,
         tls: Option<&Tls>,
         slots: &Slots,
         limits: HttpLimits,
-    ) -> Result<(), ServeError>
-    where
-        S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-        S: Clone + Send + 'static,
-        S::Future: Send + 'static,
-        B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
-        B: Send + Unpin + 'static,
-    {
+    ) -> Result<(), ServeError> {
         listener.set_nonblocking(true).map_err(ServeError::Bind)?;
         let listener = tokio::net::TcpListener::from_std(listener).map_err(ServeError::Bind)?;
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -393,14 +385,7 @@ impl fmt::Debug for NodeServer {
 }
 
 /// Returns a function that serves `service` on a listener. `whom` names its users in a log line, in the plural.
-fn how_to_serve<S, B>(whom: &'static str, service: S) -> Serve
-where
-    S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + 'static,
-    S::Future: Send + 'static,
-    B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
-    B: Send + Unpin + 'static,
-{
+fn how_to_serve<B: ResponseBody>(whom: &'static str, service: impl Responder<B> + Clone) -> Serve {
     Box::new(move |node, listener, tls| {
         Box::pin(async move {
             let slots = &node.inner.slots;

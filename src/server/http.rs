@@ -77,6 +77,40 @@ impl Default for HttpLimits {
     }
 }
 
+/// A connection that a task can own.
+pub(crate) trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for T {}
+
+/// A service that answers every request, with bodies of the type `B`.
+pub(crate) trait Responder<B>:
+    Service<Request<Incoming>, Response = Response<B>, Error = Infallible, Future: Send + 'static>
+    + Send
+    + 'static
+{
+}
+
+impl<S, B> Responder<B> for S where
+    S: Service<
+            Request<Incoming>,
+            Response = Response<B>,
+            Error = Infallible,
+            Future: Send + 'static,
+        > + Send
+        + 'static
+{
+}
+
+/// A body that this server can send.
+pub(crate) trait ResponseBody:
+    Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static
+{
+}
+
+impl<B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static> ResponseBody for B {}
+
+type BoxError = Box<dyn StdError + Send + Sync>;
+
 /// Listens on an address.
 ///
 /// # Errors
@@ -104,19 +138,14 @@ pub(crate) fn let_wait(listener: &std::net::TcpListener) {
 /// # Cancel safety
 ///
 /// Dropping the future stops accepting connections. Open connections continue.
-pub(crate) async fn serve<S, B>(
+pub(crate) async fn serve<B: ResponseBody>(
     listener: TcpListener,
-    service: S,
+    service: impl Responder<B> + Clone,
     tls: Option<&Tls>,
     slots: &Slots,
     tasks: &Tasks,
     limits: HttpLimits,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+) {
     let _serving = hold_shutdown(tasks);
     #[cfg(target_os = "linux")]
     let _ = configure(&SockRef::from(&listener)); // On failure, `admit` configures each connection.
@@ -167,19 +196,14 @@ fn hold_shutdown(tasks: &Tasks) -> oneshot::Sender<Infallible> {
 }
 
 /// Serves a new connection, or refuses it if the node is full.
-fn admit<S, B>(
+fn admit<B: ResponseBody>(
     (stream, peer): (TcpStream, SocketAddr),
-    service: &S,
+    service: &(impl Responder<B> + Clone),
     tls: Option<&Tls>,
     slots: &Slots,
     tasks: &Tasks,
     limits: HttpLimits,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+) {
     let span = debug_span!("http", %peer);
     let socket = SockRef::from(&stream);
     if !is_configured(&socket)
@@ -247,16 +271,12 @@ impl Context {
 
 /// Serves a connection, after a TLS handshake if there is an `acceptor`. ALPN selects the HTTP
 /// version. Without TLS, the client's first bytes do.
-async fn serve_stream<S, B>(
+async fn serve_stream<B: ResponseBody>(
     acceptor: Option<TlsAcceptor>,
     stream: TcpStream,
-    service: S,
+    service: impl Responder<B>,
     context: Context,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+) {
     let HttpLimits { head_patience, streams, .. } = context.limits;
     let Some(acceptor) = acceptor else {
         let is_http2 = match streams {
@@ -282,13 +302,12 @@ async fn serve_stream<S, B>(
     Box::pin(secure).await;
 }
 
-async fn serve_connection<IO, S, B>(stream: IO, is_http2: bool, service: S, context: Context)
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+async fn serve_connection<B: ResponseBody>(
+    stream: impl Io,
+    is_http2: bool,
+    service: impl Responder<B>,
+    context: Context,
+) {
     let served = if is_http2 {
         // Boxed, so that the tasks of HTTP/1.1 connections reserve no memory for HTTP/2.
         Box::pin(serve_http2(stream, service, &context)).await
@@ -303,20 +322,18 @@ where
 }
 
 /// How serving a connection ended.
-type Served = Result<(), Box<dyn StdError + Send + Sync>>;
+type Served = Result<(), BoxError>;
 
 /// Serves an HTTP/2 connection to its end. Returns `None` if that took too long after the node shut
 /// down, or if the client never sent a request.
 ///
 /// When the node leaves, a client that has sent a request receives a `GOAWAY`: it must send new
 /// requests on another connection. Its open requests are still answered.
-async fn serve_http2<IO, S, B>(stream: IO, service: S, context: &Context) -> Option<Served>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+async fn serve_http2<B: ResponseBody>(
+    stream: impl Io,
+    service: impl Responder<B>,
+    context: &Context,
+) -> Option<Served> {
     let asked = CancellationToken::new();
     let noted = asked.clone();
     let noting = service_fn(move |request| {

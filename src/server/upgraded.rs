@@ -6,14 +6,13 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::{rt::TokioIo, server::conn::auto};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 use tracing::Span;
 
 use super::{
-    Feed, FrameReader, Negotiation, Slot, Socket, bare_socket::BareSocket, http::Watched,
+    Feed, FrameReader, Negotiation, Slot, Socket,
+    bare_socket::BareSocket,
+    http::{Io, Watched},
     session_socket::SessionSocket,
 };
 use crate::{
@@ -25,11 +24,7 @@ use crate::{
 /// A way to serve a connection after its upgrade to a WebSocket.
 pub(super) trait Upgrade: Send + 'static {
     /// Serves the connection to its end. `unread` was read from it already.
-    fn serve<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        self,
-        io: IO,
-        unread: Bytes,
-    ) -> impl Future<Output = ()> + Send + 'static;
+    fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static;
 }
 
 /// Serves a WebSocket once the HTTP server releases the connection. This happens in a new task with
@@ -63,11 +58,7 @@ pub(super) struct Attach {
 }
 
 impl Upgrade for Attach {
-    fn serve<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        self,
-        io: IO,
-        unread: Bytes,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { feed, negotiation, path, slot } = self;
         let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
@@ -88,11 +79,7 @@ pub(super) struct Converse {
 }
 
 impl Upgrade for Converse {
-    fn serve<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        self,
-        io: IO,
-        unread: Bytes,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { bare, request, tasks, slot, heartbeat, time_left } = self;
         let Bare { mailbox, line, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes));

@@ -15,7 +15,6 @@
 
 use std::{
     convert::Infallible,
-    error::Error as StdError,
     future::{Future, poll_fn},
     io,
     pin::Pin,
@@ -25,18 +24,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
-use http_body::Body;
+use http::Request;
 use hyper::{
     body::Incoming,
     server::conn::http1::{self, Parts, UpgradeableConnection},
-    service::{HttpService, Service, service_fn},
+    service::{HttpService, service_fn},
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::{
-    Context, HttpLimits, Served,
+    BoxError, Context, HttpLimits, Io, Responder, ResponseBody, Served,
     chunks::Chunks,
     drive,
     loan::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
@@ -58,13 +56,11 @@ const FAREWELL_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Serves a connection to its end. Returns `None` if that took too long after the node shut down,
 /// or if the client was idle for too long.
-pub(super) async fn serve<IO, S, B>(stream: IO, service: S, context: &Context) -> Option<Served>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+pub(super) async fn serve<B: ResponseBody>(
+    stream: impl Io,
+    service: impl Responder<B>,
+    context: &Context,
+) -> Option<Served> {
     let handover = Arc::new(Handover::new(context.clone()));
     let mut service = lending(service, Arc::clone(&handover));
     let mut stream = stream;
@@ -136,15 +132,10 @@ async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
 }
 
 /// Wraps a service so that long-running responses are handed over.
-fn lending<S, B>(
-    service: S,
+fn lending<B: ResponseBody>(
+    service: impl Responder<B>,
     handover: Arc<Handover<B>>,
-) -> impl HttpService<Incoming, ResBody = Lending<B>, Error = Infallible, Future: Send> + Send
-where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Send + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
-{
+) -> impl HttpService<Incoming, ResBody = Lending<B>, Error = Infallible, Future: Send> + Send {
     service_fn(move |request: Request<Incoming>| {
         let may_ask = can_lend_to(&request);
         let is_kept_by_client = is_kept(request.headers());
@@ -177,20 +168,17 @@ enum Pause<B> {
 }
 
 /// Why hyper stopped driving the connection, and the connection's parts, unless it was upgraded.
-type Paused<IO, S, B> =
-    (Result<Pause<B>, Box<dyn StdError + Send + Sync>>, Option<Parts<TokioIo<Watched<IO>>, S>>);
+type Paused<IO, S, B> = (Result<Pause<B>, BoxError>, Option<Parts<TokioIo<Watched<IO>>, S>>);
 
 /// Lets hyper serve requests until there is a pause. Returns `None` if that took too long after the
 /// node shut down.
-async fn converse<IO, S, B>(
+async fn converse<IO: Io, S, B: ResponseBody>(
     connection: UpgradeableConnection<TokioIo<Watched<IO>>, S>,
     handover: &Handover<B>,
     context: &Context,
 ) -> Option<Paused<IO, S, B>>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: HttpService<Incoming, ResBody = Lending<B>, Error = Infallible>,
-    B: Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + Unpin + 'static,
 {
     let mut conversation = Conversation { connection, handover, rest: None };
     let pause = drive(
@@ -236,7 +224,7 @@ impl<C, B> Future for Conversation<'_, C, B>
 where
     C: Future<Output = hyper::Result<()>> + Unpin,
 {
-    type Output = Result<Pause<B>, Box<dyn StdError + Send + Sync>>;
+    type Output = Result<Pause<B>, BoxError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Cx<'_>) -> Poll<Self::Output> {
         match Pin::new(&mut self.connection).poll(cx) {

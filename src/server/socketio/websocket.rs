@@ -32,6 +32,7 @@ use crate::{
     proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
         FrameReader, Incoming, Slot, Socket, frame,
+        http::Io,
         marking::Marking,
         session_socket::CLOSE_PATIENCE,
         signals::{Alarm, Signals, Wakers},
@@ -55,11 +56,7 @@ pub(in crate::server) struct Opening {
 }
 
 impl Upgrade for Opening {
-    fn serve<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        self,
-        io: IO,
-        unread: Bytes,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { endpoint, upgraded, client, slot } = self;
         let mut socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
         async move {
