@@ -20,7 +20,7 @@ pub use address::IntoAddress;
 use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
-    opening::{LoadedStore, begin},
+    opening::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
     app::{
@@ -31,7 +31,7 @@ use crate::{
         websocket::WebSocketHandler,
     },
     cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
-    hub::{Front, Hub, Named, OnDrop, Tasks, clock, logging},
+    hub::{Front, Hub, Named, Tasks, clock, logging},
     license::{License, PublicKey},
     proto::{self, Durability, FlightLimits, SlowConsumers},
     server::{Admission, Authenticate, Cookies, Reception, Server, Slots},
@@ -443,8 +443,7 @@ impl Builder {
         let span = info_span!("node", id = %id.short());
         let tasks = Tasks::guarded();
         let clients = Tasks::default(); // `logging` says why these have no guard.
-        let stopped = tasks.clone();
-        let stop = OnDrop::new(move || stopped.cancel()); // If the start fails or is dropped.
+        let stop = cancel_on_drop(tasks.clone());
         let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
         hub.filters().set(self.filters);
         swappable::apply_retention(&hub, self.retention);

@@ -13,7 +13,7 @@ use tracing::{Span, debug, info, warn};
 use super::{Node, StartError};
 use crate::{
     cluster::{Denied, Permit},
-    hub::{Hub, Scribe, Tasks, clock, logging},
+    hub::{Hub, OnDrop, Scribe, Tasks, clock, logging},
     proto::{Core, MemberState, Pace, licensing::MARGIN},
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, recover},
 };
@@ -141,6 +141,11 @@ async fn drain_when_denied(node: Node, mut permits: watch::Receiver<Permit>) {
     warn!("this node leaves the cluster: {}", too_many(denied.max, denied.active));
     let _ = node.inner.denied.set(denied); // Only this task sets it.
     node.drain(Pace::Within(MARGIN)).await;
+}
+
+/// Returns a guard that stops the tasks of a node whose start fails or is dropped.
+pub(super) fn cancel_on_drop(tasks: Tasks) -> OnDrop<impl FnOnce()> {
+    OnDrop::new(move || tasks.cancel())
 }
 
 /// Returns the error of a node that the licence does not allow to be active. The text ends with Atmosphere's
