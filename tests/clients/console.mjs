@@ -19,8 +19,8 @@ const { alone, named } = readArguments(
 );
 const [urlA, urlB, urlC, controlA, controlC, pidB, pidC, shots] = alone;
 const CLIENTS = Number(named.clients ?? 60);
-/** The time within which the console must show a killed node as gone. It is doubled in CI, as other limits are. */
-const LOST_MS = process.env.CI ? 6_000 : 3_000;
+/** The time within which the console must show a killed node as gone. */
+const LOST_MS = 3_000;
 const ROOM = "/chat/console";
 const SIZES = { desktop: { width: 1440, height: 900 }, phone: { width: 390, height: 844 } };
 /** For each page, a selector that matches once the page has loaded its data. */

@@ -13,7 +13,7 @@ const TABS = Number(named.tabs ?? 8);
 const ROUNDS = Number(named.rounds ?? 2);
 const BY = named.by ?? "sse";
 /** The time limit of a push. A push that has to wait for a free connection takes 5 s or more. */
-const PUSH_LIMIT_MS = 4000;
+const PUSH_LIMIT_MS = 1000;
 /** Long enough for every tab to have had its turn on a connection without receiving a message. */
 const SILENCE_MS = 3000;
 

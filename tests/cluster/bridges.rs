@@ -483,7 +483,8 @@ async fn messages_wait_for_a_broker_that_is_down() {
         .bridge(Bridge::redis_stream(redis_url, "chats").from_topics("/chats").name("redis"))
         .bridge(Bridge::jetstream(nats_url, "chats").from_topics("/chats").name("nats"))
         .start();
-    let node = within(PATIENCE, "the node starts without brokers", node).await.unwrap();
+    let node =
+        within(Duration::from_secs(5), "the node starts without brokers", node).await.unwrap();
     until("the errors are known", || node.bridges().iter().all(|it| it.last_error.is_some())).await;
     assert!(node.bridges().iter().all(|it| it.state == "retrying"));
     let chats = node.topic("/chats").unwrap();

@@ -512,7 +512,7 @@ async fn a_shutdown_ends_all_calls() {
     let request = HealthCheckRequest { service: String::new() };
     let mut watch = health.watch(request).await.unwrap().into_inner();
     assert_eq!(watch.next().await.unwrap().unwrap().status, SERVING);
-    within(crate::support::limit(Duration::from_secs(4)), "the node ends", node.shutdown()).await;
+    within(Duration::from_secs(4), "the node ends", node.shutdown()).await;
     let ended = |end: Option<Result<Said, Status>>| end.unwrap().unwrap_err().code();
     assert_eq!(ended(feed.next().await), Code::Unavailable);
     assert_eq!(ended(idle.try_next().await), Code::Unavailable);

@@ -457,7 +457,7 @@ async fn stock_clients_fall_back_to_a_transport_that_works() {
             let told: Value = serde_json::from_slice(&output.stdout).unwrap();
             let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
             println!("{kind:?}: {generation} over {transport} or {fallback} after {opened:?}");
-            assert!(opened < support::limit(FALLBACK), "{kind:?}, {args:?}: {opened:?}");
+            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
         }
     }
 }
@@ -479,7 +479,7 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
             let told: Value = serde_json::from_slice(&output.stdout).unwrap();
             let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
             println!("{kind:?}: {transport} after {opened:?}");
-            assert!(opened < support::limit(FALLBACK), "{kind:?}, {args:?}: {opened:?}");
+            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
         }
     }
 }

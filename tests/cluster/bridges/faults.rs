@@ -196,7 +196,7 @@ async fn a_broker_that_hangs_delays_messages_but_loses_none() {
     [&redis, &nats].into_iter().for_each(|it| it.signal(Signal::STOP));
     for number in 0..100 {
         let publishing = chats.publish(number.to_string());
-        within(PATIENCE, "publishing while the brokers are stopped", publishing).await.unwrap();
+        within(Duration::from_secs(1), "publishing", publishing).await.unwrap();
     }
     until("all have noticed", || are("retrying")).await;
     [&redis, &nats].into_iter().for_each(|it| it.signal(Signal::CONT));
