@@ -23,9 +23,9 @@ const PAGE = `<!doctype html>
 
 /**
  * Starts a site that serves a page at `/`, and forwards other requests to a node. If `script` names a file, serves that
- * as `/exosphere.js`. Returns the site's URL.
+ * as `/exosphere.js`. Calls `watch` for each request that it forwards. Returns the site's URL.
  */
-export async function site(node, script) {
+export async function site(node, script, watch = (_request, _response) => {}) {
   const { hostname, port } = new URL(node);
   const server = http.createServer((request, response) => {
     const { method, url, headers } = request;
@@ -37,6 +37,7 @@ export async function site(node, script) {
       response.writeHead(200, { "Content-Type": "text/javascript" }).end(fs.readFileSync(script));
       return;
     }
+    watch(request, response);
     const far = http.request({ hostname, port, method, path: url, headers }, (answer) => {
       response.writeHead(answer.statusCode, answer.headers);
       response.flushHeaders();

@@ -1,6 +1,9 @@
 // Many tabs of one browser where WebSockets do not get through. They share the browser's six connections to
 // a host. Every tab must load and receive every message once, and no push may wait for the tabs that
 // listen. Then all tabs but two are closed, and these two continue.
+//
+// How long a push takes depends on the machine. So this checks the two causes of a wait instead: that
+// listeners take all connections, and that the node refuses the pushes of a tab until it has its next turn.
 
 import { check, PATIENCE, readArguments, run, sleep } from "./clients.mjs";
 import { launch, pageAt, site } from "./site.mjs";
@@ -12,10 +15,24 @@ const { alone, named } = readArguments(
 const TABS = Number(named.tabs ?? 8);
 const ROUNDS = Number(named.rounds ?? 2);
 const BY = named.by ?? "sse";
-/** The time limit of a push. A push that has to wait for a free connection takes 5 s or more. */
-const PUSH_LIMIT_MS = 1000;
+/** The number of connections that a browser has to a host. */
+const CONNECTIONS = 6;
 /** Long enough for every tab to have had its turn on a connection without receiving a message. */
 const SILENCE_MS = 3000;
+
+/** Counts the sessions that have a poll or an event stream open. */
+class Listeners {
+  #open = new Map();
+  most = 0;
+
+  count(request, response) {
+    const session = new URL(request.url, "http://site").searchParams.get("X-Atmosphere-tracking-id");
+    if (request.method !== "GET" || session === null) return;
+    this.#open.set(response, session);
+    response.on("close", () => this.#open.delete(response));
+    this.most = Math.max(this.most, new Set(this.#open.values()).size);
+  }
+}
 
 await run(Number(named.seconds ?? 300) * 1000, async () => {
   const browser = await launch(named);
@@ -42,7 +59,11 @@ async function drive(context) {
   await answersSoon();
 
   context.setDefaultTimeout(PATIENCE);
-  const url = pageAt(await site(alone[0], named.script), `/chat/tabs-${BY}-${process.pid}`, { transports: ["websocket", BY] });
+  const listeners = new Listeners();
+  const origin = await site(alone[0], named.script, (request, response) => listeners.count(request, response));
+  const url = pageAt(origin, `/chat/tabs-${BY}-${process.pid}`, { transports: ["websocket", BY] });
+  await pushesWithoutTurn(context, pageAt(origin, `/chat/turn-${BY}-${process.pid}`, { transports: [BY] }));
+
   const tabs = [];
   let slowestLoadMs = 0;
   for (let tab = 0; tab < TABS; tab++) {
@@ -57,6 +78,7 @@ async function drive(context) {
   const sessions = await Promise.all(tabs.map((page) => page.evaluate(() => client.session)));
   check(new Set(sessions).size === TABS, `${TABS} tabs have the sessions ${sessions}`);
 
+  listeners.most = 0;
   const texts = [];
   const pushes = [];
   const hearings = [];
@@ -76,7 +98,7 @@ async function drive(context) {
     await sleep(SILENCE_MS);
   }
   const slowestPushMs = Math.max(...pushes);
-  check(slowestPushMs < PUSH_LIMIT_MS, `a push took ${slowestPushMs} ms; all: ${pushes.map(Math.round)}`);
+  check(listeners.most > 0 && listeners.most < CONNECTIONS, `${listeners.most} tabs listened at once`);
   for (const page of tabs) await checkHeard(page, texts);
 
   for (const page of tabs.splice(2)) await page.close();
@@ -85,6 +107,32 @@ async function drive(context) {
   for (const page of tabs) await hears(page, "after all");
   for (const page of tabs) await checkHeard(page, texts);
   return { tabs: TABS, heard: texts.length, slowestLoadMs, slowestPushMs, slowestHearingMs: Math.max(...hearings) };
+}
+
+/** Checks that a tab can push after its stream or poll was cut off, while it waits for its next turn. */
+async function pushesWithoutTurn(context, url) {
+  const page = await context.newPage();
+  await page.goto(url);
+  await page.waitForFunction(() => client.state === "connected");
+  const hadTurn = await page.evaluate(async () => {
+    // These reports stand for four tabs that never stop listening, and one that waits.
+    const channel = new BroadcastChannel(`exosphere turns ${location.host}`);
+    setInterval(() => [0, 1, 2, 3, 4].forEach((id) => channel.postMessage({ id, isListening: id > 0, since: 0 })), 100);
+    // A tab reports once that it waits even if its turn begins at once, and again only if it really waits.
+    let waits = 0;
+    await new Promise((resolve) => {
+      channel.onmessage = ({ data }) => {
+        waits = data.isListening ? 0 : waits + 1;
+        if (waits === 2) resolve(null);
+      };
+    });
+    let hadTurn = false;
+    channel.onmessage = ({ data }) => (hadTurn ||= data.isListening);
+    await client.push("without a turn");
+    return hadTurn;
+  });
+  check(!hadTurn, "a push waited until its tab had a turn");
+  await page.close();
 }
 
 /** Pushes a text, and returns how many milliseconds that took. Runs in a page. */

@@ -122,8 +122,11 @@ class Requests {
   }
 
   async #listen(isStreamed) {
+    let keepsTurn = false;
     while (!this.#isOver) {
-      await this.#turns?.take(() => this.#listening.abort());
+      if (keepsTurn) this.#turns.extend();
+      else await this.#turns?.take(() => this.#listening.abort());
+      keepsTurn = false;
       if (this.#isOver) return;
       this.#listening = new AbortController();
       const isScarce = this.#turns?.isScarce ?? false;
@@ -132,6 +135,8 @@ class Requests {
         else await this.#poll(isScarce);
       } catch (error) {
         if (this.#isOver || !this.#listening.signal.aborted) throw error;
+        // The node takes no pushes until this tab has asked again. It answers that request at once.
+        keepsTurn = !this.#isCut;
         this.#isCut = true;
       }
     }

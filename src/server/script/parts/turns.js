@@ -86,6 +86,11 @@ export class Turns {
     });
   }
 
+  /** Restarts this tab's turn, for one more request. */
+  extend() {
+    this.#since = Date.now();
+  }
+
   leave() {
     this.#say({ isGone: true });
     this.#isOver = true;
