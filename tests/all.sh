@@ -150,7 +150,7 @@ if (($# > 0)); then
     cargo test --all-features "$@"
 else
     # The simulations of `proto` only compute, so they can use the processor time that the other tests leave.
-    simulate=(cargo test --manifest-path tests/proto/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/proto")
+    simulate=(cargo test --no-fail-fast --manifest-path tests/proto/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/proto")
     log=$(mktemp)
     set -m # The job gets its own process group, so that a failure below can end all of it.
     nice -n 19 "${simulate[@]}" </dev/null >"$log" 2>&1 &
@@ -160,7 +160,7 @@ else
     cargo test --all-features --no-fail-fast
     status=0
     # On a busy machine they would take hours at that priority. Only root may raise it; others start again.
-    if kill -0 "$simulations" 2>/dev/null && ! renice -n 0 -g "$simulations" >/dev/null 2>&1; then
+    if kill -0 "$simulations" 2>/dev/null && ! renice 0 -g "$simulations" >/dev/null 2>&1; then
         kill -- "-$simulations" 2>/dev/null || true
         wait "$simulations" || true
         "${simulate[@]}" || status=$?

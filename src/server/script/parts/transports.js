@@ -131,11 +131,11 @@ class Requests {
       this.#listening = new AbortController();
       const isScarce = this.#turns?.isScarce ?? false;
       try {
-        if (isStreamed && !isScarce) await this.#stream();
+        if (isStreamed && !isScarce && !this.#isCut) await this.#stream();
         else await this.#poll(isScarce);
       } catch (error) {
         if (this.#isOver || !this.#listening.signal.aborted) throw error;
-        // The node takes no pushes until this tab has asked again. It answers that request at once.
+        // The node takes no pushes until this tab has asked again. It answers that poll without waiting for a message.
         keepsTurn = !this.#isCut;
         this.#isCut = true;
       }

@@ -10,6 +10,8 @@ const LISTENERS_LIMIT = 4;
 export const TURN_S = 1;
 const LONGEST_TURN_MS = 1500;
 const LONGEST_WAIT_MS = 8000;
+// How long a node may wait for its peers before it resumes a session.
+const RESUMING_MS = 3000;
 // How long a new tab waits for the others to report, and after how long a silent tab counts as closed.
 const ANSWERS_MS = 50;
 const GONE_AFTER_MS = 70_000;
@@ -86,9 +88,9 @@ export class Turns {
     });
   }
 
-  /** Restarts this tab's turn, for one more request. */
+  /** Extends this tab's turn by one request that resumes its session. */
   extend() {
-    this.#since = Date.now();
+    this.#since = Date.now() + RESUMING_MS;
   }
 
   leave() {
