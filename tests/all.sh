@@ -150,7 +150,9 @@ if (($# > 0)); then
     cargo test --all-features "$@"
 else
     # The simulations of `proto` only compute, so they can use the processor time that the other tests leave.
-    simulate=(cargo test --no-fail-fast --manifest-path tests/proto/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/proto")
+    # Their build may be interrupted. If it is incremental, the next one can then fail to link.
+    simulate=(env CARGO_INCREMENTAL=0 cargo test --no-fail-fast --manifest-path tests/proto/Cargo.toml)
+    simulate+=(--target-dir "${CARGO_TARGET_DIR:-target}/proto")
     log=$(mktemp)
     set -m # The job gets its own process group, so that a failure below can end all of it.
     nice -n 19 "${simulate[@]}" </dev/null >"$log" 2>&1 &
