@@ -2,8 +2,8 @@
 // a host. Every tab must load and receive every message once, and no push may wait for the tabs that
 // listen. Then all tabs but two are closed, and these two continue.
 //
-// How long a push takes depends on the machine. So this checks the two causes of a wait instead: that
-// listeners take all connections, and that the node refuses the pushes of a tab until it has its next turn.
+// Besides timing the pushes, this checks two causes of a slow one: listeners that take all connections, and a
+// node that refuses the pushes of a tab until its next turn.
 
 import { check, PATIENCE, readArguments, run, sleep } from "./clients.mjs";
 import { launch, pageAt, site } from "./site.mjs";
@@ -15,6 +15,8 @@ const { alone, named } = readArguments(
 const TABS = Number(named.tabs ?? 8);
 const ROUNDS = Number(named.rounds ?? 2);
 const BY = named.by ?? "sse";
+/** The time limit of a push. A push that has to wait for a free connection takes 5 s or more. */
+const PUSH_LIMIT_MS = 1000;
 /** The number of connections that a browser has to a host. */
 const CONNECTIONS = 6;
 /** Long enough for every tab to have had its turn on a connection without receiving a message. */
@@ -99,6 +101,7 @@ async function drive(context) {
   }
   const slowestPushMs = Math.max(...pushes);
   check(listeners.most > 0 && listeners.most < CONNECTIONS, `${listeners.most} tabs listened at once`);
+  check(slowestPushMs < PUSH_LIMIT_MS, `a push took ${slowestPushMs} ms; all: ${pushes.map(Math.round)}`);
   for (const page of tabs) await checkHeard(page, texts);
 
   for (const page of tabs.splice(2)) await page.close();
