@@ -161,7 +161,7 @@ else
     trap 'kill -- "-$simulations" 2>/dev/null || true; rm -f "$log"' EXIT
     cargo test --all-features --no-fail-fast
     status=0
-    # On a busy machine they would take hours at that priority. Only root may raise it; others start again.
+    # On a busy machine the simulations starve at low priority. Only root may raise it; other users rerun them.
     if kill -0 "$simulations" 2>/dev/null && ! renice 0 -g "$simulations" >/dev/null 2>&1; then
         kill -- "-$simulations" 2>/dev/null || true
         wait "$simulations" || true
