@@ -489,6 +489,7 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
 /// Method: two scripts push and listen over each transport, so that some are on the node that leaves.
 #[tokio::test]
 async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
+    let _alone = support::alone().await;
     if !support::has_stock_clients() {
         return;
     }
