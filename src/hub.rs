@@ -35,8 +35,8 @@ pub(crate) use self::{
     filters::{Filters, Named},
     line::{Happening, Line, Over, Saying, Subprotocol},
     locked::{
-        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, Presence, Turn, WantedMark,
-        Watching,
+        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
+        WantedMark, Watching,
     },
     mailbox::{
         Bare, Call, Callee, Fault, Front, Full, Handlers, Mailbox, because, current_push,

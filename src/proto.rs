@@ -46,6 +46,7 @@ mod inbox;
 mod journal;
 mod ledger;
 pub mod licensing;
+mod live_topic;
 mod news;
 #[cfg(feature = "socketio")]
 mod offsets;
@@ -95,6 +96,7 @@ pub use flight::{Deliveries, FlightLimits};
 pub use history::{HistoryReader, Older, Page};
 pub use inbox::{Inbox, InboxMemory, OpenPush};
 pub use journal::{Tail, TailLimits};
+pub use live_topic::{LiveTopic, Loan};
 pub use news::NodeEvent;
 #[cfg(feature = "socketio")]
 pub(crate) use offsets::{Offsets, in_order};

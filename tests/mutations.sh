@@ -187,5 +187,11 @@ mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if is_own && !is_idle \{/if is_own \&\& !is_idle \&\& false {/'
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.index_session\(session, topic\);/let _ = topic;/'
+mutate 'a loan ends without what was read in it' attachment.rs \
+  's/read\.for_each\(\|id\| _ = reader\.sent\.advance\(id\.origin, id\.seq\.next\(\)\)\);/drop(read);/'
+mutate 'a reader is woken only once in a loan' live_topic.rs \
+  's/(reader\.next = end;\n)\s+self\.waiting\.push\(waiter\.clone\(\)\);/$1 let _ = waiter;/'
+mutate 'a loan ignores whom a message is for' live_topic.rs \
+  's/entry\.to\(\)\.include\(reader\.session\)/true/'
 
 exit "$((missed > 0))"

@@ -5,6 +5,8 @@
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
 //!
+//! The clients of a busy topic read under that topic's own lock instead: see [`lending`].
+//!
 //! One task, the sweeper, runs all timers: the core's timeouts, and closing connections whose credentials
 //! have expired.
 
@@ -12,6 +14,7 @@ mod due;
 mod failing;
 mod farewell;
 mod figures;
+mod lending;
 mod presence;
 mod questions;
 #[cfg(test)]
@@ -49,9 +52,11 @@ use crate::{
     },
 };
 use figures::Samples;
+use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 
 pub(crate) use figures::CountedSocket;
+pub(crate) use lending::LastLoan;
 pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
 pub(crate) use turns::WantedMark;
@@ -68,7 +73,7 @@ pub(crate) const EXPIRED: &str = "the credential has expired; connect again with
 /// The next step of an attachment.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    /// Write the batch. `now` is the hub's cached time, which is cheaper than reading the clock.
+    /// Write the batch. `now` is the time of a recent change, which is cheaper than reading the clock.
     Write { now: Instant },
     /// Close the connection, and send this close to the client.
     End(Close),
@@ -105,6 +110,7 @@ struct State {
     /// A slot outlives the core's attachment, to tell the task why that ended. The core may reuse the key's
     /// index in the meantime, so this cannot be a `Vec` with that index.
     slots: HashMap<AttachmentKey, Slot, BuildHasherDefault<KeyHasher>>,
+    live: LiveTopics,
     /// The tasks that wait for messages, at most one for each subscription.
     subscribers: BTreeMap<SubscriptionKey, Waker>,
     /// Callers that wait for the outcome of a message.
@@ -137,6 +143,8 @@ struct Slot {
     waker: Option<Waker>,
     /// The connection, if messages can be written to it without its task.
     writable: Option<Weak<dyn FanOutTarget>>,
+    /// The loan of its reader to a busy topic, which the core may have ended.
+    loan: Option<Arc<SharedLoan>>,
     ended: Option<Close>,
     connection: Connection,
     request: Option<ClientRequest>,
@@ -161,6 +169,7 @@ impl Hub {
             state: Mutex::new(State {
                 core,
                 slots: HashMap::default(),
+                live: LiveTopics::default(),
                 subscribers: Default::default(),
                 watchers: BTreeMap::new(),
                 posters: BTreeMap::new(),
@@ -233,7 +242,7 @@ impl Hub {
         let waker = self.locked(|state| {
             let slot = state.slots.get_mut(&key)?;
             act(slot);
-            slot.waker.take()
+            slot.alert()
         });
         waker.into_iter().for_each(Waker::wake);
     }
@@ -265,6 +274,7 @@ impl Hub {
                 session: attached.session,
                 waker: None,
                 writable: None,
+                loan: None,
                 ended: state.closing.clone(),
                 connection,
                 request,
@@ -529,10 +539,11 @@ impl State {
             && end <= now
         {
             self.expiries.pop_first();
+            self.take_back(key);
             self.core.detach(key, Detachment::Resumed, kept, now);
             if let Some(slot) = self.slots.get_mut(&key) {
                 slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
-                wakers.extend(slot.waker.take());
+                wakers.extend(slot.alert());
             }
         }
         wakers

@@ -19,8 +19,8 @@ impl Node {
     /// [`explain_everywhere`](Self::explain_everywhere).
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
-        let testify = |core: &mut Core| core.testify(message, session, None, calendar);
-        let testimony = self.inner.hub.with(|core, _| testify(core));
+        let testify = |core: &Core| core.testify(message, session, None, calendar);
+        let testimony = self.inner.hub.look_after_loan(Some(session), testify);
         Explanation::of(message, session, &[testimony], Vec::new())
     }
 
@@ -97,7 +97,8 @@ impl Node {
         topic: Option<&TopicName>,
     ) -> Testimony {
         let calendar = calendar();
-        self.inspect(|core| core.testify(message, session, topic, calendar)).await
+        let testify = |core: &Core| core.testify(message, session, topic, calendar);
+        self.inspect_session(Some(session), testify).await
     }
 
     /// Returns what became of a message on this node.

@@ -15,7 +15,7 @@ use crate::{
     app::route::RouteInfo,
     connection::Transport,
     hub::{FilterInfo, clock},
-    id::NodeId,
+    id::{NodeId, SessionId},
     license::License,
     proto::{self, Core, Member, wire::MAX_MESSAGE_BYTES},
     report::{
@@ -288,13 +288,22 @@ impl Node {
     /// Dropping the future gives the turn to the next caller, which still waits as long as the inspections
     /// before require.
     pub(super) async fn inspect<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
+        self.inspect_session(None, look).await
+    }
+
+    /// Does the same as [`inspect`](Self::inspect), for a look at what the client of `session` was given.
+    pub(super) async fn inspect_session<T>(
+        &self,
+        session: Option<SessionId>,
+        look: impl FnOnce(&Core) -> T,
+    ) -> T {
         let mut next = self.inner.inspections.0.lock().await;
         if let Some(next) = *next
             && next > clock::now() + MIN_PAUSE
         {
             tokio::time::sleep_until(next.into()).await;
         }
-        self.inner.hub.with(|core, _| {
+        self.inner.hub.look_after_loan(session, |core| {
             let began = clock::now();
             let seen = look(core);
             let ended = clock::now();

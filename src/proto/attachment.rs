@@ -11,9 +11,14 @@
 use std::{sync::Arc, time::Instant};
 
 use super::{
-    Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicState, fleeting::ClientQueue,
+    Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog, TopicState,
+    fleeting::ClientQueue, live_topic::LentReader,
 };
-use crate::id::{Epoch, SessionId, TopicName};
+use crate::id::{Epoch, MessageId, SessionId, TopicName};
+
+/// After how many batches from one topic, with no mark or other topic between them, a reader is lent. A loan
+/// costs more than it saves if it is shorter.
+const BUSY_AFTER: u8 = 3;
 
 /// An attachment's key among those of its node. It means nothing on other nodes, and is never used again.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -163,6 +168,8 @@ struct Reader {
     /// True if the client has reported its own position in this topic, so no other node knows that position
     /// better.
     is_told: bool,
+    /// True while the reader is in a [`LiveTopic`](super::LiveTopic). `cursor` and `sent` lag behind then.
+    is_lent: bool,
 }
 
 /// One attachment.
@@ -186,6 +193,8 @@ pub(super) struct Attachment {
     was_unmarked: bool,
     /// True if readers have skipped messages for other sessions since the last mark.
     skipped: bool,
+    /// The topic that was read last, and for how many batches in a row since the last mark.
+    streak: (TopicKey, u8),
     /// True if the transport waits to be woken.
     pub(super) waiting: bool,
     pub(super) fleeting: ClientQueue,
@@ -233,6 +242,7 @@ impl Attachment {
             unmarked: false,
             was_unmarked: false,
             skipped: false,
+            streak: (TopicKey(0), 0),
             waiting: false,
             fleeting: ClientQueue::default(),
             acknowledged: Vec::new(),
@@ -266,6 +276,7 @@ impl Attachment {
                     sent: member.acknowledged.clone(),
                     until: member.until.clone(),
                     is_told: false,
+                    is_lent: false,
                 });
             }
         }
@@ -335,7 +346,13 @@ impl Attachment {
             if only_told && !reader.is_told {
                 continue;
             }
+            debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
+            let before = batch.entries.len();
             self.skipped |= reader.read(self.session, topic(reader.topic), &mut left, batch);
+            if batch.entries.len() > before {
+                let streak = if self.streak.0 == reader.topic { self.streak.1 } else { 0 };
+                self.streak = (reader.topic, streak.saturating_add(1));
+            }
             if !left.has_room() {
                 self.first = at + 1;
                 break;
@@ -360,7 +377,59 @@ impl Attachment {
         self.marked = Some(self.sent());
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
+        self.streak.1 = 0;
         Some(self.last_mark)
+    }
+
+    /// Returns the topic from which the last batches came, if there were enough of them for a loan.
+    pub(super) fn busy_topic(&self) -> Option<TopicKey> {
+        (self.streak.1 >= BUSY_AFTER).then_some(self.streak.0)
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.readers.iter().any(|reader| reader.is_lent)
+    }
+
+    /// Returns the reader of `topic` as a live topic keeps it, and what it was given. Returns `None` unless the
+    /// attachment waits for news, stays in the topic, and has read all of `log`.
+    pub(super) fn to_lend(
+        &self,
+        key: AttachmentKey,
+        topic: TopicKey,
+        log: &TopicLog,
+    ) -> Option<(LentReader, &Position)> {
+        let reader = self.readers.iter().find(|reader| reader.topic == topic)?;
+        let has_all = reader.cursor == log.end() && reader.sent.includes(log.lost());
+        let (session, mark, from) = (self.session, self.last_mark, reader.cursor);
+        let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
+        let is_fit = self.waiting && has_all && reader.until.is_none() && !self.is_lent();
+        is_fit.then_some((lent, &reader.sent))
+    }
+
+    /// Records that the reader of `topic` was lent.
+    pub(super) fn lend(&mut self, topic: TopicKey) {
+        self.readers.iter_mut().for_each(|reader| reader.is_lent = reader.topic == topic);
+    }
+
+    /// Ends the loan of a reader, which has read these messages meanwhile.
+    pub(super) fn take_back(
+        &mut self,
+        lent: &LentReader,
+        read: impl ExactSizeIterator<Item = MessageId>,
+    ) {
+        self.unmarked |= read.len() > 0;
+        self.unmarked_messages += read.len() as u64;
+        // The session may have left the topic since the driver last looked.
+        let Some(reader) = self.readers.iter_mut().find(|reader| reader.is_lent) else { return };
+        read.for_each(|id| _ = reader.sent.advance(id.origin, id.seq.next()));
+        // If a leave or a join has rewound the cursor, it stays there.
+        if reader.cursor == lent.from {
+            reader.cursor = lent.next;
+        }
+        reader.is_lent = false;
+        if !self.waiting {
+            self.streak.1 = 0; // Other news has ended the loan, and would soon end the next one.
+        }
     }
 
     /// Returns the last mark that was created.
@@ -410,9 +479,9 @@ impl Attachment {
 
 impl Reader {
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
-    /// not affected: it starts at the oldest kept message.
+    /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
     fn is_overtaken(&self, topic: &TopicState) -> bool {
-        let is_begun = self.cursor != Cursor::default();
+        let is_begun = self.cursor != Cursor::default() && !self.is_lent;
         is_begun && self.cursor < topic.log.start() && !self.sent.includes(topic.log.lost())
     }
 

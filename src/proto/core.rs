@@ -19,6 +19,7 @@ mod exclusive;
 mod explain;
 mod fleeting;
 mod journaling;
+mod lending;
 mod limits;
 mod links;
 mod outputs;
@@ -65,6 +66,7 @@ use crate::{
 use doubts::Doubts;
 use exclusive::Exclusives;
 use journaling::Gathering;
+use lending::Readers;
 use limits::check_message;
 use posts::Posts;
 use pushes::{PATIENT_FOR, Pushes};
@@ -118,7 +120,7 @@ pub struct Core {
     strangers: BTreeMap<NodeId, Instant>,
     attachments: Attachments,
     attached: BTreeMap<SessionId, AttachmentKey>,
-    readers: BTreeMap<TopicKey, BTreeSet<AttachmentKey>>,
+    readers: BTreeMap<TopicKey, Readers>,
     /// The detached sessions of this node, by the time at which each will be closed.
     deadlines: BTreeSet<(Instant, SessionId)>,
     deadline_of: BTreeMap<SessionId, Instant>,
@@ -163,6 +165,8 @@ pub struct Core {
     is_handling: bool,
     events: VecDeque<CoreEvent>,
     wakes: Vec<AttachmentKey>,
+    /// See [`Outputs::lent`].
+    lent_due: Vec<TopicKey>,
     /// The lanes on which there may be something to send, each to one peer or to all.
     lanes_due: BTreeSet<(Lane, Option<NodeId>)>,
 }
@@ -212,6 +216,7 @@ impl Core {
             is_handling: false,
             events: VecDeque::new(),
             wakes: Vec::new(),
+            lent_due: Vec::new(),
             lanes_due: BTreeSet::new(),
         }
     }
@@ -451,6 +456,7 @@ impl Core {
                 Change::TopicClosed => self.leave_closed(now),
                 Change::Withdrawn { topic, id } => {
                     self.look_at_withdrawn(id);
+                    self.recall_all(topic); // A live topic still has the old recipients.
                     self.wake_readers(topic);
                 }
                 Change::MembershipChanged { session, topic } => {

@@ -130,11 +130,22 @@ impl Flight {
         mark: (u64, u64),
         messages: impl ExactSizeIterator<Item = MessageId>,
     ) {
+        let at = self.micros();
+        self.give_at(session, mark, messages.map(|id| (id, at)));
+    }
+
+    /// Does the same as [`give`](Self::give) for messages that were given earlier, each at its own
+    /// [time](Self::micros).
+    pub(super) fn give_at(
+        &mut self,
+        session: SessionId,
+        mark: (u64, u64),
+        messages: impl ExactSizeIterator<Item = (MessageId, u64)>,
+    ) {
         if self.is_counting {
             self.counted.given += messages.len() as u64;
         }
-        let at = self.micros();
-        for id in messages {
+        for (id, at) in messages {
             self.deliver(Delivery::new(DeliveryKind::Given, session, id, mark, at));
         }
     }
@@ -174,7 +185,8 @@ impl Flight {
         let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {
             let at = Some(forgotten.at_micros);
-            self.forgotten = at;
+            // Lent readers are recorded late, so the ring is not in the order of time.
+            self.forgotten = self.forgotten.max(at);
             if forgotten.is(DeliveryKind::Withheld) {
                 self.forgotten_withheld = at;
             }
@@ -236,7 +248,8 @@ impl Flight {
         (self.sessions.len(), self.deliveries.len())
     }
 
-    fn micros(&mut self) -> u64 {
+    /// Returns the time of the current event, in microseconds since the first one.
+    pub(super) fn micros(&mut self) -> u64 {
         *self.micros.get_or_insert_with(|| {
             self.now.zip(self.began).map_or(0, |(now, began)| (now - began).as_micros() as u64)
         })

@@ -49,6 +49,18 @@ pub(super) struct Withdrawal {
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Cursor(u64);
 
+impl Cursor {
+    /// Returns the place that is `count` messages later.
+    pub(super) fn plus(self, count: usize) -> Self {
+        Self(self.0 + count as u64)
+    }
+
+    /// Returns how many messages lie between `earlier` and this place. Zero if `earlier` is later.
+    pub(super) fn since(self, earlier: Self) -> usize {
+        usize::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(usize::MAX)
+    }
+}
+
 /// The messages of one topic.
 #[derive(Debug)]
 pub struct TopicLog {
@@ -337,13 +349,18 @@ impl TopicLog {
     /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.
     pub fn read(&self, cursor: Cursor) -> Option<(&Arc<Entry>, Cursor)> {
         let at = cursor.max(self.start);
-        let index = usize::try_from(at.0 - self.start.0).ok()?;
-        self.entries.get(index).map(|(_, entry)| (entry, Cursor(at.0 + 1)))
+        self.entries.get(at.since(self.start)).map(|(_, entry)| (entry, at.plus(1)))
+    }
+
+    /// Returns the kept entries from `cursor` on, oldest first.
+    pub(super) fn after(&self, cursor: Cursor) -> impl Iterator<Item = &Arc<Entry>> {
+        let first = cursor.since(self.start).min(self.entries.len());
+        self.entries.range(first..).map(|(_, entry)| entry)
     }
 
     /// Returns the cursor after the newest entry.
     pub fn end(&self) -> Cursor {
-        Cursor(self.start.0 + self.entries.len() as u64)
+        self.start.plus(self.entries.len())
     }
 
     /// Returns all entries, oldest first.

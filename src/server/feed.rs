@@ -20,7 +20,7 @@ use std::{
 };
 
 use crate::{
-    hub::{Call, Hub, Mailbox, Turn, WantedMark, clock},
+    hub::{Call, Hub, LastLoan, Mailbox, Turn, WantedMark, clock},
     id::{SessionId, TopicName},
     proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position},
 };
@@ -37,12 +37,14 @@ pub(crate) struct Feed {
     /// The id of the `Series` of requests that form this connection, for a postman client without a
     /// WebSocket.
     pub(super) series: Option<u64>,
+    loan: LastLoan,
     is_detached: AtomicBool,
 }
 
 impl Feed {
     pub(crate) fn new(hub: Arc<Hub>, mailbox: Arc<Mailbox>, attached: Attached) -> Self {
-        Self { hub, mailbox, attached, series: None, is_detached: AtomicBool::new(false) }
+        let (loan, is_detached) = Default::default();
+        Self { hub, mailbox, attached, series: None, loan, is_detached }
     }
 
     /// Detaches the session, which its client may resume. Only the first call has an effect.
@@ -66,7 +68,8 @@ impl Feed {
         cx: &Context<'_>,
     ) -> Poll<Result<(PooledBatch, Instant), Close>> {
         let mut batch = PooledBatch(Some(SPARE_BATCH.take().unwrap_or_default()));
-        let turn = ready!(self.hub.poll_turn(self.key(), budget, mark, &mut batch, cx));
+        let reader = (self.key(), &self.loan);
+        let turn = ready!(self.hub.poll_turn(reader, budget, mark, &mut batch, cx));
         for gap in &batch.gaps {
             self.mailbox.post(Call::Gap(gap.clone()));
         }

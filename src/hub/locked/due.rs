@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    mem::take,
+    mem::{swap, take},
     sync::{Arc, Weak},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
@@ -53,35 +53,8 @@ impl State {
     pub(super) fn collect(&mut self, now: Instant) -> Due {
         self.now = now;
         let mut due = Due::default();
+        self.collect_for_sessions(&mut due, now);
         let mut out = self.core.outputs();
-        while let Some(event) = out.events.pop_front() {
-            match event {
-                CoreEvent::SessionEnded { session, reason } => {
-                    due.calls.push((session, Call::Disconnect(reason)));
-                }
-                CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
-                CoreEvent::NodeDied { session } => {
-                    due.calls.push((session, Call::Detached(Detachment::NodeDied)));
-                }
-                CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
-                CoreEvent::AttachmentEnded { key, why } => {
-                    if let Some(slot) = self.slots.get_mut(&key) {
-                        slot.ended.get_or_insert_with(|| farewell::closing(why));
-                        due.wakers.extend(slot.waker.take());
-                    }
-                }
-            }
-        }
-        if let Some(early) = &mut self.early {
-            early.append(&mut due.calls);
-        }
-        for key in take(out.wakes) {
-            let Some(slot) = self.slots.get_mut(&key) else { continue };
-            match &slot.writable {
-                Some(writable) => due.writables.push(Weak::clone(writable)),
-                None => due.wakers.extend(slot.waker.take()),
-            }
-        }
         for key in take(out.subscriptions) {
             due.wakers.extend(self.subscribers.remove(&key));
         }
@@ -113,6 +86,48 @@ impl State {
             self.sweep_at = next;
         }
         due
+    }
+
+    /// Collects the calls to handlers, and the clients that have news.
+    fn collect_for_sessions(&mut self, due: &mut Due, now: Instant) {
+        while let Some(event) = self.core.outputs().events.pop_front() {
+            match event {
+                CoreEvent::SessionEnded { session, reason } => {
+                    due.calls.push((session, Call::Disconnect(reason)));
+                }
+                CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
+                CoreEvent::NodeDied { session } => {
+                    due.calls.push((session, Call::Detached(Detachment::NodeDied)));
+                }
+                CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
+                CoreEvent::AttachmentEnded { key, why } => {
+                    if let Some(slot) = self.slots.get_mut(&key) {
+                        self.live.take_back(&mut self.core, slot);
+                        slot.ended.get_or_insert_with(|| farewell::closing(why));
+                        due.wakers.extend(slot.waker.take());
+                    }
+                }
+            }
+        }
+        if let Some(early) = &mut self.early {
+            early.append(&mut due.calls);
+        }
+        for key in take(self.core.outputs().wakes) {
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            self.live.take_back(&mut self.core, slot);
+            match &slot.writable {
+                Some(writable) => due.writables.push(Weak::clone(writable)),
+                None => due.wakers.extend(slot.waker.take()),
+            }
+        }
+        while let Some(topic) = self.core.outputs().lent.pop() {
+            let mut waiting = self.live.supply(&mut self.core, topic, now);
+            // Append the shorter list to the longer one.
+            if waiting.len() > due.writables.len() {
+                swap(&mut waiting, &mut due.writables);
+            }
+            due.writables.append(&mut waiting);
+        }
     }
 }
 

@@ -67,7 +67,10 @@ impl State {
         self.samples = Samples::default();
         self.sweep_at = None;
         let waiting = (mem::take(&mut self.watchers), mem::take(&mut self.posters));
-        (self.end_attachments(&close()), waiting)
+        let wakers = self.end_attachments(&close());
+        self.live = Default::default();
+        self.slots.values_mut().for_each(|slot| slot.loan = None);
+        (wakers, waiting)
     }
 }
 

@@ -44,6 +44,7 @@ impl Hub {
     /// whether this node sent the client to another node.
     pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, bool) {
         self.locked(|state| {
+            state.take_back(key);
             let Some(slot) = state.slots.remove(&key) else { return (None, false) };
             if let Some(end) = slot.expires {
                 state.expiries.remove(&(end, key));
@@ -97,7 +98,7 @@ impl State {
         self.closing = Some(close.clone());
         for slot in self.slots.values_mut() {
             slot.ended.get_or_insert_with(|| close.clone());
-            wakers.extend(slot.waker.take());
+            wakers.extend(slot.alert());
         }
         // Wake the subscribers too: after a panic, the replacement core does not know them and would
         // never wake them.

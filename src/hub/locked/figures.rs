@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::broadcast;
 
-use super::Hub;
+use super::{Hub, State};
 #[cfg(feature = "socketio")]
 use crate::{connection::Connection, proto::AttachmentKey};
 use crate::{
@@ -83,9 +83,11 @@ impl Hub {
 
     /// Returns what was counted. `None` while counting is off.
     pub(crate) fn statistics(&self) -> Option<Statistics> {
-        let deliveries = self.locked(|state| state.core.deliveries());
-        self.counters.is_on().then(|| Statistics {
-            given: deliveries.given,
+        let (deliveries, unrecorded) = self.locked(|state| {
+            self.counters.is_on().then(|| (state.core.deliveries(), state.live.unrecorded()))
+        })?;
+        Some(Statistics {
+            given: deliveries.given + unrecorded,
             withheld: deliveries.withheld,
             confirmed: deliveries.confirmed,
             gaps: deliveries.gaps,
@@ -98,8 +100,11 @@ impl Hub {
 
     /// Switches counting on or off.
     pub(crate) fn count_statistics(&self, on: bool) {
-        self.counters.switch(on);
-        self.locked(|state| state.core.count_deliveries(on));
+        self.locked(|State { core, slots, live, .. }| {
+            slots.values_mut().for_each(|slot| live.take_back(core, slot));
+            core.count_deliveries(on);
+            self.counters.switch(on);
+        });
     }
 
     /// Returns a receiver of the events from now on.

@@ -282,7 +282,7 @@ impl Hub {
             let news = board.latest.clone();
             slot.view =
                 Some(Box::new(PresenceView { topic: Some(topic.clone()), news, gone: None }));
-            (is_first, slot.waker.take())
+            (is_first, slot.alert())
         });
         waker.into_iter().for_each(Waker::wake);
         is_first
@@ -320,7 +320,7 @@ impl Hub {
                         && let Some(view) = &mut slot.view
                     {
                         view.news = Some(Arc::clone(&text));
-                        wakers.extend(slot.waker.take());
+                        wakers.extend(slot.alert());
                     }
                 }
                 board.latest = Some(text);

@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Hub, State, Turn, failing};
+use super::{Hub, LastLoan, State, Turn, failing};
 use crate::{
     id::{SessionId, TopicName},
     proto::{AttachmentKey, Batch, Budget, Core, Mark, Position},
@@ -29,17 +29,21 @@ impl Hub {
     /// [ask](Self::mark) for one.
     pub(crate) fn poll_turn(
         &self,
-        key: AttachmentKey,
+        (key, loan): (AttachmentKey, &LastLoan),
         budget: Budget,
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<Turn> {
+        batch.mark = None;
         let turn = loop {
-            let all_pass = self.filters.let_all_pass();
-            let turn = self.poll_unfiltered(key, budget, mark.filter(|_| all_pass), batch, cx);
-            let is_nothing = batch.entries.is_empty() && batch.fleeting.is_empty();
-            if all_pass || is_nothing {
+            if self.filters.let_all_pass() {
+                let lent = self.poll_lent(loan, budget, mark, batch, cx);
+                break lent
+                    .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));
+            }
+            let turn = self.poll_core((key, None), budget, None, batch, cx);
+            if batch.entries.is_empty() && batch.fleeting.is_empty() {
                 break turn;
             }
             self.filter(key, batch);
@@ -56,20 +60,21 @@ impl Hub {
         turn
     }
 
-    /// Does the same as [`poll_turn`](Self::poll_turn), but includes messages that filters will withhold.
-    fn poll_unfiltered(
+    /// Does the same as [`poll_turn`](Self::poll_turn) under the lock of the core, but includes messages that
+    /// filters will withhold. With `loan`, the reader may be lent afterwards.
+    fn poll_core(
         &self,
-        key: AttachmentKey,
+        (key, loan): (AttachmentKey, Option<&LastLoan>),
         budget: Budget,
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<Turn> {
-        batch.mark = None;
-        self.locked(|State { core, slots, now, samples, .. }| {
+        self.locked(|State { core, slots, live, now, samples, .. }| {
             let Some(slot) = slots.get_mut(&key) else {
                 return Poll::Ready(Turn::End(failing::close()));
             };
+            live.take_back(core, slot);
             if let Some(close) = &slot.ended {
                 return Poll::Ready(Turn::End(close.clone()));
             }
@@ -88,6 +93,11 @@ impl Hub {
             if let Some(wanted) = mark.filter(|wanted| *now >= wanted.from) {
                 batch.mark = mark_in(core, key, wanted.topic);
             }
+            if let Some(last) = loan
+                && let Some(loan) = live.lend(core, key, slot, cx)
+            {
+                last.set(loan);
+            }
             Poll::Ready(Turn::Write { now: *now })
         })
     }
@@ -99,7 +109,10 @@ impl Hub {
         key: AttachmentKey,
         topic: Option<&TopicName>,
     ) -> Option<(Mark, Option<Position>)> {
-        self.locked(|state| mark_in(&mut state.core, key, topic))
+        self.locked(|state| {
+            state.take_back(key);
+            mark_in(&mut state.core, key, topic)
+        })
     }
 
     /// Returns the session of an attachment.

@@ -48,7 +48,8 @@ impl Core {
         let readers: Vec<AttachmentKey> = match name.private_session() {
             Some(session) => self.attachment_of(session).into_iter().collect(),
             None => {
-                topic.and_then(|it| self.readers.get(&it)).into_iter().flatten().copied().collect()
+                let readers = topic.and_then(|it| self.readers.get(&it)).into_iter();
+                readers.flat_map(|it| it.direct.iter().chain(&it.lent)).copied().collect()
             }
         };
         for key in readers {

@@ -11,7 +11,7 @@ use crate::{
     message::Message,
     proto::{
         AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, SessionRecord, SubscriptionKey,
-        news::EventQueue,
+        TopicKey, news::EventQueue,
     },
 };
 
@@ -36,6 +36,8 @@ pub struct Outputs<'a> {
     pub events: &'a mut VecDeque<CoreEvent>,
     /// The attachments that were waiting, and can read or push now.
     pub wakes: &'a mut Vec<AttachmentKey>,
+    /// The topics that have [lent](Core::lend) readers, and must be [supplied](Core::supply).
+    pub lent: &'a mut Vec<TopicKey>,
     /// The subscriptions that were waiting, and may have something to read now.
     pub subscriptions: &'a mut Vec<SubscriptionKey>,
     /// The lanes that may have frames to send, each with the peer, or `None` for all peers.
@@ -76,6 +78,7 @@ impl Core {
         Outputs {
             events: &mut self.events,
             wakes: &mut self.wakes,
+            lent: &mut self.lent_due,
             subscriptions: &mut self.subscriptions.wakes,
             lanes: &mut self.lanes_due,
             verdicts: &mut self.watches.verdicts,

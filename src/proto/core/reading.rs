@@ -25,12 +25,10 @@ impl Core {
     pub fn read_into(&mut self, key: AttachmentKey, budget: Budget, batch: &mut Batch) {
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
         batch.fleeting.clear();
+        let is_slow = self.is_to_close(key);
         if let Some(attachment) = self.attachments.get_mut(key) {
             batch.acknowledged.append(&mut attachment.acknowledged);
             let topic = |topic| self.replica.topics().get(topic);
-            // A slow consumer is closed at the next sweep, and receives no gap before that.
-            let is_slow = self.limits.slow_consumers == SlowConsumers::Close
-                && attachment.is_overtaken(topic);
             let is_asking = self.takeovers.holds_reading(attachment.session);
             if is_slow || is_asking && !attachment.has_told() {
                 attachment.waiting = true;
@@ -54,6 +52,14 @@ impl Core {
             }
             self.handle_acknowledged(session, skipped);
         }
+    }
+
+    /// Returns whether an attachment is a slow consumer that the next sweep closes. It receives nothing before
+    /// that, not even a gap.
+    pub(super) fn is_to_close(&self, key: AttachmentKey) -> bool {
+        let topic = |topic| self.replica.topics().get(topic);
+        self.limits.slow_consumers == SlowConsumers::Close
+            && self.attachments.get(key).is_some_and(|attachment| attachment.is_overtaken(topic))
     }
 
     /// Skips everything that an attachment has just [read](Self::read_into), as none of it was for its
@@ -198,13 +204,10 @@ impl Core {
             return;
         }
         let topic = |topic| self.replica.topics().get(topic);
-        let is_slow = |key: &AttachmentKey| {
-            self.attachments.get(*key).is_some_and(|attachment| attachment.is_overtaken(topic))
-        };
         let has_lost = |key: TopicKey| *topic(key).log.lost() != Position::new();
         let readers = self.readers.iter().filter(|&(&topic, _)| has_lost(topic));
-        let readers = readers.flat_map(|(_, keys)| keys);
-        let slow: BTreeSet<_> = readers.copied().filter(is_slow).collect();
+        let readers = readers.flat_map(|(_, readers)| &readers.direct);
+        let slow: BTreeSet<_> = readers.copied().filter(|&key| self.is_to_close(key)).collect();
         for key in slow {
             self.flight.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
@@ -221,24 +224,29 @@ impl Core {
         match known.and_then(|topic| topic.members.get(&session)) {
             Some(member) => {
                 attachment.follow(topic, member);
-                self.readers.entry(topic).or_default().insert(key);
+                let readers = self.readers.entry(topic).or_default();
+                if !readers.lent.contains(&key) {
+                    readers.direct.insert(key);
+                }
                 self.wake(key);
             }
             None => {
-                attachment.unfollow(topic);
+                self.recall(key);
+                self.attachments.get_mut(key).into_iter().for_each(|it| it.unfollow(topic));
                 self.remove_reader(topic, key);
             }
         }
     }
 
     pub(super) fn wake_readers(&mut self, topic: TopicKey) {
-        for &key in self.readers.get(&topic).into_iter().flatten() {
+        for &key in self.readers.get(&topic).into_iter().flat_map(|readers| &readers.direct) {
             if let Some(attachment) = self.attachments.get_mut(key)
                 && std::mem::take(&mut attachment.waiting)
             {
                 self.wakes.push(key);
             }
         }
+        self.note_log_changed(topic);
         self.wake_subscriptions(topic);
     }
 
@@ -265,8 +273,9 @@ impl Core {
 
     fn remove_reader(&mut self, topic: TopicKey, key: AttachmentKey) {
         if let Some(readers) = self.readers.get_mut(&topic) {
-            readers.remove(&key);
-            if readers.is_empty() {
+            readers.direct.remove(&key);
+            readers.lent.remove(&key);
+            if readers.direct.is_empty() && readers.lent.is_empty() {
                 self.readers.remove(&topic);
             }
         }

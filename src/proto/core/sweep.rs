@@ -234,6 +234,7 @@ impl Core {
             if self.replica.topics().get(key).log.is_trim_due(now) {
                 let settled = self.had_by_all(key);
                 self.replica.topics_mut().trim(key, settled.as_ref(), stable, now);
+                self.note_log_changed(key);
             }
             self.end_idle_subscriptions(key);
             self.replica.topics_mut().settle(key, now);

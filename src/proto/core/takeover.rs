@@ -281,6 +281,7 @@ impl Core {
         let due = now + if asking { ASK_FOR } else { WAIT_FOR };
         let takeover = Takeover { from, since: now, next: None, asking, due };
         self.takeovers.insert(session, takeover);
+        self.attachment_of(session).into_iter().for_each(|key| self.recall(key));
         self.check_takeover(session, now);
     }
 

@@ -155,3 +155,68 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
     exchange("one of these").await;
     exchange("has a lone mark").await;
 }
+
+/// Goal: while threads publish, each client of busy topics gets each message once and in order.
+///
+/// Method: two rooms. Direct messages, messages for a few, marks and full sockets end the loans of the readers
+/// again and again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
+    const MESSAGES: usize = 1_500;
+    let (first, asked) = connect("X-Atmosphere-Transport=websocket");
+    let hub = first.hub();
+    let mut tasks = tokio::task::JoinSet::new();
+    for (room, sessions) in [("/a", 100..112), ("/b", 200..203)] {
+        let room = TopicName::parse(room).unwrap();
+        let sessions: Vec<_> = sessions.map(SessionId::from_bits).collect();
+        let (has_read, fastest) = tokio::sync::watch::channel(0);
+        for &session in &sessions {
+            let attached = hub.attach(None, session, "/a", &asked.holder, asked.connection(), None);
+            hub.with(|core, now| core.join(session, &room, now)).unwrap();
+            let feed = Feed::new(Arc::clone(hub), Arc::clone(first.mailbox()), attached);
+            let (client, server) = tokio::io::duplex(64);
+            let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
+            let serving = SessionSocket::new(socket, feed, &asked, &room).run();
+            hub.tasks().spawn(tracing::Span::none(), serving);
+            tasks.spawn(read_numbers(client, MESSAGES, has_read.clone()));
+        }
+        let (hub, mut fastest) = (Arc::clone(hub), fastest);
+        tasks.spawn(async move {
+            for number in 0..MESSAGES {
+                let one = sessions[number % sessions.len()];
+                let publish = |to, text: String| {
+                    hub.with(|core, now| core.publish(&room, to, text.into(), now)).unwrap();
+                };
+                match number % 50 {
+                    0 => publish(Recipients::only([one]), "other".into()),
+                    25 => _ = hub.with(|core, now| core.send(one, "other".into(), None, now)),
+                    _ => {}
+                }
+                publish(Recipients::Everyone, number.to_string());
+                fastest.wait_for(|&read| read > number).await.unwrap();
+            }
+        });
+    }
+    tokio::time::timeout(Duration::from_secs(120), tasks.join_all()).await.unwrap();
+}
+
+/// Reads the numbers from zero to `count`, and answers pings. Raises `has_read` to how many it has.
+async fn read_numbers(
+    mut client: DuplexStream,
+    count: usize,
+    has_read: tokio::sync::watch::Sender<usize>,
+) {
+    let mut next = 0;
+    while next < count {
+        let first = client.read_u8().await.unwrap();
+        let mut payload = vec![0; client.read_u8().await.unwrap().into()];
+        client.read_exact(&mut payload).await.unwrap();
+        if first == 0x89 {
+            client.write_all(&[&b"\x8a\x88\0\0\0\0"[..], &payload].concat()).await.unwrap();
+        } else if payload != b"other" {
+            assert_eq!(String::from_utf8_lossy(&payload), next.to_string());
+            next += 1;
+            has_read.send_modify(|most| *most = next.max(*most));
+        }
+    }
+}

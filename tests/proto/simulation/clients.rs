@@ -7,7 +7,8 @@ use exosphere::{
     Message,
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Budget, CloseReason, Detachment, Holder, Mark, Position, Recipients, Stamp,
+        AttachmentKey, CloseReason, Detachment, Holder, Loan, Mark, Position, Recipients, Stamp,
+        TopicKey,
     },
 };
 
@@ -49,6 +50,12 @@ pub(super) struct Connection {
     arrives_at: Micros,
     /// True if the server has planned to read for this connection.
     reading: bool,
+    pub(super) loan: Option<(TopicKey, Loan)>,
+    /// The topic of the last message that was read from the core.
+    pub(super) last_topic: Option<TopicKey>,
+    /// True if a live topic has woken the connection since its last read.
+    pub(super) is_woken: bool,
+    pub(super) is_mark_planned: bool,
     /// True if the client does not confirm what it receives.
     deaf: bool,
     /// The mark that the client has not confirmed.
@@ -179,29 +186,46 @@ impl World {
         let Connection { node, key, server_open: true, .. } = self.connections[connection] else {
             return Ok(());
         };
-        let messages = self.dice.pick(&[1, 3, 100]).unwrap_or(3);
-        let bytes = self.dice.pick(&[1, 100, 10_000]).unwrap_or(100);
-        let batch = self.core_mut(node).read(key, Budget { messages, bytes });
+        let batch = self.read_batch(connection)?;
         let is_empty = batch.is_empty();
         let session = self.connections[connection].session;
         for entry in &batch.entries {
             self.ghost.check_left(session, entry.id(), self.core(node).replica())?;
             self.check_withdrawn(node, session, entry.id())?;
         }
-        let mark = self.core_mut(node).mark(key);
+        let mark =
+            if self.puts_mark_off(connection) { None } else { self.core_mut(node).mark(key) };
         if !is_empty {
             self.plan_read(connection);
         }
         let acknowledged = self.take_acknowledgements(connection, batch.acknowledged)?;
         if !is_empty || mark.is_some() {
             let parcel = Parcel { entries: batch.entries, gaps: batch.gaps, mark, acknowledged };
-            let arrives = self.now + self.dice.between(200, 30_000);
-            let arrives_at = &mut self.connections[connection].arrives_at;
-            *arrives_at = arrives.max(*arrives_at);
-            let delay = *arrives_at - self.now;
-            self.plan(delay, Happening::Deliver { connection, parcel });
+            self.write(connection, parcel);
         }
         self.after(node)
+    }
+
+    /// Makes the server write a mark that it has put off.
+    pub(super) fn mark_late(&mut self, connection: usize) -> Checked {
+        self.connections[connection].is_mark_planned = false;
+        let Connection { node, key, server_open: true, .. } = self.connections[connection] else {
+            return Ok(());
+        };
+        self.take_back(connection);
+        if let mark @ Some(_) = self.core_mut(node).mark(key) {
+            let (entries, gaps, acknowledged) = Default::default();
+            self.write(connection, Parcel { entries, gaps, mark, acknowledged });
+        }
+        self.after(node)
+    }
+
+    fn write(&mut self, connection: usize, parcel: Parcel) {
+        let arrives = self.now + self.dice.between(200, 30_000);
+        let arrives_at = &mut self.connections[connection].arrives_at;
+        *arrives_at = arrives.max(*arrives_at);
+        let delay = *arrives_at - self.now;
+        self.plan(delay, Happening::Deliver { connection, parcel });
     }
 
     /// Delivers what a server wrote, if the client still listens to the connection.
@@ -260,6 +284,7 @@ impl World {
         }
         self.say(|| format!("n{node} notices that connection {connection} is gone"));
         let (kept, now) = (self.faults.limits.session_kept, self.instant());
+        self.take_back(connection);
         self.core_mut(node).detach(key, Detachment::Lost, kept, now);
         self.after(node)
     }
@@ -322,6 +347,10 @@ impl World {
             client_open: true,
             arrives_at: 0,
             reading: false,
+            loan: None,
+            last_topic: None,
+            is_woken: false,
+            is_mark_planned: false,
             deaf: self.chaos && self.dice.chance(self.faults.deaf),
             unsaid: None,
             pushes_at: 0,

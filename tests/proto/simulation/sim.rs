@@ -41,6 +41,7 @@
 //! | S12 accounted | every stored message is kept, or was counted as ended once |
 //! | S14 history | the pages of a topic's history have every kept message once |
 //! | | a subscription that begins where they end reads every further message once, or a gap |
+//! | S15 lent | a lent reader is woken for each new message, and each message that it reads is counted once |
 //!
 //! These rules are checked when the faults have stopped and the cluster has come to rest:
 //!
@@ -73,6 +74,7 @@ mod ghost;
 mod gossip;
 mod handlers;
 mod keyed;
+mod lending;
 mod links;
 mod oracle;
 mod present;
@@ -115,6 +117,8 @@ pub(crate) struct Seen {
     pub(crate) repeated: u64,
     /// Messages that clients received.
     pub(crate) received: u64,
+    /// Messages that connections read from live topics.
+    pub(crate) lent: u64,
     /// Pushes that clients sent.
     pub(crate) pushed: u64,
     /// Acknowledgements of pushes, including repeated ones.
@@ -151,6 +155,7 @@ impl Seen {
         self.published += other.published;
         self.repeated += other.repeated;
         self.received += other.received;
+        self.lent += other.lent;
         self.pushed += other.pushed;
         self.acknowledged += other.acknowledged;
         self.handled += other.handled;
@@ -205,7 +210,7 @@ struct Violation {
     what: String,
 }
 
-type Checked = Result<(), Violation>;
+type Checked<T = ()> = Result<T, Violation>;
 
 fn violated(invariant: &'static str, what: String) -> Checked {
     Err(Violation { invariant, what })

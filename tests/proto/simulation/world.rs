@@ -11,8 +11,8 @@ use bytes::Bytes;
 use exosphere::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     proto::{
-        AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Lane, Mark, Position,
-        SessionRecord, WatchKey, dice::Dice,
+        AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Lane, LiveTopic, Mark,
+        Position, SessionRecord, TopicKey, WatchKey, dice::Dice,
     },
 };
 
@@ -54,6 +54,7 @@ pub(super) enum Happening {
     HangUp { connection: usize },
     Listen { node: usize },
     LinkUp { node: usize, peer: usize, generation: u64, have: Position },
+    Mark { connection: usize },
     Pump { node: usize },
     Push { connection: usize, key: PushKey },
     Read { connection: usize },
@@ -98,6 +99,10 @@ pub(super) struct Node {
     pub(super) subscriber: Option<Subscriber>,
     /// Who is in the first topic, as this node sees it.
     pub(super) audience: AudienceKey,
+    /// The topics that have lent readers. A reader is woken by the number of its connection.
+    pub(super) live: BTreeMap<TopicKey, LiveTopic<usize>>,
+    /// How many messages its connections have read.
+    pub(super) given: u64,
     timer: Micros,
     pub(super) looked: Looked,
 }
@@ -111,6 +116,8 @@ pub(super) struct World {
     pub(super) faults: Faults,
     /// True if faults happen now.
     pub(super) chaos: bool,
+    /// True if nodes lend their readers.
+    pub(super) lends: bool,
     happenings: BTreeMap<(Micros, u64), Happening>,
     next_happening: u64,
     pub(super) nodes: Vec<Node>,
@@ -138,6 +145,7 @@ impl World {
             dice,
             faults,
             chaos: true,
+            lends: seed % 2 == 1,
             happenings: BTreeMap::new(),
             next_happening: 0,
             nodes: Vec::new(),
@@ -265,6 +273,8 @@ impl World {
             desks: BTreeMap::new(),
             subscriber: None,
             audience,
+            live: BTreeMap::new(),
+            given: 0,
             timer: Micros::MAX,
             looked,
         });
@@ -322,9 +332,11 @@ impl World {
         for key in std::mem::take(self.core_mut(node).outputs().wakes) {
             let is_its = |c: &Connection| c.node == node && c.key == key;
             if let Some(connection) = self.connections.iter().rposition(is_its) {
+                self.take_back(connection);
                 self.plan_read(connection);
             }
         }
+        self.supply(node);
         for _ in std::mem::take(self.core_mut(node).outputs().subscriptions) {
             self.plan_listening(node);
         }
@@ -345,6 +357,7 @@ impl World {
         match happening {
             Happening::Confirm { connection, .. }
             | Happening::Detach { connection }
+            | Happening::Mark { connection }
             | Happening::Push { connection, .. }
             | Happening::Read { connection } => Some(self.connections[*connection].node),
             Happening::Farewell { node }
@@ -391,6 +404,7 @@ impl World {
                 self.link_up(node, peer, generation, have)
             }
             Happening::Listen { node } => self.listen(node),
+            Happening::Mark { connection } => self.mark_late(connection),
             Happening::Pump { node } => {
                 if self.is_alive(node) {
                     self.pump(node);
@@ -427,6 +441,7 @@ impl World {
                 if let Some(connection) = self.connections.iter().rposition(is_its) {
                     self.say(|| format!("n{node} ends connection {connection}: {why:?}"));
                     self.connections[connection].server_open = false;
+                    self.take_back(connection);
                     self.plan_within(100, Happening::HangUp { connection });
                     let session = self.connections[connection].session;
                     return self.check_superseded(node, session, why == Ended::Superseded);
@@ -526,6 +541,7 @@ impl Hash for Happening {
             Self::Think { client } => client.hash(state),
             Self::Detach { connection }
             | Self::HangUp { connection }
+            | Self::Mark { connection }
             | Self::Read { connection } => connection.hash(state),
             Self::Handle { node, session } => (node, session.to_bits()).hash(state),
             Self::Push { connection, key } => (connection, key).hash(state),

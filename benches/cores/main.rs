@@ -1,5 +1,7 @@
-//! How much more one node does with more threads. Each thread publishes to a topic of its own, reads it again
-//! and so acknowledges it, without sockets.
+//! How much more one node does with more threads, without sockets. There are two loads:
+//!
+//! 1. The clients of busy [`rooms`] read and acknowledge messages.
+//! 2. Each thread publishes to a topic of its own, reads it again and so acknowledges it.
 //!
 //! The same number of threads with a node for each of them is measured by turns. Those share no lock, so they
 //! show what the machine gives.
@@ -7,6 +9,8 @@
 //! ```text
 //! cargo bench --bench cores -- [--seconds S] [--rounds N] [--threads N]
 //! ```
+
+mod rooms;
 
 use std::{
     sync::{
@@ -19,6 +23,10 @@ use std::{
 
 use clap::Parser;
 use exosphere::{Node, StartAt, SubscriptionEvent};
+
+use rooms::Rooms;
+
+const TEXT: &str = "a message of a usual length, as people write them in a chat";
 
 /// How many messages a thread publishes before it reads them.
 const BATCH: usize = 16;
@@ -46,49 +54,58 @@ fn main() -> Result<(), Failure> {
     let arguments = Arguments::parse();
     let cores = thread::available_parallelism()?.get();
     let most = arguments.threads.unwrap_or(cores).max(1);
-    // The nodes have little to do beside the threads that are measured.
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let name = format!("cores-{}", std::process::id());
-    let start = |number| Node::builder(format!("{name}-{number}")).start();
-    let nodes = runtime.block_on(async {
-        let mut nodes = Vec::new();
-        for number in 0..most {
-            nodes.push(start(number).await?);
-        }
-        Ok::<_, Failure>(nodes)
-    })?;
-
-    let duration = Duration::from_secs_f64(arguments.seconds);
     let mut counts = vec![1];
     counts.extend((1..).map(|power| 1 << power).take_while(|&count| count < most));
     counts.extend((most > 1).then_some(most));
-    let mut shared = vec![Vec::new(); counts.len()];
-    let mut apart = shared.clone();
-    for _ in 0..arguments.rounds {
-        for (at, &count) in counts.iter().enumerate() {
-            shared[at].push(measure(&vec![nodes[0].clone(); count], duration)?);
-            apart[at].push(measure(&nodes[..count], duration)?);
+    let duration = Duration::from_secs_f64(arguments.seconds);
+    let name = |kind: &str, number: usize| format!("cores-{}-{kind}-{number}", std::process::id());
+
+    let start = |kind, number, threads| Rooms::start(name(kind, number), threads);
+    let shared = counts.iter().map(|&count| start("shared", count, count));
+    let shared = shared.collect::<Result<Vec<_>, _>>()?;
+    let apart = (0..most).map(|number| start("apart", number, 1));
+    let apart = apart.collect::<Result<Vec<_>, _>>()?;
+    compare("deliveries to rooms of 100", &counts, arguments.rounds, |at| {
+        let one = rooms::measure(&shared[at..=at], duration)?;
+        Ok([one, rooms::measure(&apart[..counts[at]], duration)?])
+    })?;
+    shared.into_iter().chain(apart).for_each(Rooms::stop);
+
+    // These nodes have little to do beside the threads that are measured.
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let start = |number| runtime.block_on(Node::builder(name("publish", number)).start());
+    let nodes = (0..most).map(start).collect::<Result<Vec<_>, _>>()?;
+    compare("messages published and read", &counts, arguments.rounds, |at| {
+        let one = measure(&vec![nodes[0].clone(); counts[at]], duration)?;
+        Ok([one, measure(&nodes[..counts[at]], duration)?])
+    })?;
+    nodes.iter().for_each(|node| runtime.block_on(node.shutdown()));
+    Ok(())
+}
+
+/// Prints a table. `measure` gets an index of `counts`, and returns the rates of one node and of separate nodes.
+fn compare(
+    what: &str,
+    counts: &[usize],
+    rounds: usize,
+    measure: impl Fn(usize) -> Result<[f64; 2], Failure>,
+) -> Result<(), Failure> {
+    let mut rates = vec![Vec::new(); counts.len()];
+    for _ in 0..rounds.max(1) {
+        for (at, rates) in rates.iter_mut().enumerate() {
+            rates.push(measure(at)?);
         }
     }
-
-    println!(
-        "messages a second, and the ratio to one thread (medians of {} rounds)",
-        arguments.rounds
-    );
+    println!("{what}, a second, and the ratio to one thread (medians of {rounds} rounds)");
     println!("{:>7} {:>20} {:>26}", "threads", "one node", "a node for each thread");
-    for (at, count) in counts.iter().enumerate() {
-        let [one, many] = [&shared, &apart].map(|rates| {
-            let ratios = rates[at].iter().zip(&rates[0]).map(|(rate, first)| rate / first);
-            (median(rates[at].clone()), median(ratios.collect()))
+    for (count, row) in counts.iter().zip(&rates) {
+        let [one, many] = [0, 1].map(|column| {
+            let ratios = row.iter().zip(&rates[0]).map(|(it, first)| it[column] / first[column]);
+            (median(row.iter().map(|it| it[column]).collect()), median(ratios.collect()))
         });
         println!("{count:>7} {:>12.0} {:>6.2}x {:>18.0} {:>6.2}x", one.0, one.1, many.0, many.1);
     }
-    runtime.block_on(async {
-        for node in &nodes {
-            node.shutdown().await;
-        }
-    });
     Ok(())
 }
 
@@ -129,9 +146,7 @@ fn exchange(
         let mut count = 0;
         while !is_over.load(Ordering::Relaxed) {
             for _ in 0..BATCH {
-                topic
-                    .publish("a message of a usual length, as people write them in a chat")
-                    .await?;
+                topic.publish(TEXT).await?;
             }
             for _ in 0..BATCH {
                 let Some(SubscriptionEvent::Message(_)) = messages.next().await else {

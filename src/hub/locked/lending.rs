@@ -1,0 +1,300 @@
+//! Gives each busy topic its own lock, under which its clients read without the lock of the core.
+//!
+//! `proto` decides when a reader is [lent](crate::proto::Core::lend), and what it may read meanwhile. The core's
+//! lock is always taken before a topic's, and never two locks of topics at once.
+
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::{Arc, Weak},
+    task::{Context, Poll, Waker},
+    time::Instant,
+};
+
+use parking_lot::Mutex;
+
+use super::{Hub, Slot, State, Turn, WantedMark};
+use crate::{
+    hub::{FanOutTarget, clock, statistics::SAMPLE_EVERY},
+    id::SessionId,
+    proto::{AttachmentKey, Batch, Budget, Core, LiveTopic, Loan, TopicKey},
+};
+
+type Writable = Weak<dyn FanOutTarget>;
+type LockedTopic = Arc<Mutex<LiveTopic<Writable>>>;
+
+/// The topics that have lent readers.
+#[derive(Debug, Default)]
+pub(super) struct LiveTopics(BTreeMap<TopicKey, LockedTopic>);
+
+/// A loan, as its slot and its connection know it.
+#[derive(Debug)]
+pub(super) struct SharedLoan {
+    topic: LockedTopic,
+    loan: Loan,
+    /// The waker that the slot has. A read with another waker must go to the core, which registers it.
+    waker: Waker,
+}
+
+/// A connection's last loan, which may have ended, and a count of its batches for sampling their latency.
+#[derive(Debug, Default)]
+pub(crate) struct LastLoan(Mutex<(Option<Arc<SharedLoan>>, u32)>);
+
+impl LastLoan {
+    pub(super) fn set(&self, loan: Arc<SharedLoan>) {
+        self.0.lock().0 = Some(loan);
+    }
+}
+
+impl Hub {
+    /// Does the same as [`poll_turn`](Self::poll_turn) under the lock of a topic. Returns `None` if only the
+    /// core can decide.
+    ///
+    /// # Panics
+    ///
+    /// A panic under the lock of a topic fails the node, as one under the lock of the core does.
+    pub(super) fn poll_lent(
+        &self,
+        last: &LastLoan,
+        budget: Budget,
+        mark: Option<WantedMark<'_>>,
+        batch: &mut Batch,
+        cx: &Context<'_>,
+    ) -> Option<Poll<Turn>> {
+        let read = AssertUnwindSafe(|| self.read_lent(last, budget, mark, batch, cx));
+        catch_unwind(read).unwrap_or_else(|panic| self.locked(|_| resume_unwind(panic)))
+    }
+
+    fn read_lent(
+        &self,
+        last: &LastLoan,
+        budget: Budget,
+        mark: Option<WantedMark<'_>>,
+        batch: &mut Batch,
+        cx: &Context<'_>,
+    ) -> Option<Poll<Turn>> {
+        let (last, batches) = &mut *last.0.lock();
+        let shared = last.take()?;
+        let now = clock::now();
+        let mut topic = shared.topic.lock();
+        let newest = topic.supplied_at(0).unwrap_or(now);
+        let is_mark_due = mark.is_some_and(|mark| newest >= mark.from);
+        let is_usual = !is_mark_due && shared.waker.will_wake(cx.waker());
+        if !is_usual || !topic.read(shared.loan, budget, now, batch) {
+            return None;
+        }
+        let oldest = batch.entries.len().checked_sub(1).and_then(|back| topic.supplied_at(back));
+        drop(topic);
+        *last = Some(shared);
+        let Some(oldest) = oldest else { return Some(Poll::Pending) };
+        *batches = batches.wrapping_add(1);
+        if batches.is_multiple_of(SAMPLE_EVERY) && self.counters.is_on() {
+            self.counters.delivery.record(now.saturating_duration_since(oldest));
+        }
+        Some(Poll::Ready(Turn::Write { now: newest }))
+    }
+
+    /// Reads the core, once it has recorded everything that the client of `session` was given.
+    pub(crate) fn look_after_loan<T>(
+        &self,
+        session: Option<SessionId>,
+        look: impl FnOnce(&Core) -> T,
+    ) -> T {
+        self.change(|state, _| {
+            let key = session.and_then(|session| state.core.attachment_of(session));
+            key.into_iter().for_each(|key| state.take_back(key));
+            look(&state.core)
+        })
+    }
+}
+
+impl LiveTopics {
+    /// Lends an attachment's reader to its topic, if that is busy and a fan-out loop can write to the client.
+    pub(super) fn lend(
+        &mut self,
+        core: &mut Core,
+        key: AttachmentKey,
+        slot: &mut Slot,
+        cx: &Context<'_>,
+    ) -> Option<Arc<SharedLoan>> {
+        let writable = slot.writable.as_ref()?;
+        let busy = core.busy_topic(key)?;
+        let known = self.0.get(&busy).cloned();
+        let topic = known.unwrap_or_else(|| Arc::new(Mutex::new(LiveTopic::new(busy))));
+        let loan = core.lend(key, &mut topic.lock(), Weak::clone(writable))?;
+        self.0.entry(busy).or_insert_with(|| Arc::clone(&topic));
+        slot.loan = Some(Arc::new(SharedLoan { topic, loan, waker: cx.waker().clone() }));
+        slot.loan.clone()
+    }
+
+    /// Ends the loan of a slot, if it has one.
+    pub(super) fn take_back(&mut self, core: &mut Core, slot: &mut Slot) {
+        let Some(shared) = &slot.loan else { return };
+        let mut topic = shared.topic.lock();
+        // An empty topic was removed already, and another may be listed under its `TopicKey` by now.
+        if !topic.is_empty() {
+            core.take_back(shared.loan, &mut topic);
+            self.remove_if_empty(&topic);
+        }
+        drop(topic);
+        slot.loan = None; // Only now, so that the connection can still be alerted after a panic above.
+    }
+
+    /// Gives a topic its new messages, and returns the clients to write to.
+    pub(super) fn supply(&mut self, core: &mut Core, key: TopicKey, now: Instant) -> Vec<Writable> {
+        let Some(topic) = self.0.get(&key).cloned() else { return Vec::new() };
+        let mut topic = topic.lock();
+        let waiting = core.supply(&mut topic, now);
+        self.remove_if_empty(&topic);
+        waiting
+    }
+
+    /// Returns how many messages clients were given that the core has not counted yet.
+    pub(super) fn unrecorded(&self) -> u64 {
+        self.0.values().map(|topic| topic.lock().unrecorded()).sum()
+    }
+
+    fn remove_if_empty(&mut self, topic: &LiveTopic<Writable>) {
+        if topic.is_empty() {
+            self.0.remove(&topic.topic());
+        }
+    }
+}
+
+impl State {
+    /// Ends the loan of an attachment, if it has one.
+    pub(super) fn take_back(&mut self, key: AttachmentKey) {
+        if let Some(slot) = self.slots.get_mut(&key) {
+            self.live.take_back(&mut self.core, slot);
+        }
+    }
+}
+
+impl Slot {
+    /// Returns the waker of a connection for which the slot has news. Its next turn reads the slot.
+    pub(super) fn alert(&mut self) -> Option<Waker> {
+        if let Some(shared) = &self.loan {
+            shared.topic.lock().interrupt(shared.loan);
+        }
+        self.waker.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, thread, time::Duration};
+
+    use super::*;
+    use crate::{
+        connection::{Connection, Evidence, Transport},
+        hub::Tasks,
+        id::{MessageId, NodeId, TopicName},
+        proto::{Close, CloseCode, CoreLimits, Holder, Recipients},
+    };
+
+    const SESSION: SessionId = SessionId::from_bits(7);
+
+    struct NoSocket;
+
+    impl FanOutTarget for NoSocket {
+        fn try_queue(&self) -> bool {
+            false
+        }
+
+        fn try_flush(&self) -> bool {
+            false
+        }
+
+        fn wake(&self) {}
+    }
+
+    /// A hub whose only client is in a busy topic. Its time stands still, so no message is too old for a loan.
+    struct Busy {
+        hub: Hub,
+        key: AttachmentKey,
+        loan: LastLoan,
+        waker: Waker,
+    }
+
+    impl Busy {
+        fn new() -> Self {
+            let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
+            let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
+            let key = hub.attach(None, SESSION, "/a", &Holder::default(), connection, None).key;
+            hub.set_writable(key, Weak::<NoSocket>::new());
+            hub.with(|core, now| core.join(SESSION, &TopicName::parse("/a").unwrap(), now))
+                .unwrap();
+            let waker = futures_util::task::noop_waker();
+            let this = Self { hub, key, loan: LastLoan::default(), waker };
+            for _ in 0..10 {
+                let id = this.publish();
+                assert_eq!(this.read(), Ok(vec![id]));
+            }
+            this
+        }
+
+        fn publish(&self) -> MessageId {
+            let (topic, to) = (TopicName::parse("/a").unwrap(), Recipients::Everyone);
+            self.hub.with(|core, now| core.publish(&topic, to, "m".into(), now)).unwrap()
+        }
+
+        fn read(&self) -> Result<Vec<MessageId>, Close> {
+            let (budget, mut batch) = (Budget { messages: 9, bytes: 999 }, Batch::default());
+            let cx = Context::from_waker(&self.waker);
+            match self.hub.poll_turn((self.key, &self.loan), budget, None, &mut batch, &cx) {
+                Poll::Ready(Turn::End(close)) => Err(close),
+                _ => Ok(batch.entries.iter().map(|entry| entry.id()).collect()),
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_of_a_busy_topic_reads_while_the_core_is_locked() {
+        let (busy, runtime) = (Busy::new(), tokio::runtime::Handle::current());
+        let (id, (sender, read)) = (busy.publish(), mpsc::channel());
+        let read = thread::scope(|scope| {
+            busy.hub.look(|_| {
+                scope.spawn(|| {
+                    let _paused = runtime.enter();
+                    sender.send(busy.read())
+                });
+                read.recv_timeout(Duration::from_secs(30))
+            })
+        });
+        assert_eq!(read, Ok(Ok(vec![id])));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_a_lent_client_was_given_is_counted_marked_and_explained() {
+        let busy = Busy::new();
+        let id = busy.publish();
+        assert_eq!(busy.read(), Ok(vec![id]));
+        assert_eq!(busy.hub.statistics().unwrap().given, 11);
+        let testify = |core: &Core| core.testify(id, SESSION, None, |_| 0);
+        assert!(busy.hub.look_after_loan(Some(SESSION), testify).is_given);
+
+        let busy = Busy::new();
+        let (mark, _) = busy.hub.mark(busy.key, None).unwrap();
+        busy.hub.with(|core, _| core.acknowledge(busy.key, mark));
+        assert_eq!(busy.hub.statistics().unwrap().confirmed, 10);
+        assert!(busy.hub.state.lock().live.0.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lent_client_learns_that_its_connection_ends() {
+        let close = Close::new(CloseCode::GoingAway, "bye");
+        let ends: [&dyn Fn(&Busy); 4] = [
+            &|it| it.hub.send_away(it.key, close.clone()),
+            &|it| it.hub.end_attachments(&close),
+            &|it| it.hub.end(SESSION, close.clone()),
+            &|it| _ = it.hub.try_locked(|_| panic!("a bug")),
+        ];
+        for (number, end) in ends.into_iter().enumerate() {
+            let busy = Busy::new();
+            end(&busy);
+            assert!(busy.read().is_err(), "{number}");
+            busy.hub.detach(busy.key, crate::proto::Detachment::Lost);
+            assert!(busy.hub.state.lock().live.0.is_empty(), "{number}");
+        }
+    }
+}
