@@ -2,7 +2,7 @@
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::{Duration, Instant, SystemTime},
 };
@@ -51,6 +51,9 @@ pub(crate) struct Licensed {
 /// How often the node warns of a licence that ends or has ended.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The most nodes whose claims a starting node waits for at a time.
+const MAX_EXPECTED: usize = 256;
+
 /// Enforces the licensed node limit on one node.
 #[derive(Debug)]
 pub(super) struct Warden {
@@ -61,7 +64,9 @@ pub(super) struct Warden {
     /// The last warning about the licence, and when it was logged.
     warned: Option<(String, Instant)>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
-    pub(super) heard: BTreeMap<NodeId, Papers>,
+    heard: BTreeMap<NodeId, Papers>,
+    /// The nodes that were seen while this one starts, and that gossip has not told it about yet.
+    expected: BTreeSet<NodeId>,
     /// The last licence claim and token of each current member, kept even if gossip briefly loses the member.
     told: BTreeMap<NodeId, Papers>,
     /// The current or last addresses of the nodes that matter to the limit.
@@ -89,6 +94,7 @@ impl Warden {
             licenses,
             warned: None,
             heard: BTreeMap::new(),
+            expected: BTreeSet::new(),
             told: BTreeMap::new(),
             addrs: BTreeMap::new(),
             refused: BTreeMap::new(),
@@ -107,6 +113,25 @@ impl Warden {
 
     pub(super) fn refuses_at(&self, addr: SocketAddr) -> bool {
         self.refused.values().any(|&at| at == Some(addr))
+    }
+
+    /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
+    pub(super) fn expect(&mut self, node: NodeId) {
+        if *self.permit.borrow() == Permit::Pending && self.expected.len() < MAX_EXPECTED {
+            self.expected.insert(node);
+        }
+    }
+
+    /// Stops waiting for the nodes that gossip has told about, or that are gone.
+    pub(super) fn stop_expecting(&mut self, is_over: impl Fn(NodeId) -> bool) {
+        self.expected.retain(|&node| !is_over(node));
+        self.rule.set_expecting(!self.expected.is_empty());
+    }
+
+    /// Updates what the live members announce about licences.
+    pub(super) fn hear(&mut self, papers: BTreeMap<NodeId, Papers>) {
+        self.told.extend(papers.clone()); // Gossip may lose a member again before the next step.
+        self.heard = papers;
     }
 
     /// Applies the node limit to the current members, `there`. For any other node, `has_left` returns whether

@@ -47,6 +47,9 @@ pub const LOOK: Duration = Duration::from_secs(1);
 /// How long a node that has chosen its place waits to hear of nodes that rank before it.
 pub const PROBATION: Duration = Duration::from_secs(1);
 
+/// How long after its start a node puts off its steps for members whose claims it has not heard.
+pub const PATIENCE: Duration = Duration::from_secs(15);
+
 /// How long the place of a lost node is kept. A node that announces its departure frees its place at once.
 pub const HOLD: Duration = Duration::from_secs(60);
 
@@ -115,6 +118,10 @@ pub struct Licensing {
     standing: Standing,
     /// When the node began to look for others, or to join.
     since: Instant,
+    /// True while the node knows of members that gossip has not told it about.
+    is_expecting: bool,
+    /// Until when the node waits for them.
+    patient_until: Instant,
     over_since: Option<Instant>,
     others: BTreeMap<NodeId, OtherNode>,
 }
@@ -150,6 +157,8 @@ impl Licensing {
             claim: Claim::new(started),
             standing: Standing::Discovering,
             since: now,
+            is_expecting: false,
+            patient_until: now + PATIENCE,
             over_since: None,
             others: BTreeMap::new(),
         }
@@ -158,6 +167,12 @@ impl Licensing {
     /// Replaces the limits from now on.
     pub fn set_allowance(&mut self, allowance: Allowance) {
         self.allowance = allowance;
+    }
+
+    /// Sets whether there are members whose claims may still come. On a busy machine, gossip can take longer than
+    /// [`LOOK`] and [`PROBATION`].
+    pub fn set_expecting(&mut self, is_expecting: bool) {
+        self.is_expecting = is_expecting;
     }
 
     /// Updates the live nodes and their claims. For a node that is gone, `has_left` returns whether
@@ -193,7 +208,9 @@ impl Licensing {
         self.judge(now);
         let active = self.rank();
         let may_join = active < self.allowance.joining.get();
+        let is_patient = self.is_expecting && now < self.patient_until;
         match self.standing {
+            Standing::Discovering | Standing::Joining if is_patient => {}
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
             Standing::Joining if now >= self.since + PROBATION => {

@@ -266,7 +266,7 @@ impl MeshTask {
             }
         }
         if let Some(warden) = &mut self.warden {
-            warden.heard = news.papers;
+            warden.hear(news.papers);
         }
         self.show();
     }
@@ -366,6 +366,9 @@ impl MeshTask {
         if is_linked || is_refused || node == Some(own) || addr == self.local.addr {
             return;
         }
+        if let (Some(warden), Some(node)) = (&mut self.warden, node) {
+            warden.expect(node);
+        }
         self.dials.sweep(clock::now());
         if is_announced {
             self.dials.handle_announced(addr, clock::now());
@@ -413,6 +416,8 @@ impl MeshTask {
         there.extend(&self.live);
         let departed = &self.departed;
         there.retain(|node, _| !departed.contains_key(node));
+        self.peers.iter().for_each(|(node, _)| warden.expect(node));
+        warden.stop_expecting(|node| self.told.contains_key(&node) || departed.contains_key(&node));
         let refused = warden.handle_members(&there, |node| departed.contains_key(&node));
         let news = warden.poll_papers();
         for node in refused {

@@ -364,3 +364,24 @@ fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
         }
     }
 }
+
+#[test]
+fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
+    let (one, begin) = (Allowance::new(NonZeroU32::MIN, NonZeroU32::MIN), start());
+    let at = |seconds| begin + Duration::from_secs(seconds);
+    let mut first = Licensing::new(NodeId::from_bits(1), one, false, 1, begin);
+    (1..=2).for_each(|second| first.handle_timeout(at(second)));
+    assert_eq!(first.standing(), Standing::Active);
+    for (is_heard, end) in [(true, Standing::Refused { active: 1 }), (false, Standing::Active)] {
+        let mut late = Licensing::new(NodeId::from_bits(2), one, false, 2, begin);
+        late.set_expecting(true);
+        (1..10).for_each(|second| late.handle_timeout(at(second)));
+        assert_eq!(late.standing(), Standing::Discovering);
+        if is_heard {
+            late.handle_members(&[(first.own, first.claim().clone())].into(), |_| false, at(10));
+            late.set_expecting(false);
+        }
+        (10..=PATIENCE.as_secs() + 1).for_each(|second| late.handle_timeout(at(second)));
+        assert_eq!(late.standing(), end);
+    }
+}

@@ -27,7 +27,7 @@ impl Licensed {
 
     async fn look(&mut self) {
         let news = self.gossip.news().borrow().clone();
-        self.warden.heard = news.papers;
+        self.warden.hear(news.papers);
         let members = self.gossip.members().borrow().clone();
         self.warden.handle_members(&members, |node| news.left.contains(&node));
         if let Some(papers) = self.warden.poll_papers() {
