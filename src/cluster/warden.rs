@@ -2,7 +2,7 @@
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     time::{Duration, Instant, SystemTime},
 };
@@ -54,6 +54,9 @@ const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most nodes whose claims a starting node waits for at a time.
 const MAX_EXPECTED: usize = 256;
 
+/// How long a starting node waits for a node without a beacon or a link. That node may have left just then.
+const EXPECTED_FOR: Duration = Duration::from_secs(4);
+
 /// Enforces the licensed node limit on one node.
 #[derive(Debug)]
 pub(super) struct Warden {
@@ -65,8 +68,8 @@ pub(super) struct Warden {
     warned: Option<(String, Instant)>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
     heard: BTreeMap<NodeId, Papers>,
-    /// The nodes that were seen while this one starts, and that gossip has not told it about yet.
-    expected: BTreeSet<NodeId>,
+    /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
+    expected: BTreeMap<NodeId, Instant>,
     /// The last licence claim and token of each current member, kept even if gossip briefly loses the member.
     told: BTreeMap<NodeId, Papers>,
     /// The current or last addresses of the nodes that matter to the limit.
@@ -94,7 +97,7 @@ impl Warden {
             licenses,
             warned: None,
             heard: BTreeMap::new(),
-            expected: BTreeSet::new(),
+            expected: BTreeMap::new(),
             told: BTreeMap::new(),
             addrs: BTreeMap::new(),
             refused: BTreeMap::new(),
@@ -118,13 +121,14 @@ impl Warden {
     /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
     pub(super) fn expect(&mut self, node: NodeId) {
         if *self.permit.borrow() == Permit::Pending && self.expected.len() < MAX_EXPECTED {
-            self.expected.insert(node);
+            self.expected.insert(node, clock::now());
         }
     }
 
     /// Stops waiting for the nodes that gossip has told about, or that are gone.
     pub(super) fn stop_expecting(&mut self, is_over: impl Fn(NodeId) -> bool) {
-        self.expected.retain(|&node| !is_over(node));
+        let now = clock::now();
+        self.expected.retain(|&node, seen| !is_over(node) && now < *seen + EXPECTED_FOR);
         self.rule.set_expecting(!self.expected.is_empty());
     }
 
@@ -206,6 +210,13 @@ impl Warden {
     }
 
     fn log(&self, permit: &Permit, wall: SystemTime) {
+        if *permit == Permit::Granted && !self.expected.is_empty() {
+            let nodes: Vec<_> = self.expected.keys().map(|node| node.short().to_string()).collect();
+            warn!(
+                "waited in vain for the nodes {}; check that they can reach the cluster port of this node",
+                nodes.join(", ")
+            );
+        }
         let license = self.licenses.in_force(wall).map(License::grant);
         match (permit, license) {
             (Permit::Granted, Some(Grant { max_nodes, customer, .. })) => {
@@ -227,5 +238,38 @@ impl Warden {
             warn!("{concern}");
             self.warned = Some((concern, now));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns after how many whole seconds a node starts that sees another one for `seen_for` seconds, and hears
+    /// of it after `heard_after` seconds.
+    async fn seconds_to_start(seen_for: u64, heard_after: u64) -> u64 {
+        let unlicensed = 1.try_into().ok();
+        let terms = Terms { license: None, vendors: Vec::new(), unlicensed, waits: false };
+        let mut warden = Warden::new(NodeId::from_bits(1), terms, "chat");
+        for second in 0..60 {
+            if second < seen_for {
+                warden.expect(NodeId::from_bits(2));
+            }
+            warden.stop_expecting(|_| second >= heard_after);
+            warden.handle_members(&BTreeMap::new(), |_| false);
+            if *warden.permit.borrow() == Permit::Granted {
+                return second;
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        panic!("the node does not start");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_for_a_node_only_while_that_is_seen_and_unheard() {
+        assert_eq!(seconds_to_start(0, 99).await, 2, "alone");
+        assert_eq!(seconds_to_start(99, 7).await, 8, "slow gossip");
+        assert_eq!(seconds_to_start(1, 99).await, 5, "the other node has left");
+        assert_eq!(seconds_to_start(99, 99).await, 16, "the other node never answers");
     }
 }

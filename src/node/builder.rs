@@ -366,7 +366,7 @@ impl Builder {
     ///
     /// After a partition has healed, there may be more active nodes than the licence allows. The node that
     /// came last then leaves after 30 s: see [`Node::ended`](crate::Node::ended). With a licence, a node
-    /// takes two or three seconds longer to start.
+    /// takes two or three seconds longer to start, and up to 15 s if it sees nodes that do not answer.
     pub fn license(mut self, license: License) -> Self {
         self.mesh.licensing.license = Some(license);
         self
