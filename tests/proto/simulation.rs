@@ -98,6 +98,7 @@ fn every_promise_is_kept_under_random_faults() {
     if let Some(failure) = total.failures.first() {
         panic!("{} of {} seeds failed, first {failure}", total.failures.len(), total.seeds);
     }
+    assert!(total.seen.lent > 0 || total.seeds < 20, "no message was read from a live topic");
 }
 
 #[test]

@@ -182,7 +182,15 @@ impl Slot {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::mpsc, thread, time::Duration};
+    use std::{
+        sync::{
+            atomic::{AtomicBool, Ordering},
+            mpsc,
+        },
+        task::Wake,
+        thread,
+        time::Duration,
+    };
 
     use super::*;
     use crate::{
@@ -208,11 +216,22 @@ mod tests {
         fn wake(&self) {}
     }
 
+    /// Whether a task was woken.
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// A hub whose only client is in a busy topic. Its time stands still, so no message is too old for a loan.
     struct Busy {
         hub: Hub,
         key: AttachmentKey,
         loan: LastLoan,
+        woken: Arc<Woken>,
         waker: Waker,
     }
 
@@ -224,8 +243,9 @@ mod tests {
             hub.set_writable(key, Weak::<NoSocket>::new());
             hub.with(|core, now| core.join(SESSION, &TopicName::parse("/a").unwrap(), now))
                 .unwrap();
-            let waker = futures_util::task::noop_waker();
-            let this = Self { hub, key, loan: LastLoan::default(), waker };
+            let woken = Arc::<Woken>::default();
+            let waker = Waker::from(Arc::clone(&woken));
+            let this = Self { hub, key, loan: LastLoan::default(), woken, waker };
             for _ in 0..10 {
                 let id = this.publish();
                 assert_eq!(this.read(), Ok(vec![id]));
@@ -291,7 +311,9 @@ mod tests {
         ];
         for (number, end) in ends.into_iter().enumerate() {
             let busy = Busy::new();
+            busy.woken.0.store(false, Ordering::Relaxed);
             end(&busy);
+            assert!(busy.woken.0.load(Ordering::Relaxed), "{number}");
             assert!(busy.read().is_err(), "{number}");
             busy.hub.detach(busy.key, crate::proto::Detachment::Lost);
             assert!(busy.hub.state.lock().live.0.is_empty(), "{number}");

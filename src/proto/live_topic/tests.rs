@@ -28,15 +28,13 @@ impl Lent {
         let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), Instant::now());
         let key = core.attach(None, SESSION, "/a", &Holder::default(), now).key;
         core.join(SESSION, &topic(), now).unwrap();
-        let busy = loop {
+        let busy = (0..10).find_map(|_| {
             core.publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
             assert_eq!(core.read(key, ALL).entries.len(), 1);
-            if let Some(busy) = core.busy_topic(key) {
-                break busy;
-            }
-        };
+            core.busy_topic(key)
+        });
         core.outputs().wakes.clear();
-        let mut live = LiveTopic::new(busy);
+        let mut live = LiveTopic::new(busy.unwrap());
         let loan = core.lend(key, &mut live, ()).unwrap();
         Self { core, key, live, loan, now }
     }

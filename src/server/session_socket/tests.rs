@@ -182,6 +182,7 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
         }
         let (hub, mut fastest) = (Arc::clone(hub), fastest);
         tasks.spawn(async move {
+            let mut was_lent = false;
             for number in 0..MESSAGES {
                 let one = sessions[number % sessions.len()];
                 let publish = |to, text: String| {
@@ -194,7 +195,11 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
                 }
                 publish(Recipients::Everyone, number.to_string());
                 fastest.wait_for(|&read| read > number).await.unwrap();
+                // The core has not counted what was read under the lock of a topic.
+                let given = hub.statistics().unwrap().given;
+                was_lent |= given > hub.look(|core| core.deliveries().given);
             }
+            assert!(was_lent);
         });
     }
     tokio::time::timeout(Duration::from_secs(120), tasks.join_all()).await.unwrap();
