@@ -510,7 +510,9 @@ impl Reader {
         {
             let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.id()));
             let is_new = !has_left && !self.sent.covers(entry.id());
-            let is_gap = is_new && entry.is_gap();
+            let is_missed =
+                |until| topic.log.is_missed_duplicate(entry, session, (&self.sent, until));
+            let is_gap = is_new && (entry.is_gap() || self.until.as_ref().is_some_and(is_missed));
             if is_gap && batch.entries.len() > given {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;

@@ -373,6 +373,23 @@ impl TopicLog {
         self.iter().rev().find(|entry| entry.id == id)
     }
 
+    /// Returns whether a session that has left at `until`, and has everything before `had`, misses a message
+    /// because two nodes published it with one key. `entry` is the emptied duplicate from before the leave, and
+    /// the one that this node has kept is from after it.
+    pub(super) fn is_missed_duplicate(
+        &self,
+        entry: &Entry,
+        session: SessionId,
+        (had, until): (&Position, &Position),
+    ) -> bool {
+        let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
+        let is_missed = |kept: &Arc<Entry>| {
+            let is_later = !until.covers(kept.id) && !had.covers(kept.id);
+            is_later && kept.cause == entry.cause && kept.to.include(session)
+        };
+        has_key && entry.to.are_none() && self.iter().any(is_missed)
+    }
+
     /// Returns the position below which messages were dropped before everybody had them.
     pub fn lost(&self) -> &Position {
         &self.gone.lost

@@ -508,9 +508,13 @@ impl TopicState {
         let was_told = |(origin, lost): (_, Seq)| {
             member.acknowledged.get(origin) >= lost.min(until.get(origin))
         };
+        let is_for = |entry: &Entry| {
+            entry.to().include(session)
+                || self.log.is_missed_duplicate(entry, session, (&member.acknowledged, until))
+        };
         applied.includes(until)
             && self.log.lost().iter().all(was_told)
-            && self.log.iter().all(|entry| has(entry.id()) || !entry.to().include(session))
+            && self.log.iter().all(|entry| has(entry.id()) || !is_for(entry))
     }
 
     /// Returns the members that have left, and have received all messages from before their leave.

@@ -68,3 +68,27 @@ fn a_client_reads_older_messages_only_where_the_application_keeps_a_history() {
     nodes.get(1).set_history(vec![("/a".parse().unwrap(), History::default())], now);
     assert_eq!(page(nodes.get(1)), (1, Older::None));
 }
+
+/// Goal: a session that leaves between two messages with one key is told if it gets neither.
+///
+/// Method: its node keeps the message from after the leave, and empties the one from before.
+#[test]
+fn a_session_that_leaves_between_two_messages_with_one_key_gets_a_gap() {
+    let mut nodes = Nodes::new([1, 2]);
+    let (now, key) = (nodes.now, nodes.attach(1));
+    nodes.get(1).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    for id in [1, 2] {
+        let cause = Some(crate::id::Cause::published("order 17".parse().unwrap()));
+        let core = nodes.get(id);
+        core.publish_because(&topic(), Recipients::Everyone, "m".into(), cause, now).unwrap();
+    }
+    nodes.get(2).leave(session(), &topic(), now).unwrap();
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+    assert_eq!(read(nodes.get(1), key), ["gap"]);
+
+    let mark = nodes.get(1).mark(key).unwrap();
+    nodes.get(1).acknowledge(key, mark);
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+    assert!(nodes.get(1).replica().membership(session(), &topic()).is_none());
+}
