@@ -1,14 +1,14 @@
 //! Simulated clients. They connect to some node, join and publish, receive messages and mostly confirm
 //! them, lose their connections, and come back.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use exosphere::{
     Message,
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, CloseReason, Detachment, Holder, Loan, Mark, Position, Recipients, Stamp,
-        TopicKey,
+        AttachmentKey, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position, Recipients,
+        Stamp, TopicKey,
     },
 };
 
@@ -56,6 +56,8 @@ pub(super) struct Connection {
     /// True if a live topic has woken the connection since its last read.
     pub(super) is_woken: bool,
     pub(super) is_mark_planned: bool,
+    /// The last message that was read from a live topic, until the core is seen to know that.
+    pub(super) last_lent: Option<Arc<Entry>>,
     /// True if the client does not confirm what it receives.
     deaf: bool,
     /// The mark that the client has not confirmed.
@@ -350,6 +352,7 @@ impl World {
             loan: None,
             last_topic: None,
             is_woken: false,
+            last_lent: None,
             is_mark_planned: false,
             deaf: self.chaos && self.dice.chance(self.faults.deaf),
             unsaid: None,

@@ -13,6 +13,7 @@ use super::{
 impl World {
     /// Reads a connection's next batch from its live topic, or else from the core.
     pub(super) fn read_batch(&mut self, connection: usize) -> Checked<Batch> {
+        self.check_recorded(connection)?;
         let batch = match self.read_lent(connection)? {
             Some(batch) => batch,
             None => self.read_core(connection),
@@ -62,6 +63,19 @@ impl World {
         }
     }
 
+    /// Checks that the core knows the last message that a connection read in a loan, once that has ended.
+    fn check_recorded(&mut self, connection: usize) -> Checked {
+        let state = &mut self.connections[connection];
+        let (node, key, is_back) = (state.node, state.key, state.loan.is_none());
+        let Some(entry) = state.last_lent.take_if(|_| is_back) else { return Ok(()) };
+        match self.core(node).given(key, entry.topic()) {
+            Some(given) if !given.covers(entry.id()) => {
+                violated("S15 lent", format!("n{node} forgot that it gave {}", entry.id()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn read_lent(&mut self, connection: usize) -> Checked<Option<Batch>> {
         let (now, mut batch) = (self.instant(), Batch::default());
         let state = &mut self.connections[connection];
@@ -74,6 +88,9 @@ impl World {
         }
         if !batch.is_empty() && !is_woken {
             violated("S15 lent", format!("connection {connection} has news, and was not woken"))?;
+        }
+        if let Some(last) = batch.entries.last() {
+            state.last_lent = Some(last.clone());
         }
         self.seen.lent += batch.entries.len() as u64;
         Ok(Some(batch))
