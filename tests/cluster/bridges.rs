@@ -210,7 +210,8 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
     let load = Load::start(&steady, other.clone());
     let mut seen = BTreeMap::<u64, usize>::new();
     for round in 0..rounds(2) {
-        let enough = seen.len() + 200;
+        // Catch up with the load. Otherwise many rounds leave more messages unread than a topic keeps.
+        let enough = *load.progress.borrow() + 200;
         while seen.len() < enough {
             count_next(&mut orders, &mut seen).await;
         }
@@ -232,6 +233,8 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
 struct Load {
     stop: watch::Sender<bool>,
     added: JoinHandle<usize>,
+    /// How many numbers were added to the stream so far.
+    progress: watch::Receiver<usize>,
     /// The task that publishes. It returns the number of messages, and the duration of the slowest call.
     published: JoinHandle<(usize, Duration)>,
 }
@@ -240,11 +243,13 @@ impl Load {
     fn start(node: &Node, mut other: Other) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (chats, is_over) = (node.topic("/chats").unwrap(), stopped.clone());
+        let (counted, progress) = watch::channel(0);
         let added = spawn(async move {
             let mut count = 0;
             while !*is_over.borrow() {
                 other.add(count.to_string()).await;
                 count += 1;
+                counted.send_replace(count);
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             count
@@ -260,7 +265,7 @@ impl Load {
             }
             (count, slowest)
         });
-        Self { stop, added, published }
+        Self { stop, added, progress, published }
     }
 
     /// Ends the load, and checks that each number arrives once on the other side, and that no publisher had to
