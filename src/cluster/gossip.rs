@@ -60,6 +60,7 @@ pub(crate) struct Gossip {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
     incoming: mpsc::Sender<Incoming>,
+    link_timeouts: mpsc::Sender<NodeId>,
     precheck: Precheck,
     known: Arc<Mutex<Known>>,
     activity: Arc<Activity>,
@@ -105,17 +106,29 @@ impl Gossip {
         let (shown, members) = watch::channel(BTreeMap::from([own]));
         let (news_out, news) = watch::channel(News::default());
         let known = Arc::<Mutex<Known>>::default();
+        let (link_timeouts, timed_out) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
             own,
             chitchat: chitchat.clone(),
             known: known.clone(),
+            timed_out,
             shown,
             news: news_out,
         };
         let span = debug_span!("gossip", node = %node.short());
         tasks.spawn_essential("gossip", span, watcher.run(activity.clone(), tasks.clone()));
         let precheck = Precheck::new(own, cluster.to_owned());
-        Ok(Self { own, chitchat, incoming, precheck, known, activity, members, news })
+        Ok(Self {
+            own,
+            chitchat,
+            incoming,
+            link_timeouts,
+            precheck,
+            known,
+            activity,
+            members,
+            news,
+        })
     }
 
     /// Stops sending and receiving.
@@ -134,6 +147,12 @@ impl Gossip {
             // The call fails only if gossip has already stopped.
             let _ = self.chitchat.gossip(addr);
         }
+    }
+
+    /// Notes that the last link to `node` has timed out. It is dead unless other members still hear from it.
+    pub(crate) fn handle_link_timeout(&self, node: NodeId) {
+        // If the queue is full, the failure detector notices the death a little later.
+        let _ = self.link_timeouts.try_send(node);
     }
 
     /// Handles a message from the member `from`, which advertises `from_addr`.
@@ -266,12 +285,14 @@ struct Watcher {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
     known: Arc<Mutex<Known>>,
+    /// The members whose last link has timed out.
+    timed_out: mpsc::Receiver<NodeId>,
     shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     news: watch::Sender<News>,
 }
 
 impl Watcher {
-    async fn run(self, activity: Arc<Activity>, tasks: Tasks) {
+    async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
         let mut roster = Roster::new(self.own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();
         let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
@@ -291,16 +312,18 @@ impl Watcher {
                     roster.handle_alive(alive, news.left.clone(), clock::now());
                     send_if_changed(&self.news, &news);
                 }
+                Some(node) = self.timed_out.recv() => roster.handle_link_timeout(node),
                 // A gossip round wakes the process anyway, so using it as the tick saves a timer wake-up.
-                () = activity.round.notified() => roster.handle_timeout(clock::now()),
+                () = activity.round.notified() => {}
                 // Rounds stop once chitchat has forgotten all other members. This timer then keeps the
                 // roster and `known` up to date.
-                () = tokio::time::sleep(pause) => roster.handle_timeout(clock::now()),
+                () = tokio::time::sleep(pause) => {}
             }
+            let chitchat = self.chitchat.chitchat().lock_owned().await;
+            roster.handle_heartbeats(&read_heartbeats(&chitchat), clock::now());
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
                 refresh_at = clock::now() + REFRESH_INTERVAL;
-                let chitchat = self.chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known.lock().refresh(members);
             }
@@ -334,6 +357,12 @@ fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, Socket
         }
     }
     (alive, news)
+}
+
+/// Returns the latest heartbeat of each member that chitchat believes to be alive.
+fn read_heartbeats(chitchat: &chitchat::Chitchat) -> BTreeMap<NodeId, u64> {
+    let read = |id| Some((read_member(id)?.0, chitchat.node_state(id)?.heartbeat().into()));
+    chitchat.live_nodes().filter_map(read).collect()
 }
 
 fn read_member(id: &ChitchatId) -> Option<Member> {

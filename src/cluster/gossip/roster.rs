@@ -4,10 +4,14 @@
 //! dead as soon as the process continues. A roster therefore watches the time between its own inputs, which
 //! come many times a second. After a gap, it ignores deaths until the others had time to be heard again.
 //!
+//! The failure detector is slow for a member that it has only just met: it has few samples, and the last
+//! heartbeat may arrive late, through a third node. So a member also counts as dead while it is silent: its
+//! link has timed out, and nobody has passed on a new heartbeat for [`SILENCE`].
+//!
 //! # Invariants
 //!
 //! 1. No member that has left is shown.
-//! 2. Every member that is alive and has not left is shown.
+//! 2. Every member that is alive, is not silent and has not left is shown.
 //! 3. No other member is shown, except after a gap, for [`HOLD`].
 
 use std::{
@@ -26,10 +30,21 @@ pub(super) struct Roster {
     alive: BTreeMap<NodeId, SocketAddr>,
     left: BTreeSet<NodeId>,
     shown: BTreeMap<NodeId, SocketAddr>,
+    pulses: BTreeMap<NodeId, Pulse>,
     /// When the roster was last updated. A long time since then means that the process was paused.
     awake: Instant,
     hold_until: Instant,
     longest_gap: Duration,
+}
+
+/// The latest heartbeat of a member.
+#[derive(Debug)]
+struct Pulse {
+    heartbeat: u64,
+    /// When this heartbeat was first seen.
+    since: Instant,
+    /// Whether the member's link has timed out since then.
+    has_timed_out: bool,
 }
 
 impl Roster {
@@ -40,7 +55,8 @@ impl Roster {
         let own = own.0;
         let left = BTreeSet::new();
         let shown = alive.clone();
-        Self { own, alive, left, shown, awake: now, hold_until: now, longest_gap }
+        let pulses = BTreeMap::new();
+        Self { own, alive, left, shown, pulses, awake: now, hold_until: now, longest_gap }
     }
 
     /// Updates which members the failure detector believes to be alive, and which said that they leave.
@@ -55,6 +71,29 @@ impl Roster {
         self.handle_timeout(now);
     }
 
+    /// Updates the latest heartbeats of the members that the failure detector believes to be alive.
+    pub(super) fn handle_heartbeats(&mut self, heartbeats: &BTreeMap<NodeId, u64>, now: Instant) {
+        self.pulses.retain(|node, pulse| match heartbeats.get(node) {
+            Some(&heartbeat) => heartbeat == pulse.heartbeat,
+            None => self.alive.contains_key(node), // Its death is about to be reported.
+        });
+        for (&node, &heartbeat) in heartbeats {
+            self.pulses.entry(node).or_insert(Pulse {
+                heartbeat,
+                since: now,
+                has_timed_out: false,
+            });
+        }
+        self.handle_timeout(now);
+    }
+
+    /// Notes that the last link to `node` has timed out. It takes effect with the next update.
+    pub(super) fn handle_link_timeout(&mut self, node: NodeId) {
+        if let Some(pulse) = self.pulses.get_mut(&node) {
+            pulse.has_timed_out = true;
+        }
+    }
+
     /// Notes that time has passed. It does no harm to call this early, late or twice.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         if !self.is_alone() && now.saturating_duration_since(self.awake) > self.longest_gap {
@@ -64,9 +103,20 @@ impl Roster {
         if now >= self.hold_until {
             self.shown.clear();
         }
-        self.shown.extend(&self.alive);
+        for (&node, &addr) in &self.alive {
+            if !self.is_silent(node) {
+                self.shown.insert(node, addr);
+            }
+        }
         self.shown.retain(|node, _| !self.left.contains(node));
         self.check();
+    }
+
+    /// Returns whether neither a member's link nor any other member has heard from it lately.
+    fn is_silent(&self, node: NodeId) -> bool {
+        self.pulses
+            .get(&node)
+            .is_some_and(|it| it.has_timed_out && self.awake >= it.since + SILENCE)
     }
 
     /// Returns whether no other member is shown.
@@ -82,14 +132,20 @@ impl Roster {
     fn check(&self) {
         let is_shown = |node: &NodeId| self.shown.contains_key(node);
         debug_assert!(!self.left.iter().any(is_shown));
-        debug_assert!(self.alive.keys().all(|node| self.left.contains(node) || is_shown(node)));
+        let is_live = |node: &NodeId| self.alive.contains_key(node) && !self.is_silent(*node);
+        let mut live = self.alive.keys().filter(|node| is_live(node));
+        debug_assert!(live.all(|node| self.left.contains(node) || is_shown(node)));
         let held = self.awake < self.hold_until;
-        debug_assert!(held || self.shown.keys().all(|node| self.alive.contains_key(node)));
+        debug_assert!(held || self.shown.keys().all(is_live));
     }
 }
 
 /// How long deaths are ignored after a process pause: as long as the failure detector takes to declare one.
 pub(super) const HOLD: Duration = Duration::from_secs(2);
+
+/// How long a member whose link has timed out may go without a new heartbeat: four rounds of gossip. If only
+/// that link is broken, other members pass on its heartbeats in every round.
+const SILENCE: Duration = super::GOSSIP_INTERVAL.saturating_mul(4);
 
 /// The members, alive or dead, that chitchat knows or is about to hear of.
 ///
@@ -135,6 +191,56 @@ mod tests {
 
     fn left(ids: &[u64]) -> BTreeSet<NodeId> {
         members(ids).into_keys().collect()
+    }
+
+    /// Runs the roster for `time`, while the heartbeat of member 2 is what `heartbeat` returns.
+    fn beat(roster: &mut Roster, time: Duration, mut heartbeat: impl FnMut() -> u64) {
+        let end = roster.awake + time;
+        while roster.awake < end {
+            let heartbeats = BTreeMap::from([(member(2).0, heartbeat())]);
+            roster.handle_heartbeats(&heartbeats, roster.awake + TICK);
+        }
+    }
+
+    fn with_a_peer() -> Roster {
+        let mut roster = Roster::new(member(1), GAP, clock::now());
+        roster.handle_alive(members(&[1, 2]), left(&[]), roster.awake);
+        roster
+    }
+
+    #[test]
+    fn a_member_is_dead_from_the_timeout_of_its_link_until_its_next_heartbeat() {
+        let mut roster = with_a_peer();
+        beat(&mut roster, SILENCE * 2, || 7);
+        assert_eq!(*roster.shown(), members(&[1, 2]));
+        roster.handle_link_timeout(member(2).0);
+        beat(&mut roster, TICK, || 7);
+        assert_eq!(*roster.shown(), members(&[1]));
+        beat(&mut roster, TICK, || 8);
+        assert_eq!(*roster.shown(), members(&[1, 2]));
+    }
+
+    #[test]
+    fn a_member_that_others_still_hear_survives_the_timeout_of_its_link() {
+        let mut roster = with_a_peer();
+        beat(&mut roster, TICK, || 0);
+        roster.handle_link_timeout(member(2).0);
+        for heartbeat in 0..5 {
+            beat(&mut roster, SILENCE - TICK, || heartbeat);
+            assert_eq!(*roster.shown(), members(&[1, 2]));
+        }
+    }
+
+    #[test]
+    fn a_link_that_times_out_in_a_pause_of_the_process_does_not_end_a_member_at_once() {
+        let mut roster = with_a_peer();
+        beat(&mut roster, TICK, || 7);
+        roster.handle_link_timeout(member(2).0);
+        roster.handle_timeout(roster.awake + SILENCE * 4);
+        beat(&mut roster, HOLD - TICK, || 7);
+        assert_eq!(*roster.shown(), members(&[1, 2]));
+        beat(&mut roster, TICK, || 7);
+        assert_eq!(*roster.shown(), members(&[1]));
     }
 
     #[test]

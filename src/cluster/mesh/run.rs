@@ -71,6 +71,7 @@ enum MeshEvent {
         peer: NodeId,
         stable_id: usize,
         gone: Option<Departure>,
+        has_timed_out: bool,
     },
     Dialed {
         addr: SocketAddr,
@@ -168,10 +169,13 @@ struct MeshTask {
 impl MeshTask {
     fn handle_event(&mut self, event: MeshEvent) {
         match event {
-            MeshEvent::Closed { peer, stable_id, gone } => {
+            MeshEvent::Closed { peer, stable_id, gone, has_timed_out } => {
                 gone.into_iter().for_each(|departure| self.depart(peer, departure));
                 let next = self.peers.remove(peer, stable_id);
                 self.follow(peer, next);
+                if has_timed_out && !self.peers.has(peer) {
+                    self.local.gossip.handle_link_timeout(peer);
+                }
                 self.show();
             }
             MeshEvent::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
@@ -210,7 +214,8 @@ impl MeshTask {
         self.follow(peer, next); // Before anything is read: the core drops frames of a peer without a link.
         self.local.hub.tasks().spawn(span, async move {
             let gone = link::run(local, greeted, is_sending).await;
-            let closed = MeshEvent::Closed { peer, stable_id, gone };
+            let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
+            let closed = MeshEvent::Closed { peer, stable_id, gone, has_timed_out };
             let _ = events.send(closed).await; // The mesh may be gone.
         });
         for spare in self.peers.spare(peer).iter().filter(|spare| spare.initiator == own) {
