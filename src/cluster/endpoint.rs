@@ -274,8 +274,8 @@ pub(crate) const PORTS: u16 = 100;
 
 /// How long a peer may be silent before its connection ends. The peer is dialed again if it reappears.
 ///
-/// Gossip shows who is alive, but is slow or blind for a peer that it has only just met. This timeout detects
-/// the death of such a peer, which should take no more than two seconds either.
+/// Gossip shows who is alive, but may be late or say nothing for a peer that it has only just met. This
+/// timeout detects the death of such a peer, which should take no more than two seconds either.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_600);
 
 /// The keep-alive interval. It lets an idle connection survive three lost packets.

@@ -7,6 +7,8 @@
 //! mesh --handle--> precheck --> known --> chitchat --outgoing--> mesh
 //!                                            |
 //!                                   live members --> roster --> members()
+//!                                                       ^
+//!                               mesh --link timeouts----+
 //! ```
 
 mod carrier;
@@ -149,7 +151,7 @@ impl Gossip {
         }
     }
 
-    /// Notes that the last link to `node` has timed out. It is dead unless other members still hear from it.
+    /// Notes that the last link to `node` has timed out. That node is dead unless others still hear it.
     pub(crate) fn handle_link_timeout(&self, node: NodeId) {
         // If the queue is full, the failure detector notices the death a little later.
         let _ = self.link_timeouts.try_send(node);
@@ -319,11 +321,12 @@ impl Watcher {
                 // roster and `known` up to date.
                 () = tokio::time::sleep(pause) => {}
             }
-            let chitchat = self.chitchat.chitchat().lock_owned().await;
-            roster.handle_heartbeats(&read_heartbeats(&chitchat), clock::now());
+            let heartbeats = read_heartbeats(&*self.chitchat.chitchat().lock().await);
+            roster.handle_heartbeats(&heartbeats, clock::now());
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
                 refresh_at = clock::now() + REFRESH_INTERVAL;
+                let chitchat = self.chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known.lock().refresh(members);
             }

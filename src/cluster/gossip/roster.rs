@@ -5,13 +5,14 @@
 //! come many times a second. After a gap, it ignores deaths until the others had time to be heard again.
 //!
 //! The failure detector is slow for a member that it has only just met: it has few samples, and the last
-//! heartbeat may arrive late, through a third node. So a member also counts as dead while it is silent: its
-//! link has timed out, and nobody has passed on a new heartbeat for [`SILENCE`].
+//! heartbeat may arrive late, through a third node. So a member also counts as dead while it is unheard: its
+//! link has timed out, and nobody has passed on a new heartbeat for [`UNHEARD_FOR`]. The next
+//! heartbeat ends that state, and the failure detector decides alone again.
 //!
 //! # Invariants
 //!
 //! 1. No member that has left is shown.
-//! 2. Every member that is alive, is not silent and has not left is shown.
+//! 2. Every member that is alive, is not unheard and has not left is shown.
 //! 3. No other member is shown, except after a gap, for [`HOLD`].
 
 use std::{
@@ -30,7 +31,7 @@ pub(super) struct Roster {
     alive: BTreeMap<NodeId, SocketAddr>,
     left: BTreeSet<NodeId>,
     shown: BTreeMap<NodeId, SocketAddr>,
-    pulses: BTreeMap<NodeId, Pulse>,
+    latest: BTreeMap<NodeId, LastHeartbeat>,
     /// When the roster was last updated. A long time since then means that the process was paused.
     awake: Instant,
     hold_until: Instant,
@@ -39,7 +40,7 @@ pub(super) struct Roster {
 
 /// The latest heartbeat of a member.
 #[derive(Debug)]
-struct Pulse {
+struct LastHeartbeat {
     heartbeat: u64,
     /// When this heartbeat was first seen.
     since: Instant,
@@ -55,8 +56,8 @@ impl Roster {
         let own = own.0;
         let left = BTreeSet::new();
         let shown = alive.clone();
-        let pulses = BTreeMap::new();
-        Self { own, alive, left, shown, pulses, awake: now, hold_until: now, longest_gap }
+        let latest = BTreeMap::new();
+        Self { own, alive, left, shown, latest, awake: now, hold_until: now, longest_gap }
     }
 
     /// Updates which members the failure detector believes to be alive, and which said that they leave.
@@ -73,12 +74,12 @@ impl Roster {
 
     /// Updates the latest heartbeats of the members that the failure detector believes to be alive.
     pub(super) fn handle_heartbeats(&mut self, heartbeats: &BTreeMap<NodeId, u64>, now: Instant) {
-        self.pulses.retain(|node, pulse| match heartbeats.get(node) {
-            Some(&heartbeat) => heartbeat == pulse.heartbeat,
+        self.latest.retain(|node, last| match heartbeats.get(node) {
+            Some(&heartbeat) => heartbeat == last.heartbeat,
             None => self.alive.contains_key(node), // Its death is about to be reported.
         });
         for (&node, &heartbeat) in heartbeats {
-            self.pulses.entry(node).or_insert(Pulse {
+            self.latest.entry(node).or_insert(LastHeartbeat {
                 heartbeat,
                 since: now,
                 has_timed_out: false,
@@ -87,10 +88,10 @@ impl Roster {
         self.handle_timeout(now);
     }
 
-    /// Notes that the last link to `node` has timed out. It takes effect with the next update.
+    /// Notes that the last link to `node` has timed out. The next update takes that into account.
     pub(super) fn handle_link_timeout(&mut self, node: NodeId) {
-        if let Some(pulse) = self.pulses.get_mut(&node) {
-            pulse.has_timed_out = true;
+        if let Some(last) = self.latest.get_mut(&node) {
+            last.has_timed_out = true;
         }
     }
 
@@ -104,7 +105,7 @@ impl Roster {
             self.shown.clear();
         }
         for (&node, &addr) in &self.alive {
-            if !self.is_silent(node) {
+            if !self.is_unheard(node) {
                 self.shown.insert(node, addr);
             }
         }
@@ -112,11 +113,11 @@ impl Roster {
         self.check();
     }
 
-    /// Returns whether neither a member's link nor any other member has heard from it lately.
-    fn is_silent(&self, node: NodeId) -> bool {
-        self.pulses
+    /// Returns whether the link to `node` has timed out, and its latest heartbeat is old.
+    fn is_unheard(&self, node: NodeId) -> bool {
+        self.latest
             .get(&node)
-            .is_some_and(|it| it.has_timed_out && self.awake >= it.since + SILENCE)
+            .is_some_and(|it| it.has_timed_out && self.awake >= it.since + UNHEARD_FOR)
     }
 
     /// Returns whether no other member is shown.
@@ -132,7 +133,7 @@ impl Roster {
     fn check(&self) {
         let is_shown = |node: &NodeId| self.shown.contains_key(node);
         debug_assert!(!self.left.iter().any(is_shown));
-        let is_live = |node: &NodeId| self.alive.contains_key(node) && !self.is_silent(*node);
+        let is_live = |node: &NodeId| self.alive.contains_key(node) && !self.is_unheard(*node);
         let mut live = self.alive.keys().filter(|node| is_live(node));
         debug_assert!(live.all(|node| self.left.contains(node) || is_shown(node)));
         let held = self.awake < self.hold_until;
@@ -144,8 +145,8 @@ impl Roster {
 pub(super) const HOLD: Duration = Duration::from_secs(2);
 
 /// How long a member whose link has timed out may go without a new heartbeat: four rounds of gossip. If only
-/// that link is broken, other members pass on its heartbeats in every round.
-const SILENCE: Duration = super::GOSSIP_INTERVAL.saturating_mul(4);
+/// that link is broken, other members pass on its heartbeats in most rounds.
+const UNHEARD_FOR: Duration = super::GOSSIP_INTERVAL.saturating_mul(4);
 
 /// The members, alive or dead, that chitchat knows or is about to hear of.
 ///
@@ -211,7 +212,7 @@ mod tests {
     #[test]
     fn a_member_is_dead_from_the_timeout_of_its_link_until_its_next_heartbeat() {
         let mut roster = with_a_peer();
-        beat(&mut roster, SILENCE * 2, || 7);
+        beat(&mut roster, UNHEARD_FOR * 2, || 7);
         assert_eq!(*roster.shown(), members(&[1, 2]));
         roster.handle_link_timeout(member(2).0);
         beat(&mut roster, TICK, || 7);
@@ -226,9 +227,11 @@ mod tests {
         beat(&mut roster, TICK, || 0);
         roster.handle_link_timeout(member(2).0);
         for heartbeat in 0..5 {
-            beat(&mut roster, SILENCE - TICK, || heartbeat);
+            beat(&mut roster, UNHEARD_FOR - TICK, || heartbeat);
             assert_eq!(*roster.shown(), members(&[1, 2]));
         }
+        beat(&mut roster, UNHEARD_FOR * 2, || 5);
+        assert_eq!(*roster.shown(), members(&[1, 2]), "the failure detector decides alone again");
     }
 
     #[test]
@@ -236,7 +239,7 @@ mod tests {
         let mut roster = with_a_peer();
         beat(&mut roster, TICK, || 7);
         roster.handle_link_timeout(member(2).0);
-        roster.handle_timeout(roster.awake + SILENCE * 4);
+        roster.handle_timeout(roster.awake + UNHEARD_FOR * 4);
         beat(&mut roster, HOLD - TICK, || 7);
         assert_eq!(*roster.shown(), members(&[1, 2]));
         beat(&mut roster, TICK, || 7);
