@@ -211,7 +211,8 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
     let mut seen = BTreeMap::<u64, usize>::new();
     for round in 0..rounds(2) {
         // Catch up with the load. Otherwise many rounds leave more messages unread than a topic keeps.
-        let enough = *load.progress.borrow() + 200;
+        // Do not wait for further ones: the kill must come right after the last node has joined.
+        let enough = (seen.len() + 200).max(*load.progress.borrow());
         while seen.len() < enough {
             count_next(&mut orders, &mut seen).await;
         }
