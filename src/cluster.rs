@@ -32,6 +32,8 @@ mod questions;
 pub(crate) mod secret;
 pub(crate) mod security;
 pub(crate) mod seeds;
+#[cfg(test)]
+mod vectors;
 mod warden;
 mod warnings;
 

@@ -122,3 +122,29 @@ pub use testimony::InTopic as Seat;
 pub use testimony::{InTopic, Kept, Step, Testimony, What};
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{TopicKey, TopicState, Topics};
+
+/// The values in the chapter "Derived values" of `proto-notes.md`, which every version must derive alike.
+#[cfg(test)]
+pub(crate) mod derived {
+    use crate::id::SessionId;
+
+    /// The session that the values are for.
+    pub(crate) const SESSION: SessionId =
+        SessionId::from_bits(0x1234_5678_9abc_def0_1234_5678_9abc_def0);
+
+    /// Returns the value with this name.
+    pub(crate) fn text(name: &str) -> String {
+        let blocks = include_str!("../proto-notes.md").split("```derived\n").skip(1);
+        let lines: String = blocks.filter_map(|block| block.split("```").next()).collect();
+        let lines = lines.replace("\n  ", "");
+        let value = lines.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        value.unwrap_or_else(|| panic!("the notes have no value `{name}`")).trim().to_owned()
+    }
+
+    /// Returns the value with this name, which is in hex.
+    pub(crate) fn bytes(name: &str) -> Vec<u8> {
+        let hex = text(name);
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        (0..hex.len()).step_by(2).map(byte).collect()
+    }
+}

@@ -131,10 +131,7 @@ impl Session {
     /// }
     /// ```
     pub fn push_id(&self) -> Option<String> {
-        let (session, key) = current_push()?;
-        let digest =
-            digest::digest(&digest::SHA256, format!("{session} {}", key.lasting()).as_bytes());
-        Some(URL_SAFE_NO_PAD.encode(&digest.as_ref()[..PUSH_ID_BYTES]))
+        current_push().map(|(session, key)| push_id(session, &key))
     }
 
     /// Returns the key that the client gave to the message which the handler receives in the current call. It
@@ -365,6 +362,12 @@ impl Session {
     }
 }
 
+/// Returns the id of a push. Applications store it, so every version must return the same one.
+fn push_id(session: SessionId, key: &PushKey) -> String {
+    let digest = digest::digest(&digest::SHA256, format!("{session} {}", key.lasting()).as_bytes());
+    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..PUSH_ID_BYTES])
+}
+
 /// The length of a push id, in digest bytes. It is long enough to rule out collisions.
 const PUSH_ID_BYTES: usize = 16;
 
@@ -482,5 +485,18 @@ impl From<Refused> for AttributeError {
             Refused::Leaving => Self::ShuttingDown,
             _ => Self::SessionOver,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::derived;
+
+    #[test]
+    fn a_push_has_the_released_id() {
+        assert_eq!(push_id(derived::SESSION, &"a".parse().unwrap()), derived::text("push id"));
+        let retried = PushKey::event(7, 2);
+        assert_eq!(push_id(derived::SESSION, &retried), derived::text("push id of an event"));
     }
 }

@@ -386,7 +386,7 @@ const FINGERPRINT: &[u8] = b"exosphere node";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::secret::Secret;
+    use crate::{cluster::secret::Secret, proto::derived};
 
     fn keys(secret: u8, cluster: &str) -> Keys {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)
@@ -549,5 +549,16 @@ mod tests {
             touched[at] ^= 1;
             assert_eq!(verify_node(&Proof::from_bytes(touched), &binding), None, "byte {at}");
         }
+    }
+
+    #[test]
+    fn a_node_has_the_released_id_proof_and_names() {
+        let key = NodeKey::from_seed([7; 32]);
+        assert_eq!(derived::bytes("node id"), key.id().to_bits().to_be_bytes());
+        let proof = key.prove(&Binding([1; 32]));
+        assert_eq!(derived::bytes("node proof"), [proof.key(), proof.signature()].concat());
+        assert_eq!(derived::text("certificate name"), SERVER_NAME);
+        assert_eq!(derived::text("certificate uri"), role("chat"));
+        assert_eq!(derived::text("alpn").as_bytes(), ALPN);
     }
 }

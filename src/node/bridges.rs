@@ -241,3 +241,15 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// How long a node waits for a peer to answer or to stop a bridge. If two nodes run a bridge, its messages
 /// are deduplicated, except those of the Socket.IO emitter, which have no ids.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::derived;
+
+    #[test]
+    fn a_node_has_the_released_weight_for_a_bridge() {
+        let weight = weight("orders", NodeId::from_bits(0xab));
+        assert_eq!(derived::bytes("weight for a bridge"), weight.to_be_bytes());
+    }
+}

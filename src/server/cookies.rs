@@ -105,6 +105,7 @@ impl fmt::Debug for Cookies {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::derived;
 
     fn read(cookies: &Cookies, value: &str) -> Option<BrowserId> {
         cookies.read(&HeaderMap::from_iter([(header::COOKIE, value.parse().unwrap())]))
@@ -175,5 +176,14 @@ mod tests {
         assert_eq!(set(true, false), "Path=/; HttpOnly; SameSite=Lax");
         assert_eq!(set(false, true), "Path=/; HttpOnly; SameSite=Lax; Secure");
         assert_eq!(set(true, true), "Path=/; HttpOnly; SameSite=None; Secure");
+    }
+
+    #[test]
+    fn the_released_cookie_is_written_and_read() {
+        let cookies = cookies(&[derived::bytes("key cookies").try_into().unwrap()], false);
+        let browser = BrowserId::from_bits(7);
+        let seal = &cookies.seals[0];
+        assert_eq!(format!("{}={}", seal.name, seal.seal(browser)), derived::text("cookie"));
+        assert_eq!(read(&cookies, &derived::text("cookie")), Some(browser));
     }
 }

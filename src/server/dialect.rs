@@ -320,6 +320,7 @@ const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::derived;
 
     #[test]
     fn the_hash_of_a_cause_hides_the_session_id() {
@@ -372,5 +373,14 @@ mod tests {
         assert_eq!(greet(&tracked("long-polling"), Greeting::Handshake), Some(framed));
         assert_eq!(greet(&tracked("streaming"), Greeting::Whitespace), Some(" ".to_owned()));
         assert_eq!(greet(&tracked("sse"), Greeting::Nothing), None);
+    }
+
+    #[test]
+    fn a_cause_has_the_released_hash() {
+        let topic = TopicName::parse("/chat").unwrap();
+        let pushed = Cause::new(derived::SESSION, "a".parse().unwrap(), 1);
+        assert_eq!(name_of(&pushed, &topic), derived::text("cause"));
+        let published = Cause::published("a".parse().unwrap());
+        assert_eq!(name_of(&published, &topic), derived::text("cause of a publish"));
     }
 }

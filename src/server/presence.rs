@@ -183,6 +183,7 @@ const GUEST_BYTES: usize = 12;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::derived;
 
     #[test]
     fn the_presence_parameter_is_parsed_as_everybody_nobody_or_a_list() {
@@ -209,5 +210,10 @@ mod tests {
             Viewed::read(&format!("[\"{}\"]", "a".repeat(Viewed::MAX_BYTES))),
             Viewed::Invalid
         );
+    }
+
+    #[test]
+    fn a_guest_has_the_released_pseudonym() {
+        assert_eq!(guest_of(derived::SESSION), derived::text("guest"));
     }
 }

@@ -122,6 +122,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::proto::derived;
 
     /// A user with a home, and with a directory that exists while the user is logged in.
     struct User {
@@ -221,5 +222,12 @@ mod tests {
         let (long, longer) = (file_name(&"n".repeat(500)), file_name(&"n".repeat(501)));
         assert!(long.len() < 255);
         assert_ne!(long, longer);
+    }
+
+    #[test]
+    fn the_file_of_a_secret_has_the_released_name() {
+        assert_eq!(file_name("chat room"), derived::text("secret file"));
+        assert_eq!(file_name(&"a".repeat(128)), "a".repeat(128) + ".secret");
+        assert_eq!(file_name(&"a".repeat(129)), derived::text("secret file, long"));
     }
 }

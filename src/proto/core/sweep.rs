@@ -393,3 +393,17 @@ pub(super) fn weight(session: SessionId, node: NodeId) -> u64 {
     }
     mixed ^ (mixed >> 31)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{core::hash, derived};
+
+    #[test]
+    fn a_node_has_the_released_weights_for_a_session_and_a_job() {
+        let weight = |session| weight(session, NodeId::from_bits(0xab)).to_be_bytes();
+        assert_eq!(derived::bytes("weight for a session"), weight(derived::SESSION));
+        let job = SessionId::from_bits(hash("orders").into());
+        assert_eq!(derived::bytes("weight for a job"), weight(job));
+    }
+}

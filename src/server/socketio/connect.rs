@@ -260,6 +260,7 @@ impl Conn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::derived;
 
     #[test]
     fn the_public_id_hides_the_session() {
@@ -297,5 +298,10 @@ mod tests {
         assert!(had("{}").session().is_none());
         assert!(had(r#"{"pid":7,"offset":{}}"#).session().is_none());
         assert!(had(r#"{"pid":"a","offset":"a"}"#).offset().is_none());
+    }
+
+    #[test]
+    fn a_session_has_the_released_public_id() {
+        assert_eq!(public_id(derived::SESSION), derived::text("socket.io id"));
     }
 }

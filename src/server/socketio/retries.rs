@@ -204,6 +204,11 @@ impl Channel {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        hub::clock,
+        id::NodeId,
+        proto::{CoreLimits, derived},
+    };
 
     #[test]
     fn an_event_is_acknowledged_once_it_is_stored_and_handled() {
@@ -243,5 +248,12 @@ mod tests {
         retried.expect(&PushKey::event(1, 1), 2_000, false);
         assert_eq!(retried.expected(), [(PushKey::event(1, 1), 2_000)]);
         assert_eq!(retried.0.len(), 1);
+    }
+
+    #[test]
+    fn an_event_has_the_released_push_key() {
+        let core = Core::new(NodeId::from_bits(1), CoreLimits::default());
+        let key = push_key(&core, derived::SESSION, "a", clock::now());
+        assert_eq!(key.to_string(), derived::text("event key"));
     }
 }
