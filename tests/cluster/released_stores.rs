@@ -1,0 +1,83 @@
+//! This version finds everything in the stores that released versions wrote.
+//!
+//! `tests/released/stores` has a store of the cluster `released` for each of them. Never change those files.
+
+use std::{fs, time::Duration};
+
+use crate::support::{Client, Place, publish, repository, serve};
+use exosphere::{Builder, History, Message, Node, StoreState};
+
+/// Starts a node on a copy of the store that `commit` wrote, and checks that every record was usable.
+///
+/// A store does not depend on the secret. The node gets a new one, so that it meets no node of another test.
+async fn open(commit: &str, place: &Place, configure: impl FnOnce(Builder) -> Builder) -> Node {
+    let store = place.dir().join("store");
+    fs::create_dir(&store).unwrap();
+    for file in fs::read_dir(repository().join("tests/released/stores").join(commit)).unwrap() {
+        let file = file.unwrap();
+        fs::copy(file.path(), store.join(file.file_name())).unwrap();
+    }
+    let builder = Node::builder("released").secret_file(place.secret()).store(store);
+    let node = configure(builder).start().await.unwrap();
+    let recovered = node.recovered().unwrap();
+    assert_eq!(recovered.unfit, 0);
+    assert_eq!(recovered.cuts, []);
+    assert_eq!(node.store_state(), Some(StoreState::Working));
+    node
+}
+
+/// Method: the example `chat` wrote this store. It had two sessions in `/chat/kept`. One of them received the
+/// message `before` and lost its connection. Then 20 messages were published, which only the other one received.
+#[tokio::test]
+async fn the_store_of_31edf74_has_its_sessions_and_the_messages_that_wait() {
+    const READER: &str = "3dd136a8-dd0b-4a52-8a3e-160a50f5df8d";
+    const OTHER: &str = "977c921a-6101-4d99-be24-2711013850d9";
+    let place = Place::new("store-31edf74");
+    let node = open("31edf74", &place, |builder| builder.route("/chat/{room}", publish)).await;
+    for id in [READER, OTHER] {
+        assert!(node.cluster().session(id.parse().unwrap()).is_some(), "{id}");
+    }
+
+    let http = serve(&node);
+    let mut reader = Client::resume(http, "/chat/kept", READER).await;
+    let mut other = Client::resume(http, "/chat/kept", OTHER).await;
+    other.send("after").await;
+    for number in 0..20 {
+        assert_eq!(reader.text().await, format!("kept {number} \u{1f600}|x"));
+    }
+    for client in [&mut reader, &mut other] {
+        assert_eq!(client.text().await, "after");
+    }
+}
+
+/// Method: a node with these rules wrote this store in December 2026, and died. It had published 31 messages to
+/// `/kept/a` and two prices. It had scheduled one message for ten years later, and one for every ten years.
+#[tokio::test]
+async fn the_store_of_b0ac285_has_its_history_its_last_value_and_its_schedules() {
+    let place = Place::new("store-b0ac285");
+    let ten_years = Duration::from_secs(10 * 365 * 86_400);
+    let history = History { kept_for: ten_years, ..History::default() };
+    let rules =
+        |builder: Builder| builder.history("/kept/{name}", history).last_value("/price/{name}");
+    let node = open("b0ac285", &place, rules).await;
+
+    let kept = node.topic("/kept/a").unwrap();
+    assert!(kept.is_scheduled("each decade"));
+    let is_waiting = kept.is_scheduled("some day");
+    let found = kept.history(None, 100).messages;
+    let found: Vec<_> = found.into_iter().map(|published| published.message).collect();
+    let texts = (0..30).map(|number| Message::from(format!("kept {number} \u{1f600}")));
+    let written: Vec<_> = texts.chain([Message::from(vec![0_u8, 255, 1])]).collect();
+    assert!(found.starts_with(&written), "{found:?}");
+
+    // From December 2036 on, both scheduled messages are due, and the node publishes them soon after it starts.
+    let due = &found[written.len()..];
+    assert!(is_waiting || due.contains(&"later".into()), "{due:?}");
+    assert!(
+        due.iter().all(|message| matches!(message.as_text(), Some("later" | "again"))),
+        "{due:?}"
+    );
+
+    let mut prices = node.topic("/price/tea").unwrap().history(None, 1).messages;
+    assert_eq!(prices.pop().unwrap().message, "2".into());
+}
