@@ -5,7 +5,7 @@ use std::{
     error::Error,
     io,
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -58,7 +58,9 @@ struct Node {
 }
 
 impl Cluster {
+    /// Starts nodes of `program`, which is a build of the chat example.
     pub(crate) async fn start(
+        program: &Path,
         nodes: usize,
         store: bool,
         network: Option<Network>,
@@ -71,7 +73,7 @@ impl Cluster {
             None => free_addrs(nodes)?,
         };
         for (at, http) in addrs.into_iter().enumerate() {
-            let node = cluster.spawn(at, http).await?;
+            let node = cluster.spawn(program, at, http).await?;
             cluster.nodes.push(node);
         }
         cluster.whole().await?;
@@ -121,7 +123,7 @@ impl Cluster {
 
     /// Starts a node again that has ended.
     pub(crate) async fn restart(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
-        self.nodes[node] = self.spawn(node, self.nodes[node].http).await?;
+        self.nodes[node] = self.spawn(&executable()?, node, self.nodes[node].http).await?;
         Ok(())
     }
 
@@ -182,10 +184,15 @@ impl Cluster {
         members.len() == self.nodes.len() && self.nodes.iter().all(knows)
     }
 
-    async fn spawn(&self, at: usize, http: SocketAddr) -> Result<Node, Box<dyn Error>> {
+    async fn spawn(
+        &self,
+        program: &Path,
+        at: usize,
+        http: SocketAddr,
+    ) -> Result<Node, Box<dyn Error>> {
         let mut command = match &self.network {
-            Some(network) => network.command(at, executable()?),
-            None => Command::new(executable()?),
+            Some(network) => network.command(at, program),
+            None => Command::new(program),
         };
         if let Some(network) = &self.network {
             command.arg("--node").arg(Network::addr(at).to_string());
@@ -258,7 +265,7 @@ async fn describe(http: SocketAddr) -> Result<Value, Box<dyn Error>> {
 }
 
 /// The example, which stands beside this one.
-fn executable() -> Result<PathBuf, Box<dyn Error>> {
+pub(crate) fn executable() -> Result<PathBuf, Box<dyn Error>> {
     let chat =
         std::env::current_exe()?.with_file_name(format!("chat{}", std::env::consts::EXE_SUFFIX));
     match chat.exists() {

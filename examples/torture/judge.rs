@@ -59,6 +59,8 @@ pub(crate) struct Conditions {
     /// Nodes come back with what they stored: also with what nobody else had heard of, which was
     /// published anew meanwhile.
     pub(crate) has_disks: bool,
+    /// Nodes were replaced with another version. That must cost no client a gap or its session.
+    pub(crate) is_upgrade: bool,
 }
 
 /// Judges what happened.
@@ -88,7 +90,8 @@ impl Verdict {
     /// Whether every promise was kept.
     pub(crate) const fn is_clean(&self) -> bool {
         let wrong = self.lost + self.duplicates + self.disorder + self.holes + self.failed;
-        wrong == 0 && self.unaccounted == 0 && self.acknowledged == self.sent
+        let has_forbidden_gaps = self.conditions.is_upgrade && self.gaps > 0;
+        wrong == 0 && !has_forbidden_gaps && self.unaccounted == 0 && self.acknowledged == self.sent
     }
 
     /// Writes what was noted, one line each.

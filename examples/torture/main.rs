@@ -3,7 +3,7 @@
 //! ```text
 //! cargo build --release --examples --features client
 //! target/release/examples/torture [--rounds N] [--messages N] [--nodes N] [--fault kill|drain|stop|all|partition|split]
-//!                                 [--store] [--rate N] [--seed N] [--log FILE]
+//!                                 [--store] [--rate N] [--seed N] [--log FILE] [--upgrade-from FILE]
 //! ```
 //!
 //! It starts nodes of the chat example, which stands beside it, and clients: some push numbers, some
@@ -77,6 +77,9 @@ struct Arguments {
     /// Where to write what was noted, one line each.
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
+    /// Starts the nodes with this build of the chat example. A node that restarts runs the current one.
+    #[arg(long, value_name = "FILE")]
+    upgrade_from: Option<PathBuf>,
 }
 
 /// What is done to the nodes in a round.
@@ -147,7 +150,8 @@ async fn run(arguments: Arguments) -> Result<Verdict, Box<dyn Error>> {
         Fault::Partition | Fault::Split => Some(Network::new(arguments.nodes).await?),
         _ => None,
     };
-    let mut cluster = Cluster::start(arguments.nodes, store, network).await?;
+    let first = arguments.upgrade_from.clone().map_or_else(cluster::executable, Ok)?;
+    let mut cluster = Cluster::start(&first, arguments.nodes, store, network).await?;
     let notes = Notes::default();
     let mut subscribers = Vec::new();
     for _ in 0..arguments.subscribers {
@@ -188,7 +192,8 @@ async fn run(arguments: Arguments) -> Result<Verdict, Box<dyn Error>> {
     settle(publishers, &subscribers, &notes).await;
     drop(bares);
     let is_apart = arguments.fault.is_of_network();
-    let conditions = Conditions { is_apart, has_disks: store };
+    let is_upgrade = arguments.upgrade_from.is_some();
+    let conditions = Conditions { is_apart, has_disks: store, is_upgrade };
     let mut verdict = judge::judge(&notes.take(), &subscribers, conditions);
     verdict.unaccounted = unaccounted + cluster.unaccounted().await?;
     recoveries.sort_unstable();
