@@ -6,7 +6,7 @@
 //! somebody who goes through all sessions, ten pages a second. All is in one process.
 //!
 //! ```text
-//! cargo bench --bench control -- [--sessions N] [--pause MS] [--seconds S] [--rounds N]
+//! cargo bench -p exosphere-benches --bench control -- [--sessions N] [--pause MS] [--seconds S] [--rounds N]
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]

@@ -8,7 +8,7 @@
 //! crowd.
 //!
 //! ```text
-//! cargo bench --bench entrance -- [--people N]... [--seconds S]
+//! cargo bench -p exosphere-benches --bench entrance -- [--people N]... [--seconds S]
 //! ```
 
 use std::{

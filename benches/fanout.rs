@@ -9,7 +9,7 @@
 //! polls there.
 //!
 //! ```text
-//! cargo bench --bench fanout -- [--transport T]... [--clients N]... [--bytes N]...
+//! cargo bench -p exosphere-benches --bench fanout -- [--transport T]... [--clients N]... [--bytes N]...
 //!                               [--outstanding N]... [--seconds S] [--rounds N] [--skip-idle]
 //!                               [--observed]
 //! ```

@@ -4,7 +4,7 @@
 //! one has the only client.
 //!
 //! ```text
-//! cargo bench --bench growth -- [--nodes N]... [--sessions N]
+//! cargo bench -p exosphere-benches --bench growth -- [--nodes N]... [--sessions N]
 //! ```
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark is about time, and is no node")]

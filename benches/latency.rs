@@ -4,7 +4,7 @@
 //! The other node is a second process. Publisher and clients are in this one, and read one clock.
 //!
 //! ```text
-//! cargo bench --bench latency -- [--rate N] [--seconds S] [--bytes N]
+//! cargo bench -p exosphere-benches --bench latency -- [--rate N] [--seconds S] [--bytes N]
 //! ```
 
 use std::{

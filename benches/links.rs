@@ -6,7 +6,7 @@
 //! The two take turns in one run, so that a busy machine slows both.
 //!
 //! ```text
-//! cargo bench --bench links -- [--bytes N] [--seconds S] [--rounds N]
+//! cargo bench -p exosphere-benches --bench links -- [--bytes N] [--seconds S] [--rounds N]
 //! ```
 
 use std::{

@@ -5,7 +5,7 @@
 //! in virtual time. Each session has the message at some time within `--spread`.
 //!
 //! ```text
-//! cargo bench --bench progress -- [--spread MILLIS]
+//! cargo bench -p exosphere-benches --bench progress -- [--spread MILLIS]
 //! ```
 
 use std::{

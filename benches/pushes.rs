@@ -7,7 +7,7 @@
 //! the last is acknowledged; the handler does nothing.
 //!
 //! ```text
-//! cargo bench --all-features --bench pushes -- [--seconds S] [--rounds N] [--bytes N] [--dir DIR]
+//! cargo bench -p exosphere-benches --bench pushes -- [--seconds S] [--rounds N] [--bytes N] [--dir DIR]
 //! ```
 
 use std::{

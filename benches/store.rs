@@ -4,7 +4,7 @@
 //! The two alternate, so that a disk which is slower for a while is slower for both.
 //!
 //! ```text
-//! cargo bench --bench store -- [--seconds S] [--rounds N] [--bytes N] [--dir DIR]
+//! cargo bench -p exosphere-benches --bench store -- [--seconds S] [--rounds N] [--bytes N] [--dir DIR]
 //! ```
 
 use std::{

@@ -161,6 +161,24 @@ impl Node {
     pub async fn serve_control_listener(
         &self,
         listener: std::net::TcpListener,
+        control: Control,
+    ) -> Result<(), ControlError> {
+        self.serve_operators_boxed(listener, control).await
+    }
+
+    /// Boxed, so that the HTTP server is compiled here and not in each application.
+    #[inline(never)]
+    fn serve_operators_boxed(
+        &self,
+        listener: std::net::TcpListener,
+        control: Control,
+    ) -> futures_util::future::BoxFuture<'_, Result<(), ControlError>> {
+        Box::pin(self.serve_operators(listener, control))
+    }
+
+    async fn serve_operators(
+        &self,
+        listener: std::net::TcpListener,
         mut control: Control,
     ) -> Result<(), ControlError> {
         control.check()?;

@@ -196,6 +196,7 @@ fn store(world: &mut World, node: NodeId) -> Core {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_cluster_at_its_limits_accepts_a_node_heals_a_partition_and_writes_a_checkpoint() {
     let sessions = env::var("SESSIONS").map_or(5_000, |sessions| sessions.parse().unwrap());
     let mut world = World::new(sessions);

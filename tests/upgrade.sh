@@ -25,7 +25,7 @@ git archive "$commit" | tar -x -C "$released"
 )
 
 # These options are those of `tests/all.sh`, whose build is used again.
-cargo build --workspace --all-features --profile test --example chat --example torture
+cargo build --workspace --all-features --profile full --example chat --example torture
 
-"$target/debug/examples/torture" --upgrade-from "$released/target/debug/examples/chat" \
+"$target/full/examples/torture" --upgrade-from "$released/target/debug/examples/chat" \
     --nodes 3 --rounds 3 --fault drain --store --rate 200

@@ -7,7 +7,7 @@
 //! show what the machine gives.
 //!
 //! ```text
-//! cargo bench --bench cores -- [--seconds S] [--rounds N] [--threads N]
+//! cargo bench -p exosphere-benches --bench cores -- [--seconds S] [--rounds N] [--threads N]
 //! ```
 
 mod rooms;

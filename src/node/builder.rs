@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info, info_span};
@@ -429,7 +430,13 @@ impl Builder {
     ///
     /// Dropping the future before it is ready stops what was started.
     pub async fn start(self) -> Result<Node, StartError> {
-        logging::guard(self.launch()).await
+        self.launch_boxed().await
+    }
+
+    /// An `async fn` is compiled in each crate that awaits it. Behind a box, the whole node is compiled only here.
+    #[inline(never)]
+    fn launch_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(logging::guard(self.launch()))
     }
 
     async fn launch(self) -> Result<Node, StartError> {

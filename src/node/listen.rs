@@ -62,7 +62,11 @@ impl Node {
     /// # }
     /// ```
     pub fn listen(&self, on: impl IntoListener) -> Result<NodeServer, ServeError> {
-        let listener = on.into_listener().map_err(ServeError::Bind)?;
+        self.server_on(on.into_listener().map_err(ServeError::Bind)?)
+    }
+
+    /// Not generic, so that the HTTP server is compiled here and not in each application.
+    fn server_on(&self, listener: TcpListener) -> Result<NodeServer, ServeError> {
         let_wait(&listener);
         Ok(NodeServer {
             node: self.clone(),

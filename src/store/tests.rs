@@ -242,6 +242,7 @@ fn store_some(files: &FaultyFiles, from: u64, dice: &mut Dice) -> (u64, u64) {
 /// Method: for many seeds, store messages, let some call fail or none, cut the power, and start
 /// again on what is left.
 #[test]
+#[ignore = "full tier: slow"]
 fn stored_messages_survive_every_failure() {
     for seed in 0..3_000 {
         let files = FaultyFiles::default();

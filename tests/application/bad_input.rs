@@ -13,8 +13,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, RawSocket, Received, alone, frame, post, publish,
-    request, serve, spawn, within,
+    self, Chat, Client, Mark, PATIENCE, Place, RawSocket, Received, frame, post, publish, request,
+    serve, spawn, within,
 };
 use exosphere::{
     Close, Gap, Handler, InvalidTopicName, JoinError, Message, Node, PublishError, Session,
@@ -274,7 +274,6 @@ async fn an_unusable_secret_is_refused_with_its_file_and_advice() {
 
 #[tokio::test]
 async fn a_chat_that_cannot_start_prints_its_error_as_one_sentence() {
-    let _alone = alone().await;
     let place = Place::new("sentence");
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

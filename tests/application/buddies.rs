@@ -18,7 +18,7 @@ use tokio::{
 use crate::{
     postgres::Postgres,
     support::{
-        self, Chat, Place, alone, chromium, has_stock_clients, node_js, rounds, spawn, until,
+        self, Chat, Place, chromium, example, has_stock_clients, node_js, rounds, spawn, until,
     },
 };
 
@@ -155,7 +155,7 @@ async fn three(place: &Place, database: &Postgres) -> Vec<Chat> {
     let mut nodes = Vec::new();
     for _ in 0..3 {
         let args = ["--http", "127.0.0.1:0", "--database", &database.url()];
-        nodes.push(Chat::start_other("buddies", place, &args).await);
+        nodes.push(Chat::start_program(example("buddies"), place, &args).await);
     }
     for node in &nodes {
         node.sees(3, support::Mark::default()).await;
@@ -183,15 +183,15 @@ async fn disturb(
         nodes[victim].kill().await;
         grows().await;
         let args = ["--http", &http, "--database", &url];
-        nodes[victim] = Chat::start_other("buddies", place, &args).await;
+        nodes[victim] = Chat::start_program(example("buddies"), place, &args).await;
     }
 }
 
 /// Goal: four browser windows show each message once and correct unread counts, whichever process dies.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
     let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
-    let _alone = alone().await;
     let Some(mut database) = Postgres::start().await else { return };
     let place = Place::new("buddies-windows");
     let mut nodes = three(&place, &database).await;
@@ -218,9 +218,9 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
 ///
 /// Method: people talk in two conversations, over three nodes. Meanwhile they are [disturbed](disturb).
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn each_message_is_stored_once_and_reaches_all_windows() {
     let Some(mut database) = Postgres::start().await else { return };
-    let _alone = alone().await;
     let place = Place::new("buddies");
     let mut nodes = three(&place, &database).await;
     let [a, b, c] = [0, 1, 2].map(|node: usize| nodes[node].http());
@@ -293,9 +293,10 @@ async fn judge(database: &Postgres, windows: &[Window], said: &BTreeMap<String, 
 
 /// Goal: without a database server, messages and sign-ins are still there after a crash.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn one_node_keeps_its_messages_in_a_file() {
     let place = Place::new("buddies-file");
-    let start = || Chat::start_other("buddies", &place, &["--http", "127.0.0.1:0"]);
+    let start = || Chat::start_program(example("buddies"), &place, &["--http", "127.0.0.1:0"]);
     let mut node = start().await;
     let token = sign_in(node.http(), "ana").await;
     let window = Window::open(&[node.http()], &token).await;
@@ -312,11 +313,11 @@ async fn one_node_keeps_its_messages_in_a_file() {
 /// Goal: users can sign in, talk, see unread counts and refused messages, and scroll back, in several windows
 /// and over several transports.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
     let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
-    let _alone = alone().await;
     let place = Place::new("buddies-page");
-    let node = Chat::start_other("buddies", &place, &["--http", "127.0.0.1:0"]).await;
+    let node = Chat::start_program(example("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
     let shots = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("buddies");
     let arguments =
         ["buddies.mjs", &node.url(""), shots.to_str().unwrap(), "--chromium", &chromium];
@@ -326,6 +327,7 @@ async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn bad_options_and_a_missing_database_are_explained() {
     let place = Place::new("buddies-errors");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

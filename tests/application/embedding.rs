@@ -158,7 +158,8 @@ async fn serving_on_a_taken_address_fails_and_the_node_goes_on() {
 }
 
 #[tokio::test]
-async fn the_member_watch_reports_who_joins_and_leaves() {
+#[ignore = "full tier: asserts a time"]
+async fn the_member_watch_reports_who_joins_and_leaves_in_time() {
     let place = Place::new("members");
     let first = chat(&place).await;
     let mut members = first.members();
@@ -202,7 +203,8 @@ async fn a_new_member_watch_does_not_report_earlier_changes() {
 }
 
 #[tokio::test]
-async fn a_shutdown_sends_clients_to_another_node_where_they_miss_nothing() {
+#[ignore = "full tier: asserts a time"]
+async fn a_shutdown_sends_clients_to_another_node_where_they_miss_nothing_in_time() {
     let place = Place::new("shutdown");
     let (leaving, staying) = (chat(&place).await, chat(&place).await);
     sees(&leaving, 2).await;
@@ -453,7 +455,8 @@ async fn a_panic_in_a_handler_ends_only_its_own_session() {
 
 /// Goal: a session has one beginning and one end in the whole cluster, whichever nodes its client uses.
 #[tokio::test]
-async fn a_session_begins_once_and_ends_once_when_its_client_moves() {
+#[ignore = "full tier: asserts a time"]
+async fn a_session_begins_once_and_ends_once_when_its_client_moves_in_time() {
     let place = Place::new("moves");
     let (recorder, mut tells) = Recorder::new();
     let start = || place.node().route("/chat", recorder.clone()).start();

@@ -331,6 +331,7 @@ async fn no_cookie_is_set_unless_the_application_enables_it() {
 
 /// Goal: the rules for cookies also hold in a real browser.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_browser_sends_its_cookie_over_every_transport() {
     let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
         return;

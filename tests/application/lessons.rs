@@ -30,6 +30,7 @@ async fn joined(node: &Node, count: usize) {
 ///
 /// <https://github.com/Atmosphere/atmosphere/issues/1176>
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn issue_1176_a_connecting_client_misses_no_message() {
     const CLIENTS: usize = 40;
     const AFTER: u64 = 200;
@@ -192,6 +193,7 @@ async fn issue_2444_a_session_is_the_same_over_any_connection() {
 ///
 /// <https://github.com/Atmosphere/atmosphere/issues/2264>
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn issue_2264_nothing_is_dropped_under_load() {
     const PUBLISHERS: usize = 3;
     const EACH: usize = 3_000;
@@ -326,6 +328,7 @@ async fn issue_2063_a_client_between_two_polls_stays_a_member() {
 ///
 /// <https://github.com/Atmosphere/atmosphere/issues/2262>
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full tier: slow"]
 async fn issue_2262_concurrent_publishing_loses_nothing() {
     const PUBLISHERS: usize = 8;
     const CLIENTS: usize = 6;

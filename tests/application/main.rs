@@ -27,9 +27,6 @@ mod postman;
 mod presence;
 #[cfg(feature = "sim")]
 mod publishing;
-#[cfg(all(feature = "client", feature = "control", feature = "grpc", feature = "sim"))]
-#[path = "../released/interface.rs"]
-mod released_interface;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;

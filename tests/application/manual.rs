@@ -113,7 +113,7 @@ fn unknown_targets(text: &str) -> Vec<String> {
         let folders: &[&str] = match pair[0] {
             "--bench" => &["benches"],
             "--example" => &["examples"],
-            "--test" => &["tests", "tests/proto"],
+            "--test" => &["tests", "tests/external", "tests/proto"],
             _ => return false,
         };
         let files = [format!("{}.rs", pair[1]), format!("{}/main.rs", pair[1])];

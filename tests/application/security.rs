@@ -159,6 +159,7 @@ async fn a_secret_file_is_read_the_same_whatever_editors_and_shells_add() {
 /// read, on a read-only file system.
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_world_readable_kubernetes_secret_is_used_with_a_warning() {
     let mounts = std::process::Command::new("unshare").args(["--mount", "true"]).output();
     if !mounts.is_ok_and(|output| output.status.success()) {

@@ -61,6 +61,7 @@ fn texts(client: &Client) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_message_published_in_a_partition_arrives_after_it_heals() {
     for seed in 0..30 {
         let chat = Chat::new(seconds(5));
@@ -105,6 +106,7 @@ fn a_node_that_cannot_receive_still_delivers_its_messages_to_others() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_push_is_handled_by_another_node_when_its_own_crashes() {
     for seed in 0..30 {
         let chat = Chat::new(seconds(5));
@@ -194,6 +196,7 @@ fn run(seed: u64) -> Vec<Vec<String>> {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_run_repeats_exactly_from_its_seed() {
     let runs: Vec<_> = (0..20).map(run).collect();
     for (seed, before) in runs.iter().enumerate() {
@@ -263,6 +266,7 @@ impl Handler for Comings {
 /// Goal: if a client's node dies, one handler in the cluster learns that the client is disconnected. If the node
 /// was only partitioned, a handler learns afterwards that the client is back.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_handler_learns_that_the_node_of_a_client_died() {
     for seed in 0..20 {
         let comings = Comings::default();

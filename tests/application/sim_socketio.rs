@@ -91,6 +91,7 @@ fn emit_with_ack_reaches_a_remote_client_unless_the_nodes_are_partitioned() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_client_recovers_each_event_once_after_its_node_crashes() {
     for seed in 0..20 {
         let (cluster, [ana, bob]) = start(seed, true);

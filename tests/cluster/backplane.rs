@@ -11,8 +11,8 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tokio::sync::broadcast;
 
 use crate::support::{
-    Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, alone, has_program,
-    limit, nats_server, now, publish, rounds, sees, serve,
+    Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, has_program, limit,
+    nats_server, now, publish, rounds, sees, serve,
 };
 
 /// The time limits for nodes to find each other, and for them to notice that one was killed.
@@ -25,9 +25,9 @@ const OUTAGE: Duration = Duration::from_secs(10);
 const PATH: &str = "/chat/room";
 
 #[tokio::test]
-async fn nodes_without_udp_are_one_cluster_through_nats() {
+#[ignore = "full tier: other software"]
+async fn nodes_without_udp_are_one_cluster_through_nats_in_time() {
     let Some(server) = nats_server() else { return };
-    let _alone = alone().await;
     let arguments = ["-a", "127.0.0.1", "-p", "PORT", "--user", "me", "--pass", "p4ss/word"];
     let broker = Broker::start(server, &arguments).await;
     let url = format!("nats://me:p4ss%2Fword@127.0.0.1:{}", broker.port);
@@ -35,11 +35,11 @@ async fn nodes_without_udp_are_one_cluster_through_nats() {
 }
 
 #[tokio::test]
-async fn nodes_without_udp_are_one_cluster_through_redis() {
+#[ignore = "full tier: other software"]
+async fn nodes_without_udp_are_one_cluster_through_redis_in_time() {
     if !has_program("redis-server") {
         return;
     }
-    let _alone = alone().await;
     let arguments =
         ["--port", "PORT", "--bind", "127.0.0.1", "--save", "", "--requirepass", "p4ss/word"];
     let broker = Broker::start("redis-server".into(), &arguments).await;
@@ -66,9 +66,9 @@ fn certify(place: &Place) -> [String; 3] {
 
 /// Goal: nodes reach a broker over TLS only if they trust its certificate authority.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn brokers_may_have_certificates_from_a_private_ca() {
     let (Some(nats), true) = (nats_server(), has_program("redis-server")) else { return };
-    let _alone = alone().await;
     let place = Place::new("tls");
     let [ca, cert, key] = &certify(&place);
     let nats_tls = ["-a", "127.0.0.1", "-p", "PORT", "--tls", "--tlscert", cert, "--tlskey", key];
@@ -192,6 +192,7 @@ impl Carrier for Memory {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_application_can_supply_its_own_backplane() {
     let (place, memory) = (Place::new("carrier"), Memory(broadcast::Sender::new(1024)));
     let start = || {
@@ -211,6 +212,7 @@ async fn an_application_can_supply_its_own_backplane() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_unusable_backplane_is_reported_without_its_password() {
     let place = Place::new("unusable");
     let with = |url: &str| place.node().backplane(url);
@@ -239,11 +241,11 @@ async fn an_unusable_backplane_is_reported_without_its_password() {
 
 /// Goal: a node starts although its broker is down, logs that once, and joins when the broker is up.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_node_starts_without_its_broker_and_joins_later() {
     if !has_program("redis-server") {
         return;
     }
-    let _alone = alone().await;
     let arguments = ["--port", "PORT", "--bind", "127.0.0.1", "--save", ""];
     let mut broker = Broker::start("redis-server".into(), &arguments).await;
     broker.kill().await;

@@ -17,8 +17,8 @@ use redis::cmd;
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::support::{
-    Broker, PATIENCE, Place, alone, has_program, limit, nats_server, now, request, rounds, sees,
-    spawn, until, within,
+    Broker, PATIENCE, Place, has_program, limit, nats_server, now, request, rounds, sees, spawn,
+    until, within,
 };
 
 /// The time limit for another node to run the bridges of one that has died.
@@ -175,8 +175,8 @@ async fn read_chats(context: &jetstream::Context) -> Result<Vec<String>, async_n
 }
 
 #[tokio::test]
-async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_die() {
-    let _alone = alone().await;
+#[ignore = "full tier: other software"]
+async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_die_in_time() {
     let Some(broker) = redis_server().await else { return };
     let url = format!("redis://127.0.0.1:{}", broker.port);
     let bridge = |stream| Bridge::redis_stream(&url, stream);
@@ -184,8 +184,8 @@ async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_
 }
 
 #[tokio::test]
-async fn jetstream_bridges_deliver_each_message_once_in_both_directions_while_nodes_die() {
-    let _alone = alone().await;
+#[ignore = "full tier: other software"]
+async fn jetstream_bridges_deliver_each_message_once_in_both_directions_while_nodes_die_in_time() {
     let Some(broker) = nats().await else { return };
     let url = broker.nats_url();
     let bridge = |stream| Bridge::jetstream(&url, stream).subject(stream);
@@ -301,8 +301,8 @@ impl Load {
 ///
 /// Method: kill the server that leads the streams, under load.
 #[tokio::test]
-async fn bridges_survive_a_jetstream_leader_election() {
-    let _alone = alone().await;
+#[ignore = "full tier: other software"]
+async fn bridges_survive_a_jetstream_leader_election_in_time() {
     let Some(server) = nats_server() else { return };
     let mut brokers = nats_cluster(server).await;
     let other = Other::jetstream(&brokers).await;
@@ -381,6 +381,7 @@ async fn text(messages: &mut Subscription) -> String {
 
 /// Goal: entries that the broker trimmed before the bridge read them are reported, and the rest arrive.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_trimmed_stream_is_reported_as_a_gap() {
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
     let place = Place::new("trimmed");
@@ -436,6 +437,7 @@ async fn a_trimmed_stream_is_reported_as_a_gap() {
 
 /// Goal: two clusters share a topic through the streams of a broker, and no message loops between them.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn two_clusters_share_topics() {
     let Some(broker) = redis_server().await else { return };
     let url = format!("redis://127.0.0.1:{}", broker.port);
@@ -476,6 +478,7 @@ async fn two_clusters_share_topics() {
 
 /// Goal: publishers do not wait for a broker that is down. Their messages reach it later.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn messages_wait_for_a_broker_that_is_down() {
     let (Some(mut redis), Some(mut nats)) = (redis_server().await, nats().await) else { return };
     drop(Other::jetstream(std::slice::from_ref(&nats)).await);
@@ -507,6 +510,7 @@ async fn messages_wait_for_a_broker_that_is_down() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn nats_subjects_are_bridged_to_and_from_topics() {
     let Some(broker) = nats().await else { return };
     let url = broker.nats_url();
@@ -556,6 +560,7 @@ async fn operators_see(node: &Node) {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_invalid_bridge_is_reported_without_its_password() {
     let place = Place::new("invalid");
     let redis = |url: &str| Bridge::redis_stream(url, "orders");

@@ -15,8 +15,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Mark, PATIENCE, Place, alone, example, get, limit, now, publish, sees, spawn,
-    until, within,
+    self, Chat, Mark, PATIENCE, Place, example, get, limit, now, publish, sees, spawn, until,
+    within,
 };
 use exosphere::{
     Builder, Node, Pace, PublishError, Security, ServeError,
@@ -249,8 +249,8 @@ async fn answers(failed: &Node) {
 /// Goal: the node stops within a second, and its peers and clients go on without it. No acknowledged message
 /// is lost, and none comes twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_any_part_stops_the_whole_node() {
-    let _alone = alone().await;
+#[ignore = "full tier: asserts a time"]
+async fn a_panic_in_any_part_stops_the_whole_node_in_time() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let place = Place::new("tasks");
     let builder = place.node().security(certificates(&place)).store(place.dir().join("store"));
@@ -308,7 +308,6 @@ impl Subscriber for Broken {
 /// Goal: the application's log subscriber cannot end any part of a node.
 #[tokio::test]
 async fn a_node_survives_a_log_subscriber_that_panics() {
-    let _alone = alone().await;
     let _log = set_default(Broken::default());
     let place = Place::new("broken-log");
     let start = async || place.node().route("/chat/{room}", publish).start().await.unwrap();
@@ -327,7 +326,6 @@ async fn a_node_survives_a_log_subscriber_that_panics() {
 /// Goal: a node loads its store, serves clients and drains, although each of its log lines panics.
 #[tokio::test]
 async fn a_node_stores_serves_and_drains_with_a_log_subscriber_that_panics() {
-    let _alone = alone().await;
     let log = Broken::default();
     let _log = set_default(log.clone());
     let place = Place::new("broken-drain");
@@ -408,7 +406,6 @@ async fn line_with(log: &mut Lines<BufReader<pipe::Receiver>>, text: &str) -> St
 /// number of missing lines once the log is read again.
 #[tokio::test]
 async fn a_chat_survives_the_loss_of_its_log_reader() {
-    let _alone = alone().await;
     let place = Place::new("pipe");
     let (chat, mut log) = Piped::start(&place).await;
     line_with(&mut log, "Members [1] {").await;

@@ -9,8 +9,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, Publisher, Received, Sequence, alone, now, rounds,
-    spawn, until, within,
+    self, Chat, Client, Mark, PATIENCE, Place, Publisher, Received, Sequence, now, rounds, spawn,
+    until, within,
 };
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -78,7 +78,6 @@ async fn a_new_client_of_a_fresh_node_gets_no_old_messages() {
 /// the killed node. A third node publishes all the time.
 #[tokio::test]
 async fn no_message_is_lost_when_the_node_of_a_client_is_killed_repeatedly() {
-    let _alone = alone().await;
     let mut cluster = Cluster::start("failover").await;
     let mut client = Client::new(cluster.serving[0].http(), PATH).await;
     let publisher = Publisher::start(cluster.publishing.http(), PATH, EVERY).await;
@@ -114,7 +113,6 @@ async fn no_message_is_lost_when_the_node_of_a_client_is_killed_repeatedly() {
 /// and have taken over its session.
 #[tokio::test]
 async fn a_client_that_returns_late_gets_its_session_and_every_missed_message() {
-    let _alone = alone().await;
     let mut cluster = Cluster::start("late").await;
     let mut client = Client::new(cluster.serving[0].http(), PATH).await;
     let publisher = Publisher::start(cluster.publishing.http(), PATH, EVERY).await;
@@ -143,8 +141,8 @@ async fn receive(client: &mut Client, sequence: &mut Sequence, count: u64) {
 
 /// Goal: atmosphere.js 5.0.45 also loses nothing, behind a proxy that leads to a live node.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn atmosphere_js_loses_nothing_when_its_node_is_killed_repeatedly() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use exosphere::Node;
 
-use crate::support::{Place, alone, now, sees, within};
+use crate::support::{Place, now, sees, within};
 
 const MESSAGES: u32 = 300;
 
@@ -56,8 +56,8 @@ async fn bytes_for_each_further_node(count: usize) -> f64 {
 
 /// If each node acknowledged each message to all others, the cost per node would more than double at ten.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn traffic_per_message_grows_linearly_with_the_number_of_real_nodes() {
-    let _alone = alone().await;
     let of_three = bytes_for_each_further_node(3).await;
     let of_ten = bytes_for_each_further_node(10).await;
     println!("bytes for each further node: {of_three:.0} of three, {of_ten:.0} of ten");

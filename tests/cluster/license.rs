@@ -53,6 +53,7 @@ fn today() -> SystemTime {
 /// Goal: four nodes run although only the first has the four-node licence. The fifth is refused with an
 /// error that says so, and does not disturb the others.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn a_node_beyond_the_licence_is_refused() {
     let place = Place::new("four");
     let first = product(&place).license(license_for(4)).start().await.unwrap();
@@ -248,6 +249,7 @@ fn the_vendors_tool_reads_files_that_were_mailed_or_saved_on_windows() {
 /// Method: start the second chat while the first is suspended, so that it knows no other node. Half a minute
 /// after the first is resumed, the second leaves and disconnects its client.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn a_chat_beyond_the_licence_explains_it_and_exits_with_status_3() {
     let place = Place::new("chat");
     let (public, token) = issue(&place, "1");

@@ -19,8 +19,7 @@ mod members;
 #[cfg(target_os = "linux")]
 mod networks;
 mod own;
-#[cfg(all(feature = "control", feature = "grpc"))]
-mod released;
+mod released_stores;
 mod store;
 mod strangers;
 #[cfg(feature = "client")]

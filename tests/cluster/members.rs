@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use crate::support::{
-    Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, alone, limit, rounds, until,
-    within,
+    Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, limit, rounds, until, within,
 };
 use rustix::process::Signal;
 
@@ -24,8 +23,8 @@ const STOP: Duration = Duration::from_millis(600);
 /// Method: in each round, kill another process, either at once or after a while, when the
 /// others know it well.
 #[tokio::test]
-async fn processes_form_one_cluster_and_notice_a_killed_member() {
-    let _alone = alone().await;
+#[ignore = "full tier: asserts a time"]
+async fn processes_form_one_cluster_and_notice_a_killed_member_in_time() {
     let nodes = nodes();
     let formed_within = match nodes {
         ..=3 => Duration::from_secs(1),
@@ -82,7 +81,6 @@ fn spread(mut times: Vec<Duration>) -> String {
 /// than one of our own nodes takes to join.
 #[tokio::test]
 async fn a_node_of_another_cluster_is_rejected_and_both_sides_warn_once() {
-    let _alone = alone().await;
     let (place, elsewhere) = (Place::new("ours"), Place::new("theirs"));
     let ours = [Chat::join(&place).await, Chat::join(&place).await];
     for chat in &ours {
@@ -132,8 +130,8 @@ fn warnings(mut said: Vec<String>) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn peers_notice_a_stopping_node_at_once_and_it_sends_its_clients_away() {
-    let _alone = alone().await;
+#[ignore = "full tier: asserts a time"]
+async fn peers_notice_a_stopping_node_at_once_and_it_sends_its_clients_away_in_time() {
     let place = Place::new("stop");
     let mut worst = Duration::ZERO;
     for _ in 0..rounds(3) {
@@ -160,8 +158,8 @@ async fn peers_notice_a_stopping_node_at_once_and_it_sends_its_clients_away() {
 }
 
 #[tokio::test]
-async fn a_killed_node_rejoins_at_once_when_restarted_on_its_old_address() {
-    let _alone = alone().await;
+#[ignore = "full tier: asserts a time"]
+async fn a_killed_node_rejoins_at_once_when_restarted_on_its_old_address_in_time() {
     let place = Place::new("again");
     let first = Chat::join(&place).await;
     // Not a default port: a node of another test would take that as soon as it is free.
@@ -192,7 +190,6 @@ async fn a_killed_node_rejoins_at_once_when_restarted_on_its_old_address() {
 /// No client of any node loses a message.
 #[tokio::test]
 async fn a_suspended_node_rejoins_and_no_message_is_lost() {
-    let _alone = alone().await;
     let place = Place::new("still");
     let chats = [Chat::join(&place).await, Chat::join(&place).await, Chat::join(&place).await];
     for chat in &chats {

@@ -2,7 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
-use crate::support::{self, Chat, Client, Hosts, Mark, Place, Stamp, Switch, alone, limit, post};
+use crate::support::{self, Chat, Client, Hosts, Mark, Place, Stamp, Switch, limit, post};
 
 /// The time limit for nodes to notice a partition.
 const PARTITION: Duration = Duration::from_millis(2_500);
@@ -19,7 +19,6 @@ fn on_hosts<F: Future<Output = ()>>(
 ) {
     let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let _alone = runtime.block_on(alone());
         let Some(hosts) = Hosts::enter(hosts) else {
             return;
         };
@@ -71,6 +70,7 @@ async fn a_message_comes_to_all(chats: &[&Chat]) {
 }
 
 #[test]
+#[ignore = "full tier: network namespaces"]
 fn two_processes_on_each_of_three_hosts_find_each_other_by_multicast() {
     on_hosts(3, "multicast", async |hosts, place| {
         let mut chats = Vec::new();
@@ -89,6 +89,7 @@ fn two_processes_on_each_of_three_hosts_find_each_other_by_multicast() {
 
 /// Method: another program occupies the beacon port on one host, and then releases it.
 #[test]
+#[ignore = "full tier: network namespaces"]
 fn nodes_find_each_other_once_the_beacon_port_is_free() {
     on_hosts(2, "occupied", async |hosts, place| {
         let occupied = hosts.occupy(0, 54570);
@@ -105,6 +106,7 @@ fn nodes_find_each_other_once_the_beacon_port_is_free() {
 }
 
 #[test]
+#[ignore = "full tier: network namespaces"]
 fn nodes_find_each_other_by_a_shared_dns_name() {
     on_hosts(3, "names", async |hosts, place| {
         hosts.name(&place, "nodes.test", &[0, 1, 2]);
@@ -115,7 +117,8 @@ fn nodes_find_each_other_by_a_shared_dns_name() {
 }
 
 #[test]
-fn a_cluster_splits_when_a_node_moves_to_another_switch_and_heals_when_it_returns() {
+#[ignore = "full tier: network namespaces"]
+fn a_cluster_splits_when_a_node_moves_to_another_switch_and_heals_when_it_returns_in_time() {
     on_hosts(3, "split", async |hosts, place| {
         let chats = one_on_each(&hosts, 3, &place, &["--multicast"]).await;
         let chats: Vec<_> = chats.iter().collect();
@@ -140,6 +143,7 @@ fn a_cluster_splits_when_a_node_moves_to_another_switch_and_heals_when_it_return
 /// Goal: peers remove a node whose outgoing packets are lost, although it still receives theirs. It
 /// rejoins once its packets arrive again.
 #[test]
+#[ignore = "full tier: network namespaces"]
 fn a_node_is_removed_while_its_outgoing_packets_are_lost() {
     on_hosts(3, "one-way", async |hosts, place| {
         let chats = one_on_each(&hosts, 3, &place, &["--multicast"]).await;
@@ -158,6 +162,7 @@ fn a_node_is_removed_while_its_outgoing_packets_are_lost() {
 }
 
 #[test]
+#[ignore = "full tier: network namespaces"]
 fn nodes_stay_members_on_a_saturated_network() {
     on_hosts(2, "slow", async |hosts, place| {
         hosts.slow_down(0, 2_000);

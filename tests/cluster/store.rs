@@ -13,8 +13,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, PATIENCE, Place, RawSocket, Received, Sequence, alone, now, publish,
-    rounds, within,
+    self, Chat, Client, PATIENCE, Place, RawSocket, Received, Sequence, now, publish, rounds,
+    within,
 };
 use exosphere::{Node, StartError, StoreState};
 use futures_util::future::join_all;
@@ -132,7 +132,6 @@ async fn receive(client: &mut Client, sequence: &mut Sequence, count: u64) {
 /// and restart them on their directories. Both clients then return to other nodes than before.
 #[tokio::test]
 async fn no_acknowledged_push_is_lost_when_all_nodes_are_killed_at_once_repeatedly() {
-    let _alone = alone().await;
     let mut cluster = Cluster::start("store").await;
     let mut pusher = Pusher::default();
     let mut client = Client::new(cluster.http(1), PATH).await;
@@ -250,9 +249,9 @@ async fn crowd(http: SocketAddr, clients: usize) -> Vec<RawSocket> {
 
 /// Goal: a node that a service manager has started accepts as many clients as the system allows.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn a_node_raises_its_limit_of_open_files() {
     const CLIENTS: usize = 10_000;
-    let _alone = alone().await;
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let place = Place::new("files");
@@ -278,7 +277,6 @@ async fn a_node_raises_its_limit_of_open_files() {
 #[tokio::test]
 async fn a_store_keeps_working_when_no_more_files_can_be_opened() {
     const FILES: usize = 200;
-    let _alone = alone().await;
     let place = Place::new("full");
     let chat = limited(&place, FILES, FILES).await;
     let mut publisher = Client::bare(chat.http(), "/chat/busy").await;

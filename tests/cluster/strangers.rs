@@ -7,8 +7,7 @@ use std::{
 };
 
 use crate::support::{
-    Chat, Client, Mark, PATIENCE, Place, RawSocket, alone, post, publish, sees, spawn, until,
-    within,
+    Chat, Client, Mark, PATIENCE, Place, RawSocket, post, publish, sees, spawn, until, within,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -23,7 +22,6 @@ use tokio::{
 #[tokio::test]
 async fn a_process_survives_garbage_input_without_memory_growth() {
     const MAX_GROWTH: u64 = 48 << 20;
-    let _alone = alone().await;
     let place = Place::new("garbage");
     let (chat, second) = (Chat::join(&place).await, Chat::join(&place).await);
     chat.sees(2, Mark::default()).await;
@@ -157,7 +155,6 @@ const LOOKUP: &str = "cannot look up other nodes";
 /// Method: send a thousand forged beacons to a process that also has a seed whose name does not resolve.
 #[tokio::test]
 async fn a_repeated_problem_is_logged_as_one_warning() {
-    let _alone = alone().await;
     let place = Place::new("again");
     // A node logs the repetitions of a warning at `debug` level only.
     let launcher = ["env", "RUST_LOG=info,exosphere::cluster::warnings=debug"].map(str::to_owned);

@@ -118,6 +118,7 @@ async fn get(mut client: Client, totals: watch::Receiver<Option<Vec<u64>>>) -> G
 /// unknown kind in every batch. While nodes of both versions run, all nodes know that only the
 /// old one is common to all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_rolling_upgrade_loses_and_repeats_nothing() {
     let place = Place::new("upgrade");
     let (mut nodes, mut addrs) = (Vec::<Node>::new(), Vec::<SocketAddr>::new());

@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::mounted;
-use crate::support::{self, Chat, Mark, Place, Tower, alone, publish, shout, signed};
+use crate::support::{self, Chat, Mark, Place, Tower, publish, shout, signed};
 use exosphere::Builder;
 
 /// Goal: every page works in both themes, on a wide screen and on a phone. Messages from clients are shown as
@@ -21,8 +21,8 @@ use exosphere::Builder;
 ///
 /// `CLIENTS` sets the number of clients.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_operator_sees_and_steers_a_live_cluster_in_a_browser() {
-    let _alone = alone().await;
     let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
         return;
     };
@@ -54,8 +54,8 @@ async fn an_operator_sees_and_steers_a_live_cluster_in_a_browser() {
 /// Goal: operators can make all changes to nodes and messages on the console's pages, and clients of
 /// other nodes see the effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: other software"]
 async fn an_operator_changes_nodes_and_messages_in_a_browser() {
-    let _alone = alone().await;
     let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
         return;
     };

@@ -94,6 +94,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 ///
 /// Method: start two nodes with a store and a licence, and let a client send messages that it gets back.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn metrics_follow_the_naming_rules_and_are_correct() {
     let place = Place::new("metrics");
     let (first, second) = (start(&place, "first").await, start(&place, "second").await);
@@ -159,6 +160,7 @@ async fn metrics_follow_the_naming_rules_and_are_correct() {
 }
 
 #[test]
+#[ignore = "full tier: other software"]
 fn the_files_for_grafana_and_prometheus_are_valid() {
     let dashboard: Value = serde_json::from_str(GRAFANA).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
@@ -182,6 +184,7 @@ fn the_files_for_grafana_and_prometheus_are_valid() {
 
 /// Method: each alert needs a test in which it fires. `promtool` runs the tests.
 #[test]
+#[ignore = "full tier: other software"]
 fn every_alert_fires_when_it_should() {
     let alerts = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     for alert in alerts {

@@ -4,7 +4,7 @@
 
 use std::process::Stdio;
 
-use crate::support::{Client, Place, Tower, alone, publish, schemathesis};
+use crate::support::{Client, Place, Tower, publish, schemathesis};
 use tokio::process::Command;
 
 /// The checks: no response may be a server error, or differ from the description.
@@ -12,10 +12,9 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
      response_schema_conformance,response_headers_conformance";
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_openapi_description_is_valid_and_matches_the_api() {
     let Some(program) = schemathesis() else { return };
-    // While a browser test runs, the nodes may be so slow that they declare each other dead.
-    let _alone = alone().await;
     let place = Place::new("openapi");
     let plan = |builder: exosphere::Builder| builder.route("/chat/{room}", publish);
     let [tower, ..] = Tower::three(&place, plan).await;

@@ -4,7 +4,7 @@ use std::{
     ffi::OsStr,
     fmt,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{ExitStatus, Stdio},
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
@@ -17,7 +17,7 @@ use tokio::{
     sync::Notify,
 };
 
-use super::{PATIENCE, Place, spawn, within};
+use super::{PATIENCE, Place, example, spawn, within};
 
 /// A process of the chat example. It is killed when this is dropped, and its log is printed if the test has
 /// failed.
@@ -66,16 +66,20 @@ impl Chat {
         Self::run(example("chat"), launcher, place, args)
     }
 
-    /// Starts another example, which must print its address as the chat does, and waits until it listens.
-    pub(crate) async fn start_other(name: &str, place: &Place, args: &[&str]) -> Self {
-        let mut other = Self::spawn_other(name, place, args);
+    /// Starts another program, which must print its address as the chat does, and waits until it listens.
+    pub(crate) async fn start_program(
+        path: impl Into<PathBuf>,
+        place: &Place,
+        args: &[&str],
+    ) -> Self {
+        let mut other = Self::spawn_program(path, place, args);
         other.listening().await;
         other
     }
 
-    /// Starts another example, and does not wait for it.
-    pub(crate) fn spawn_other(name: &str, place: &Place, args: &[&str]) -> Self {
-        Self::run(example(name), &[], place, args)
+    /// Starts another program, and does not wait for it.
+    pub(crate) fn spawn_program(path: impl Into<PathBuf>, place: &Place, args: &[&str]) -> Self {
+        Self::run(path.into(), &[], place, args)
     }
 
     fn run(executable: PathBuf, launcher: &[String], place: &Place, args: &[&str]) -> Self {
@@ -236,19 +240,6 @@ impl Drop for Chat {
             self.since(Mark::default()).iter().for_each(|line| eprintln!("{line}"));
         }
     }
-}
-
-/// Returns the path of an example. `cargo test` builds examples, but `cargo test --test` does not.
-pub(crate) fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let profile =
-        test.parent().and_then(|deps| deps.parent()).expect("tests are in target/<profile>/deps");
-    let file = format!("{name}{}", std::env::consts::EXE_SUFFIX);
-    let example = profile.join("examples").join(file);
-    let built = |path: &Path| path.metadata().and_then(|facts| facts.modified()).ok();
-    let (built, library) = (built(&example), built(&profile.join("libexosphere.rlib")));
-    assert!(built.is_some() && built >= library, "run `cargo build --example {name}` first");
-    example
 }
 
 /// The log lines of a process.

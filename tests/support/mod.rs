@@ -9,6 +9,7 @@
 mod broker;
 mod chat;
 mod client;
+mod examples;
 mod handlers;
 #[cfg(target_os = "linux")]
 mod hosts;
@@ -26,16 +27,15 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Mutex, MutexGuard};
-
 #[cfg(target_os = "linux")]
 #[allow(unused_imports, reason = "each test uses its part of this")]
 pub(crate) use hosts::{Hosts, Switch};
 #[allow(unused_imports, reason = "each test uses its part of this")]
 pub(crate) use {
     broker::Broker,
-    chat::{Chat, Mark, Stamp, example},
+    chat::{Chat, Mark, Stamp},
     client::{Client, Publisher, RawSocket, Received, frame},
+    examples::example,
     handlers::{publish, shout, signed},
     http::{Answer, get, post, request},
     sequence::Sequence,
@@ -86,11 +86,10 @@ impl Place {
     }
 }
 
-/// Waits until no other test of this program holds the returned guard. This is for tests that start many
-/// processes or measure times, which would distort each other. Other tests may run meanwhile.
-pub(crate) async fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::const_new(());
-    ALONE.lock().await
+/// Returns the top level of the repository, whichever package the test belongs to.
+pub(crate) fn repository() -> &'static Path {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders.find(|folder| folder.join("tests/support").is_dir()).unwrap()
 }
 
 /// Serves a node of this process on a free port.
@@ -156,6 +155,8 @@ pub(crate) fn rounds(default: usize) -> usize {
 }
 
 /// Returns a time limit. It is doubled if `CI` is set, because those machines are shared.
+///
+/// End the name of a test that asserts a tight limit with `_in_time`. `tests/all.sh` then runs it alone.
 pub(crate) fn limit(limit: Duration) -> Duration {
     if is_ci() { limit * 2 } else { limit }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
-use super::is_ci;
+use super::{is_ci, repository};
 
 /// Returns whether the drivers of the stock clients can run. If not, prints the reason, or fails if `CI` is
 /// set.
@@ -104,6 +104,6 @@ fn report_skipped(what: &str) {
     let _ = writeln!(std::io::stderr(), "\n*** SKIPPED, for want of {what}\n");
 }
 
-fn drivers() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients"))
+fn drivers() -> PathBuf {
+    repository().join("tests/clients")
 }

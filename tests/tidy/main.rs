@@ -36,8 +36,10 @@ const LAYERS: &[&[&str]] = &[
 
 /// The files and folders allowed at the top level of the repository.
 const TOP_LEVEL: &[&str] = &[
+    ".cargo",
     ".ci",
     ".clippy.toml",
+    ".config",
     ".git",
     ".gitignore",
     ".rustfmt.toml",
@@ -163,7 +165,7 @@ fn proto_uses_no_collection_with_a_random_iteration_order() {
 }
 
 #[test]
-fn no_file_has_debug_macros_unfinished_code_or_ignored_tests() {
+fn no_file_has_debug_macros_unfinished_code_or_tests_that_never_run() {
     hold(leftovers);
     for macro_name in ["todo", "unimplemented", "dbg"] {
         assert_broken(leftovers, "src/x.rs", &format!("fn f() {{ {macro_name}!() }}\n"));

@@ -110,7 +110,8 @@ pub(crate) fn leftovers(file: &File) -> Option<String> {
     let found = macros.into_iter().find(|name| code.contains(name.as_str()));
     let ignored = code.lines().map(str::trim).find(|line| {
         let attribute = line.strip_prefix(&["#[ig", "nore"].concat());
-        attribute.is_some_and(|rest| rest.starts_with([']', ' ', '=']))
+        // `tests/all.sh` runs the ignored tests, so only this reason is true.
+        attribute.is_some_and(|rest| !rest.starts_with(" = \"full tier: "))
     });
     let found = found.or_else(|| ignored.map(str::to_owned))?;
     file.is_rust().then(|| format!("`{found}` is left over"))

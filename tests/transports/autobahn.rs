@@ -38,6 +38,7 @@ async fn echo(session: Session, message: Message) -> Result<(), Close> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: other software"]
 async fn a_node_passes_every_case_of_autobahn() {
     let Some(kosoku) = support::kosoku() else { return };
     let node = Place::new("autobahn").node().route("/echo", echo).start().await.unwrap();

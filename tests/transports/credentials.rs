@@ -86,6 +86,7 @@ async fn the_rust_client_renews_its_credential_unnoticed_by_the_application() {
 
 /// Goal: `exosphere.js` also renews its credential in time and misses nothing, over each of its transports.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_renews_its_credential_over_every_transport() {
     if !support::has_stock_clients() {
         return;

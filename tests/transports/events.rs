@@ -5,7 +5,7 @@
 
 use std::{io, net::SocketAddr};
 
-use crate::support::{self, Place, alone, publish, serve, spawn};
+use crate::support::{self, Place, publish, serve, spawn};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -73,8 +73,8 @@ const TEXTS: [(&str, Option<&str>); 52] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: other software"]
 async fn any_text_arrives_as_one_event_however_the_stream_is_split() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }

@@ -469,6 +469,7 @@ fn read(text: &str) -> Option<(usize, u64)> {
 /// Method: one topic has a publisher on each of three nodes, and on each node a client for each transport.
 /// One node is shut down and started again meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn every_transport_gets_every_message_while_a_node_is_restarted() {
     const EACH: u64 = 300;
     let place = Place::new("mixed");

@@ -33,6 +33,7 @@ fn numbers(page: &OlderMessages) -> Vec<u32> {
 }
 
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn a_client_gets_history_and_live_messages_without_a_gap_or_a_duplicate() {
     let place = Place::new("history");
     let (one, first) = start(&place).await;
@@ -119,6 +120,7 @@ async fn a_history_page_omits_messages_that_filters_withhold() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_combines_history_and_live_messages_over_each_transport() {
     if !support::has_stock_clients() {
         return;

@@ -14,8 +14,6 @@ mod events;
 mod every;
 #[cfg(feature = "client")]
 mod fleeting;
-#[cfg(feature = "grpc")]
-mod grpc;
 #[cfg(feature = "client")]
 mod history;
 mod pages;

@@ -3,7 +3,7 @@
 //! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs. Without them, the
 //! tests print that they are skipped, or fail if `CI` is set.
 
-use crate::support::{self, Chat, Mark, Place, alone};
+use crate::support::{self, Chat, Mark, Place};
 
 async fn two(name: &str) -> [Chat; 2] {
     let place = Place::new(name);
@@ -29,8 +29,8 @@ async fn run(driver: &str, args: &[&str]) {
 
 /// Goal: the script and the chat's page need no function that one of the oldest supported browsers lacks.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
-    let _alone = alone().await;
     let Some(chromium) = browser() else {
         return;
     };
@@ -43,8 +43,8 @@ async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
 /// Goal: the browser's console shows a developer's mistakes. A page reconnects after the machine has slept.
 /// The session of a page that the user leaves is closed.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_session_on_leave() {
-    let _alone = alone().await;
     let Some(chromium) = browser() else {
         return;
     };
@@ -54,8 +54,8 @@ async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_se
 
 /// Goal: a browser's six connections to a host are enough for many tabs.
 #[tokio::test]
-async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay() {
-    let _alone = alone().await;
+#[ignore = "full tier: other software"]
+async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay_in_time() {
     let Some(chromium) = browser() else {
         return;
     };

@@ -117,16 +117,19 @@ async fn follow_by_tag(http: [SocketAddr; 3], room: &str, session: &str, last: u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_stock_client_that_polls_nodes_in_turn_gets_every_message_once() {
     polls_in_turn("in-turn", Some(VERSIONS[0])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_stock_client_of_version_5_that_polls_nodes_in_turn_gets_every_message_once() {
     polls_in_turn("five-in-turn", Some(VERSIONS[1])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_client_that_polls_nodes_in_turn_with_an_etag_gets_every_message_once() {
     polls_in_turn("tags-in-turn", None).await;
 }

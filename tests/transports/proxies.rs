@@ -275,26 +275,31 @@ async fn transports_work_through(kind: Kind) {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn every_transport_except_websockets_works_through_default_nginx() {
     transports_work_through(Kind::Nginx).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn every_transport_works_through_nginx_that_forwards_upgrades() {
     transports_work_through(Kind::NginxWithUpgrades).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn every_transport_works_through_haproxy() {
     transports_work_through(Kind::Haproxy).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn every_transport_except_websockets_works_through_apache() {
     transports_work_through(Kind::Apache).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn every_transport_except_websockets_works_through_nginx_that_reuses_connections() {
     transports_work_through(Kind::NginxWithReuse).await;
 }
@@ -416,26 +421,31 @@ async fn read_polls(http: SocketAddr, tell: UnboundedSender<()>) -> Vec<String> 
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn clients_lose_nothing_when_a_node_behind_nginx_leaves() {
     a_node_leaves_behind(Kind::Nginx).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn clients_lose_nothing_when_a_node_behind_nginx_with_reused_connections_leaves() {
     a_node_leaves_behind(Kind::NginxWithReuse).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn clients_lose_nothing_when_a_node_behind_haproxy_leaves() {
     a_node_leaves_behind(Kind::Haproxy).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn clients_lose_nothing_when_a_node_behind_apache_leaves() {
     a_node_leaves_behind(Kind::Apache).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn stock_clients_fall_back_to_a_transport_that_works() {
     if !support::has_stock_clients() {
         return;
@@ -463,6 +473,7 @@ async fn stock_clients_fall_back_to_a_transport_that_works() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
     if !support::has_stock_clients() {
         return;
@@ -488,8 +499,8 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
 ///
 /// Method: two scripts push and listen over each transport, so that some are on the node that leaves.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
-    let _alone = support::alone().await;
     if !support::has_stock_clients() {
         return;
     }

@@ -183,6 +183,7 @@ async fn forward(
 
 /// Goal: a session survives the shutdown of its node, with or without a change of transport.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn a_client_polls_behind_a_proxy_without_upgrades_and_loses_nothing() {
     for upgrades in [
         [Some(Upgrades::Refused), Some(Upgrades::Stripped)],

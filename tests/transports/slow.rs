@@ -51,6 +51,7 @@ const NODE: &str = "SLOW_TEST_IS_NODE";
 ///
 /// Method: the node is a process of its own, which runs this test again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn deliberately_slow_clients_cost_bounded_memory_and_delay_nobody() {
     if std::env::var_os(NODE).is_some() {
         return be_the_node().await;
@@ -107,7 +108,7 @@ impl Server {
     async fn start() -> Self {
         let test = std::thread::current().name().expect("a test has a name").to_owned();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", &test, "--nocapture"])
+            .args(["--exact", &test, "--nocapture", "--include-ignored"])
             .env(NODE, "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -15,7 +15,7 @@ use exosphere::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{self, Chat, Client, Mark, Place, alone, get, post, sees, serve, until};
+use crate::support::{self, Chat, Client, Mark, Place, get, post, sees, serve, until};
 
 pub(super) async fn run(driver: &[&str]) {
     let output = support::node_js(driver).output().await.unwrap();
@@ -28,8 +28,8 @@ pub(super) async fn run(driver: &[&str]) {
 /// Goal: a stock client needs no sticky sessions, whatever its transport, and recovers what it missed after
 /// its node was killed.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -43,6 +43,7 @@ async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_socket_io_client_is_reported_as_recovered_only_if_it_missed_nothing() {
     if !support::has_stock_clients() {
         return;
@@ -75,7 +76,6 @@ async fn acknowledge(_: Socket, event: Event) -> Result<(), HandlerError> {
 /// Runs an official test suite against a node that is configured as the specification requires. `suite` is
 /// the suite's path in the Socket.IO repository.
 async fn official(suite: &str, io: SocketIo) {
-    let _alone = alone().await;
     let Some(source) = support::socket_io_source().filter(|_| support::has_stock_clients()) else {
         return;
     };
@@ -98,12 +98,14 @@ async fn official(suite: &str, io: SocketIo) {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_official_test_suite_of_engine_io_passes() {
     let suite = "docs/engine.io-protocol/v4-test-suite/test-suite.js";
     official(suite, SocketIo::new().path("/engine.io").echo()).await;
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_official_test_suite_of_socket_io_passes() {
     let main =
         Namespace::new().on_connect(greet).on("message", echo).on("message-with-ack", acknowledge);
@@ -155,6 +157,7 @@ async fn kick(socket: Socket, event: Event) -> Result<(), HandlerError> {
 /// Goal: rooms, `except`, binary data, acknowledgements in both directions and refusals work for clients on
 /// different nodes.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn socket_io_clients_of_different_nodes_share_rooms_and_ask_each_other() {
     if !support::has_stock_clients() {
         return;
@@ -201,6 +204,7 @@ async fn order(calls: Calls, socket: Socket, event: Event) -> Result<(), Handler
 /// Goal: a retried event is handled once, and any node acknowledges it with the first call's answer.
 /// The handler is called again only if it failed, and then with the same event id.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_event_with_a_key_is_handled_once_however_often_it_is_sent() {
     if !support::has_stock_clients() {
         return;
@@ -268,6 +272,7 @@ async fn type_on(socket: Socket, event: Event) -> Result<(), HandlerError> {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery() {
     if !support::has_stock_clients() {
         return;
@@ -282,6 +287,7 @@ async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery(
 /// Goal: a backend that knows nothing of this cluster reaches the clients of all nodes through Redis.
 #[cfg(feature = "redis")]
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_redis_emitter_reaches_clients_of_all_nodes() {
     if !support::has_stock_clients() || !support::has_program("redis-server") {
         return;

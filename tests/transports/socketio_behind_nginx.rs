@@ -15,7 +15,7 @@ use super::{
     proxies::{Kind, start},
     socketio::run,
 };
-use crate::support::{self, Chat, Mark, Place, alone};
+use crate::support::{self, Chat, Mark, Place};
 
 /// The number of nodes.
 const NODES: usize = 3;
@@ -97,8 +97,8 @@ impl Site {
 /// Goal: clients need no sticky sessions on any transport. Each event arrives once and in order, however
 /// many nodes are killed, and also if the upgrade to a WebSocket is interrupted again and again.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn socket_io_clients_behind_nginx_lose_nothing() {
-    let _alone = alone().await;
     if !support::has_stock_clients() || !support::has_program("nginx") {
         return;
     }
@@ -114,8 +114,8 @@ async fn socket_io_clients_behind_nginx_lose_nothing() {
 
 /// Goal: a page in Chromium also gets each event once and in order, without sticky sessions.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
-    let _alone = alone().await;
     let has_all = support::has_stock_clients() && support::has_program("nginx");
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
     let mut site = Site::start().await;

@@ -12,7 +12,7 @@ use tokio::sync::Barrier;
 
 use super::socketio::connect;
 use crate::support::{
-    Chat, Client, Mark, PATIENCE, Place, Received, alone, get, post, sees, serve, until,
+    Chat, Client, Mark, PATIENCE, Place, Received, get, post, sees, serve, until,
 };
 
 const WEBSOCKET: &str = "/socket.io/?EIO=4&transport=websocket";
@@ -51,7 +51,6 @@ async fn a_full_node_closes_the_websocket_of_a_further_socket_io_client() {
 /// Goal: a client that has upgraded stays connected when its node learns that a poll's forwarder has died.
 #[tokio::test]
 async fn an_upgraded_client_outlives_the_node_that_forwarded_its_last_poll() {
-    let _alone = alone().await;
     let place = Place::new("forwarded");
     let io = SocketIo::new().ns("/", Namespace::new());
     let node = place.node().socket_io(io).start().await.unwrap();

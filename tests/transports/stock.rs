@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::support::{self, Chat, Mark, Place, alone};
+use crate::support::{self, Chat, Mark, Place};
 
 async fn two(name: &str) -> [Chat; 2] {
     let place = Place::new(name);
@@ -27,8 +27,8 @@ async fn run(driver: &str, args: &[&str]) {
 
 /// `MESSAGES` sets how many messages each client sends.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn both_generations_of_atmosphere_js_exchange_messages_across_nodes() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -39,8 +39,8 @@ async fn both_generations_of_atmosphere_js_exchange_messages_across_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -50,8 +50,8 @@ async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -60,8 +60,8 @@ async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
-    let _alone = alone().await;
     let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
         return;
     };
@@ -70,8 +70,8 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -83,8 +83,8 @@ async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js(
 /// Goal: the guarantees of the script depend neither on its transport nor on which node gets which request.
 /// They hold even if one of two nodes is killed under traffic.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_killed() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -97,8 +97,8 @@ async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_
 
 /// Goal: a client that knows only the draining node is sent to another one, and misses nothing.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_draining_node_sends_exosphere_js_to_another_node() {
-    let _alone = alone().await;
     if !support::has_stock_clients() {
         return;
     }
@@ -111,8 +111,8 @@ async fn a_draining_node_sends_exosphere_js_to_another_node() {
 /// Goal: the page also gets no message twice, whatever its transport. `CYCLES` sets how often this is
 /// repeated over a WebSocket. Each cycle takes about two seconds.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
-    let _alone = alone().await;
     let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
         return;
     };
@@ -126,6 +126,7 @@ async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn exosphere_js_installs_as_an_npm_package_with_types() {
     if !support::has_stock_clients() {
         return;
@@ -136,8 +137,8 @@ async fn exosphere_js_installs_as_an_npm_package_with_types() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_page_chats_across_two_nodes_in_chromium() {
-    let _alone = alone().await;
     let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
         return;
     };

@@ -51,6 +51,7 @@ async fn start(place: &Place) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier: other software"]
 async fn every_stock_client_works_over_each_of_its_transports() {
     if !support::has_stock_clients() {
         return;

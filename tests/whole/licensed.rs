@@ -69,6 +69,7 @@ fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
 /// Method: three nodes run with a licence for four. A partition separates two of them from the third. Then
 /// further nodes take the places of the unreachable ones.
 #[test]
+#[ignore = "full tier: slow"]
 fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
     isolated(|| {
         for seed in 0..4 {

@@ -91,8 +91,11 @@ fn isolated(test: impl FnOnce()) {
     let thread = thread::current();
     let name = thread.name().expect("the thread of a test has the test's name");
     let mut process = Command::new(env::current_exe().unwrap());
-    let output =
-        process.args([name, "--exact", "--nocapture"]).env("ISOLATED", "1").output().unwrap();
+    let output = process
+        .args([name, "--exact", "--nocapture", "--include-ignored"])
+        .env("ISOLATED", "1")
+        .output()
+        .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     let is_of_harness = |line: &str| line.starts_with("test result") || line.starts_with("running");
     printed
@@ -121,7 +124,9 @@ fn live_here(seed: u64) -> Result<Lived, String> {
 fn live(seed: u64, variables: &[(&str, &str)]) -> Result<String, String> {
     const TEST: &str = "nodes_agree_and_lose_nothing_after_any_faults";
     let mut process = Command::new(env::current_exe().unwrap());
-    process.args([TEST, "--exact", "--nocapture"]).env("SEED", seed.to_string());
+    process
+        .args([TEST, "--exact", "--nocapture", "--include-ignored"])
+        .env("SEED", seed.to_string());
     let output = process.envs(variables.iter().copied()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     match said.lines().find_map(|line| line.strip_prefix(LIVED)) {
@@ -138,6 +143,7 @@ const LIVED: &str = "lived: ";
 /// Method: many seeds. Each runs 3 to 6 machines for three quarters of a minute, while all of them publish.
 /// The network is split and cut, and machines crash, leave and come back.
 #[test]
+#[ignore = "full tier: slow"]
 fn nodes_agree_and_lose_nothing_after_any_faults() {
     if let Some(seed) = variable("SEED") {
         let lived = live_here(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
@@ -177,6 +183,7 @@ fn add(seen: &mut BTreeMap<String, u64>, lived: &str) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_seed_always_gives_the_same_run() {
     let lives = [0, 0, 1].map(|seed| live(seed, &[]).unwrap());
     assert_eq!(lives[0], lives[1]);
@@ -186,6 +193,7 @@ fn a_seed_always_gives_the_same_run() {
 /// Goal: ten machines form one cluster, and agree although they are split, crash and come back. With `LARGE`
 /// there are twenty.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_larger_cluster_agrees_after_splits_and_crashes() {
     let machines = if variable("LARGE").is_some() { "20" } else { "10" };
     println!("{}", live(20, &[("MACHINES", machines)]).unwrap());

@@ -60,6 +60,7 @@ fn nodes_form_a_cluster_soon_after_the_last_start() {
 /// Goal: all nodes notice a crash within 2 s. A machine that starts again at the same address is back
 /// within 0.6 s, whether or not the others had noticed its crash.
 #[test]
+#[ignore = "full tier: slow"]
 fn all_nodes_soon_notice_a_crash_and_a_restart() {
     isolated(|| {
         for (machines, rounds) in sizes([(3, 12), (10, 3), (30, 3)]) {
@@ -126,6 +127,7 @@ fn all_nodes_notice_a_leaving_node_at_once() {
 /// second later they have the same state. This includes many sessions, some of which began and ended on
 /// either side.
 #[test]
+#[ignore = "full tier: slow"]
 fn nodes_have_the_same_state_soon_after_a_partition() {
     isolated(|| {
         let asked = variable("SESSIONS").map(|sessions| sessions as usize);
@@ -172,6 +174,7 @@ fn nodes_have_the_same_state_soon_after_a_partition() {
 ///
 /// Method: split them for longer than the ten minutes for which gossip remembers dead nodes.
 #[test]
+#[ignore = "full tier: slow"]
 fn two_sides_that_forgot_each_other_reunite() {
     isolated(|| {
         let healed = simulate(7, async |dice: Dice| {
@@ -211,6 +214,7 @@ async fn split_and_heal(cluster: &Cluster, crowds: &mut [Crowd], lasts: Duration
 
 /// Goal: an idle node sends at most 12 KB/s, in clusters of three and of ten.
 #[test]
+#[ignore = "full tier: slow"]
 fn an_idle_node_sends_at_most_12_kb_per_second() {
     isolated(|| {
         for (machines, limit_bytes) in [(3, 12_000), (10, 12_000)] {

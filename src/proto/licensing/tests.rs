@@ -325,6 +325,7 @@ fn peers_refuse_only_a_node_that_stays_active_over_the_limit() {
 /// limit holds again 40 s after they have healed, and no node that was active before gives way. No
 /// node that gives way is refused. Where nodes wait, every place is taken in the end.
 #[test]
+#[ignore = "full tier: slow"]
 fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
     for seed in 0..48 {
         let limit = [1, 2, 3, 5][seed as usize % 4];

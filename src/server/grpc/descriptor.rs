@@ -112,19 +112,3 @@ fn json_name(name: &str) -> String {
     }
     json
 }
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-
-    #[test]
-    fn the_descriptor_equals_the_proto_file() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/grpc");
-        let compiled = protox::compile(["atmosphere.proto"], [folder]).unwrap();
-        let mut files = compiled.file;
-        files.iter_mut().for_each(|file| file.source_code_info = None);
-        assert_eq!(files, file_set().file);
-    }
-}

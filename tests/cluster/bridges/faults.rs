@@ -10,7 +10,7 @@ use redis::{aio::MultiplexedConnection, cmd, pipe};
 use rustix::process::Signal;
 
 use super::{Other, nats, redis_server, runs, text};
-use crate::support::{Broker, PATIENCE, Place, alone, publish, sees, serve, until, within};
+use crate::support::{Broker, PATIENCE, Place, publish, sees, serve, until, within};
 
 async fn connected(broker: &Broker) -> MultiplexedConnection {
     match Other::redis(broker).await {
@@ -48,6 +48,7 @@ fn subscribe(node: &Node, topic: &str) -> Subscription {
 ///
 /// The outbound bridge stores its position even if it has only seen messages from the inbound bridge.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn an_unreadable_bridge_position_is_replaced() {
     let Some(broker) = redis_server().await else { return };
     let (place, mut redis) = (Place::new("unreadable"), connected(&broker).await);
@@ -73,6 +74,7 @@ async fn an_unreadable_bridge_position_is_replaced() {
 
 /// Goal: a bridge delivers all entries before one for a closed topic. The rest wait until the topic opens.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_bridge_pauses_at_an_entry_for_a_closed_topic_until_the_topic_opens() {
     let Some(broker) = redis_server().await else { return };
     let (place, mut redis) = (Place::new("closed"), connected(&broker).await);
@@ -96,6 +98,7 @@ async fn a_bridge_pauses_at_an_entry_for_a_closed_topic_until_the_topic_opens() 
 
 /// Goal: a bridge skips a message whose subject is not in the stream, once the stream accepts a later one.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_message_with_a_subject_outside_the_stream_blocks_no_other_message() {
     let Some(broker) = nats().await else { return };
     let client = async_nats::connect(broker.nats_url()).await.unwrap();
@@ -122,6 +125,7 @@ async fn a_message_with_a_subject_outside_the_stream_blocks_no_other_message() {
 /// Goal: if Redis trims entries that the bridge has not read, subscribers and clients of all nodes get one gap,
 /// between the messages around it.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
     let Some(broker) = redis_server().await else { return };
     let (place, mut redis) = (Place::new("gap"), connected(&broker).await);
@@ -170,8 +174,8 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
 /// Goal: brokers that hang without closing their connections are noticed, publishers do not wait for them, and
 /// each message arrives once when the brokers go on.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_broker_that_hangs_delays_messages_but_loses_none() {
-    let _alone = alone().await;
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
     let urls = [format!("redis://127.0.0.1:{}", redis.port), nats.nats_url()];
     let mut others =
@@ -219,6 +223,7 @@ async fn a_broker_that_hangs_delays_messages_but_loses_none() {
 /// Goal: a connected bridge misses nothing if its position is deleted from the broker, or if the stream is
 /// deleted and created again.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn deleting_a_bridge_position_or_stream_loses_no_message() {
     let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
     let place = Place::new("deleted");
@@ -275,6 +280,7 @@ async fn delete(other: &mut Other, place: &Place, what: &str) {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
     let Some(broker) = super::redis_server().await else { return };
     let place = Place::new("emptied");
@@ -291,9 +297,9 @@ async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_bridge_from_core_nats_stays_on_its_node_when_others_join() {
     let Some(broker) = super::nats().await else { return };
-    let _alone = crate::support::alone().await;
     let place = Place::new("staying");
     // With this many bridges, the new node has the higher placement weight for at least some.
     let start = async || {
@@ -317,8 +323,8 @@ async fn a_bridge_from_core_nats_stays_on_its_node_when_others_join() {
 
 /// Goal: the only node that knows a bridge's position can stop as soon as another node has started.
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_new_node_knows_the_bridge_position_once_it_has_started() {
-    let _alone = alone().await;
     let Some(broker) = nats().await else { return };
     let place = Place::new("informed");
     // The stream does not exist, so nothing is sent.

@@ -54,6 +54,7 @@ async fn run(nodes: &mut [Licensed], duration: Duration) {
 /// Goal: 27 nodes start at once, one of them with a licence for 27, and all of them run. The next node does
 /// not run, and learns why.
 #[tokio::test(start_paused = true)]
+#[ignore = "full tier: slow"]
 async fn one_licence_is_enough_for_all_nodes() {
     let net = Net::default();
     let mut nodes = Vec::new();

@@ -586,6 +586,10 @@ async fn health_checks_and_reflection_are_served() {
     let symbol = "org.atmosphere.grpc.AtmosphereMessage".to_owned();
     let described = ask(MessageRequest::FileContainingSymbol(symbol)).await;
     let MessageResponse::FileDescriptorResponse(file) = described else { panic!("{described:?}") };
-    let file = String::from_utf8_lossy(&file.file_descriptor_proto[0]).into_owned();
-    assert!(file.contains("binary_payload") && file.contains("UNSUBSCRIBE"), "{file:?}");
+    let folder = crate::support::repository().join("src/server/grpc");
+    let mut published = protox::compile(["atmosphere.proto"], [folder]).unwrap().file;
+    published[0].source_code_info = None;
+    let served = file.file_descriptor_proto.iter().map(|file| prost::Message::decode(&file[..]));
+    let served: Vec<prost_types::FileDescriptorProto> = served.map(Result::unwrap).collect();
+    assert_eq!(served, published, "reflection serves exactly the published definition");
 }

@@ -1,4 +1,4 @@
-//! The examples of the first release, unchanged, with today's library. `cargo test` compiles all of them.
+//! The examples of the first release, unchanged, with today's library.
 
 use std::process::Output;
 
@@ -11,7 +11,7 @@ async fn the_released_chat_and_the_current_one_form_a_cluster() {
     let secret = place.secret();
     let args = ["--http", "127.0.0.1:0", "--cluster", place.cluster(), "--secret"];
     let args = [&args[..], &[secret.to_str().unwrap()]].concat();
-    let released = Chat::start_other("released-chat", &place, &args).await;
+    let released = Chat::start_program(env!("CARGO_BIN_EXE_released-chat"), &place, &args).await;
     let current = Chat::join(&place).await;
     for chat in [&released, &current] {
         chat.sees(2, Mark::default()).await;
@@ -30,9 +30,9 @@ async fn the_released_chat_and_the_current_one_form_a_cluster() {
 
 #[tokio::test]
 async fn the_released_servers_serve_clients() {
-    for name in ["released-axum", "released-hyper"] {
-        let place = Place::new(name);
-        let server = Chat::start_other(name, &place, &["127.0.0.1:0"]).await;
+    for name in [env!("CARGO_BIN_EXE_released-axum"), env!("CARGO_BIN_EXE_released-hyper")] {
+        let place = Place::new("released-server");
+        let server = Chat::start_program(name, &place, &["127.0.0.1:0"]).await;
         let mut client = Client::new(server.http(), "/chat/lobby").await;
         client.send("hello").await;
         assert_eq!(client.text().await, "hello", "{name}");
@@ -44,7 +44,7 @@ async fn the_released_tool_issues_and_verifies_a_licence() {
     let place = Place::new("released-license");
     let file = |name: &str| place.dir().join(name).to_str().unwrap().to_owned();
     let run = async |args: &[&str]| -> Output {
-        Command::new(example("released-license")).args(args).output().await.unwrap()
+        Command::new(env!("CARGO_BIN_EXE_released-license")).args(args).output().await.unwrap()
     };
     let (key, public, license) = (file("vendor.key"), file("vendor.pub"), file("license"));
     let issue = ["issue", "--key", &key, "--customer", "Example Ltd", "--nodes", "3"];
@@ -63,7 +63,7 @@ async fn the_released_tool_issues_and_verifies_a_licence() {
 #[tokio::test]
 async fn the_released_example_hello_serves_clients() {
     let place = Place::new("released-hello");
-    let hello = Chat::spawn_other("released-hello", &place, &["127.0.0.1:0"]);
+    let hello = Chat::spawn_program(env!("CARGO_BIN_EXE_released-hello"), &place, &["127.0.0.1:0"]);
     let mut port = None;
     crate::support::until("hello listens", || {
         port = listening_port(hello.pid());
@@ -75,12 +75,15 @@ async fn the_released_example_hello_serves_clients() {
     assert_eq!(client.text().await, "hello");
 }
 
-#[cfg(feature = "client")]
 #[tokio::test]
 async fn the_released_torture_example_finds_no_loss_when_a_node_is_killed() {
-    let _alone = crate::support::alone().await;
     let args = ["--rounds", "1", "--fault", "kill", "--rate", "200"];
-    let output = Command::new(example("released-torture")).args(args).output().await.unwrap();
+    // The program starts the `chat` that lies beside it.
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let torture = folder.path().join("torture");
+    std::fs::hard_link(env!("CARGO_BIN_EXE_released-torture"), &torture).unwrap();
+    std::fs::hard_link(example("chat"), folder.path().join("chat")).unwrap();
+    let output = Command::new(torture).args(args).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 

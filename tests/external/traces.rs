@@ -1,17 +1,25 @@
 //! A message is part of the trace in which it was published, on whichever node it is delivered.
 
-#![cfg(feature = "otel")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "../support/mod.rs"]
 mod support;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use exosphere::{Close, Message, Node, Session, TraceContext};
 use opentelemetry::trace::{SpanKind, TracerProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
 use support::{Client, Place, sees, serve, until};
-use tracing::{Instrument, info_span};
+use tracing::{Id, Instrument, Subscriber, info_span, span::Attributes};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::{
+    Layer,
+    layer::{Context, SubscriberExt},
+};
 
 async fn listen(_: Session, _: Message) -> Result<(), Close> {
     Ok(())
@@ -85,4 +93,45 @@ async fn a_delivery_on_another_node_is_part_of_the_trace_of_the_publish() {
     }
     here.shutdown().await;
     there.shutdown().await;
+}
+
+/// Counts the spans of publishes.
+struct Count(Arc<AtomicUsize>);
+
+impl<S: Subscriber> Layer<S> for Count {
+    fn on_new_span(&self, span: &Attributes<'_>, _: &Id, _: Context<'_, S>) {
+        if span.metadata().name() == "publish" {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_publish_has_a_span_only_if_traces_are_recorded() {
+    let place = Place::new("spans");
+    let node = place.node().history("/a", exosphere::History::default()).start().await.unwrap();
+    let topic = node.topic("/a").unwrap();
+    // Publishes ten messages, and returns how many of them are part of a trace.
+    let traced = async || {
+        for _ in 0..10 {
+            topic.publish("m").await.unwrap();
+        }
+        let page = topic.history(None, 10);
+        page.messages.iter().filter(|kept| kept.message.trace().is_some()).count()
+    };
+    let spans = Arc::<AtomicUsize>::default();
+    let count = || tracing_subscriber::registry().with(Count(Arc::clone(&spans)));
+    tokio::time::pause();
+
+    let without_traces = tracing::subscriber::set_default(count());
+    assert_eq!(traced().await, 0);
+    assert_eq!(spans.swap(0, Ordering::Relaxed), 1, "only the probing span");
+    drop(without_traces);
+
+    tokio::time::advance(std::time::Duration::from_secs(1)).await;
+    let provider = SdkTracerProvider::builder().build();
+    let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
+    let _with_traces = tracing::subscriber::set_default(count().with(layer));
+    assert_eq!(traced().await, 10);
+    assert_eq!(spans.load(Ordering::Relaxed), 10);
 }

@@ -1,0 +1,49 @@
+//! Builds the examples that tests start. `cargo test --test NAME` does not build them, and an example from an earlier
+//! build would test yesterday's code.
+
+use std::{
+    collections::BTreeSet,
+    env,
+    ffi::OsStr,
+    path::PathBuf,
+    process::Command,
+    sync::{Mutex, PoisonError},
+};
+
+use super::repository;
+
+/// Returns the path of an example that was built from the current source.
+pub(crate) fn example(name: &str) -> PathBuf {
+    static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let test = env::current_exe().unwrap();
+    let profile = test.ancestors().nth(2).expect("tests are in target/<profile>/deps");
+    // `tests/all.sh` builds everything first, and then starts a process for each test.
+    if env::var_os("EXAMPLES_ARE_BUILT").is_none() {
+        let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+        if !built.contains(name) {
+            let mut cargo = build_command(name, profile.file_name().unwrap());
+            let output = cargo.arg("--target-dir").arg(profile.parent().unwrap()).output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            built.insert(name.to_owned());
+        }
+    }
+    profile.join("examples").join(format!("{name}{}", env::consts::EXE_SUFFIX))
+}
+
+/// Returns the command that builds an example as this test was built, so that the library is not compiled again.
+fn build_command(name: &str, folder: &OsStr) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(repository()).args(["build", "--example", name]);
+    cargo.arg("--profile").arg(if folder == "debug" { OsStr::new("test") } else { folder });
+    if cfg!(feature = "grpc") {
+        cargo.args(["--workspace", "--all-features"]);
+    }
+    // Cargo sets these for a test. Build scripts watch them, and would take them for a change.
+    for (variable, _) in env::vars_os() {
+        let name = variable.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(variable);
+        }
+    }
+    cargo
+}
