@@ -119,7 +119,7 @@ impl DatagramSocket for Least {
     }
 }
 
-impl IntoAddress<Least> for Least {
+impl IntoAddress<Self> for Least {
     fn into_address(self) -> Result<SocketAddr, String> {
         unreachable!()
     }
