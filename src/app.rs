@@ -1,5 +1,7 @@
 //! What an application writes and holds: handlers, routes, sessions, topics and WebSockets.
 
+pub(crate) mod claims;
+pub(crate) mod dismissal;
 pub(crate) mod fleeting;
 pub(crate) mod handler;
 pub(crate) mod history;

@@ -74,6 +74,8 @@ pub struct Bridge {
     max_length: Option<u64>,
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
     subject: String,
+    #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
+    trusts_header: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -109,6 +111,7 @@ impl Bridge {
             field: "message".to_owned(),
             max_length: None,
             subject: "{topic}".to_owned(),
+            trusts_header: false,
         }
     }
 
@@ -204,6 +207,15 @@ impl Bridge {
     #[cfg(feature = "nats")]
     pub fn subject(self, subject: impl Into<String>) -> Self {
         Self { subject: subject.into(), ..self }
+    }
+
+    /// Lets the header `Exosphere-Topic` of a NATS message say what `{topic}` stands for, whatever its subject is.
+    ///
+    /// NATS grants rights by subject, and any publisher may set any header. So by default the header counts only if
+    /// it names the subject, or the subject without its first token. Set this if all publishers are trusted.
+    #[cfg(feature = "nats")]
+    pub fn trust_topic_header(self) -> Self {
+        Self { trusts_header: true, ..self }
     }
 }
 

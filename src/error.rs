@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::control::ControlError;
 use crate::{
     app::{
+        dismissal::DismissError,
         handler::with_causes,
         topic::{JoinError, PublishError},
     },
@@ -29,6 +30,9 @@ pub enum Error {
     #[cfg(feature = "control")]
     #[error(transparent)]
     Control(#[from] ControlError),
+    /// See [`DismissError`].
+    #[error(transparent)]
+    Dismiss(#[from] DismissError),
     /// See [`InvalidPattern`].
     #[error(transparent)]
     InvalidPattern(#[from] InvalidPattern),
@@ -58,6 +62,7 @@ impl fmt::Debug for Error {
             return match self {
                 #[cfg(feature = "control")]
                 Self::Control(it) => f.debug_tuple("Control").field(it).finish(),
+                Self::Dismiss(it) => f.debug_tuple("Dismiss").field(it).finish(),
                 Self::InvalidPattern(it) => f.debug_tuple("InvalidPattern").field(it).finish(),
                 Self::InvalidTopicName(it) => f.debug_tuple("InvalidTopicName").field(it).finish(),
                 Self::Join(it) => f.debug_tuple("Join").field(it).finish(),

@@ -1,4 +1,4 @@
-//! The runtime of a node: the core behind its lock, and the node's tasks, handlers, filters, store
+//! The runtime of a node: the core behind its lock, and the node's gate, tasks, handlers, filters, store
 //! thread and statistics.
 //!
 //! The Rust client uses only [`OnDrop`] and the `clock` and `pem` modules.
@@ -10,6 +10,10 @@ mod event;
 mod fan_out;
 #[cfg(feature = "node")]
 mod filters;
+#[cfg(feature = "node")]
+mod front;
+#[cfg(feature = "node")]
+mod gate;
 #[cfg(feature = "node")]
 mod line;
 #[cfg(feature = "node")]
@@ -33,13 +37,18 @@ pub(crate) mod traces;
 pub(crate) use self::{
     fan_out::FanOutTarget,
     filters::{Filters, Named},
+    front::{Bare, Front},
+    gate::{
+        Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, GuardedRoute, Intent, Pass,
+        RouteGuards, Share, Subject, Trial, Visit, counting_topics,
+    },
     line::{Happening, Line, Over, Saying, Subprotocol},
     locked::{
         CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
         WantedMark, Watching,
     },
     mailbox::{
-        Bare, Call, Callee, Fault, Front, Full, Handlers, Mailbox, because, current_push,
+        Call, Callee, Callees, Fault, Full, Handlers, Mailbox, Word, because, current_push,
         current_question, next_cause, set_answered,
     },
     pem::{LOOK_EVERY, Stamps},
@@ -49,6 +58,7 @@ pub(crate) use self::{
 #[cfg(feature = "node")]
 pub use self::{
     filters::{Filter, FilterError, FilterInfo, Refusal},
+    gate::{Access, Rate, Rates},
     line::WebSocketEnd,
     locked::{OnlineChange, PresenceChange},
     statistics::{Browser, Connections, Statistics, Times},
@@ -58,9 +68,7 @@ pub use crate::proto::InvalidPattern;
 #[cfg(feature = "node")]
 pub(crate) use crate::proto::Pattern;
 #[cfg(feature = "socketio")]
-pub(crate) use event::{
-    Acknowledge, Emitted, Handshake, Outline, Payload, Rejection, is_reserved, split,
-};
+pub(crate) use event::{Acknowledge, Emitted, Outline, Payload, Rejection, is_reserved, split};
 
 /// Calls a function when it is dropped. It cleans up after a future, even one that is dropped while it waits.
 pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);

@@ -99,6 +99,12 @@ impl SessionId {
         Self(bits)
     }
 
+    /// Returns an id that nobody can guess.
+    #[cfg(feature = "node")]
+    pub(crate) fn random() -> Self {
+        Self(uuid::Uuid::new_v4().as_u128())
+    }
+
     /// Returns the bits of this id.
     pub const fn to_bits(self) -> u128 {
         self.0

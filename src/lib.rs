@@ -73,6 +73,7 @@ mod control;
 #[cfg(all(doctest, feature = "control"))]
 mod docs {
     #[doc = include_str!("../README.md")]
+    #[doc = include_str!("../docs/access.md")]
     #[doc = include_str!("../docs/backplane.md")]
     #[cfg_attr(feature = "redis", doc = include_str!("../docs/bridges.md"))]
     #[doc = include_str!("../docs/control.md")]
@@ -140,6 +141,8 @@ pub use http;
 
 #[cfg(feature = "node")]
 pub use app::{
+    claims::InvalidClaims,
+    dismissal::DismissError,
     handler::{BoxHandler, Fallible, Handler, HandlerError, fallible},
     history::HistoryPage,
     json::{Json, Reply, json},
@@ -171,8 +174,8 @@ pub use control::{Control, ControlError, ControlService, Role};
 pub use error::Error;
 #[cfg(feature = "node")]
 pub use hub::{
-    Browser, Connections, Filter, FilterError, FilterInfo, InvalidPattern, OnlineChange,
-    PresenceChange, Refusal, Statistics, Times,
+    Access, Browser, Connections, Filter, FilterError, FilterInfo, InvalidPattern, OnlineChange,
+    PresenceChange, Rate, Rates, Refusal, Statistics, Times,
 };
 pub use id::{
     InvalidPrincipal, InvalidPushKey, InvalidTopicName, MessageId, NodeId, Principal, PushKey,

@@ -1,6 +1,11 @@
 //! Reads the paths of requests. A path is also the name of a topic.
 
-use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
+
+use http::{Uri, uri::PathAndQuery};
+use percent_encoding::{
+    AsciiSet, CONTROLS, PercentEncode, percent_decode_str, utf8_percent_encode,
+};
 use thiserror::Error;
 
 use crate::id::{InvalidTopicName, TopicName};
@@ -51,6 +56,41 @@ pub(crate) fn read(path: &str) -> Result<TopicName, InvalidPath> {
     }
 }
 
+/// Returns the canonical path of a topic, in which only those characters are escaped that must be.
+pub(crate) fn write(topic: &TopicName) -> PercentEncode<'_> {
+    utf8_percent_encode(topic.as_str(), ESCAPED)
+}
+
+/// Replaces the path of a URI with the canonical path of a topic. The query stays.
+pub(crate) fn replace(uri: &mut Uri, topic: &TopicName) {
+    let path = Cow::from(write(topic));
+    if uri.path() == path {
+        return;
+    }
+    let target = match uri.query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.into_owned(),
+    };
+    let target =
+        PathAndQuery::try_from(target).expect("the path is escaped, and the query was valid");
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(target.clone());
+    *uri = Uri::from_parts(parts).unwrap_or_else(|_| Uri::from(target));
+}
+
+/// The characters that a path cannot have as they are. Bytes beyond ASCII are always escaped.
+const ESCAPED: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'%')
+    .add(b'<')
+    .add(b'>')
+    .add(b'?')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}');
+
 /// Returns whether every percent sign begins a valid escape. Two programs may read an invalid one
 /// differently.
 fn is_escaped_well(path: &str) -> bool {
@@ -62,6 +102,26 @@ fn is_escaped_well(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_spelling_of_a_path_has_the_same_canonical_form() {
+        for (spelled, canonical) in [
+            ("/%61dmin/x/?t=%31", "/admin/x?t=%31"),
+            ("http://a.example/a%20b%3f%25", "http://a.example/a%20b%3F%25"),
+            ("/caf%c3%a9", "/caf%C3%A9"),
+        ] {
+            let mut uri: Uri = spelled.parse().unwrap();
+            let topic = read(uri.path()).unwrap();
+            replace(&mut uri, &topic);
+            assert_eq!(uri.to_string(), canonical);
+        }
+        for byte in b' '..=b'~' {
+            let topic = TopicName::parse(&format!("/a{}b", char::from(byte))).unwrap();
+            let mut uri = Uri::from_static("/");
+            replace(&mut uri, &topic);
+            assert_eq!(read(uri.path()), Ok(topic));
+        }
+    }
 
     #[test]
     fn ambiguous_paths_are_rejected() {

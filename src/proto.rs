@@ -35,6 +35,7 @@ mod closure;
 mod core;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod dice;
+mod dismissal;
 mod durability;
 mod entry;
 mod explanation;
@@ -42,6 +43,7 @@ mod fleeting;
 mod flight;
 mod forgotten_topics;
 mod history;
+mod idle_topics;
 mod inbox;
 mod journal;
 mod ledger;
@@ -88,6 +90,7 @@ pub use core::{
     Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled, StoredPush, Usage, Verdict,
     WatchKey,
 };
+pub use dismissal::{Dismissal, Dismissed};
 pub use durability::{Durability, Level, SlowConsumers};
 pub use entry::Entry;
 pub use explanation::{Explanation, Outcome};

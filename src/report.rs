@@ -5,6 +5,7 @@
 
 mod message;
 mod node;
+mod refusal;
 mod session;
 
 use std::num::NonZeroUsize;
@@ -22,6 +23,7 @@ pub use node::{
     RouteReport, ServerReport, StatisticsReport, TimesReport, TotalsReport, UsageReport,
     WarningReport, WebSocketReport,
 };
+pub use refusal::{RefusalCount, RefusalReport};
 pub(crate) use session::end_of;
 pub use session::{
     ConnectionReport, ExplanationReport, KeptReport, MembershipReport, PersonReport,

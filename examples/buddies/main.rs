@@ -33,7 +33,7 @@ use std::{
 use chat::Chat;
 use clap::Parser;
 use embedded::Embedded;
-use exosphere::{Node, Security};
+use exosphere::{Node, Rate, Rates, Security};
 use postgres::Postgres;
 use sign_in::Tokens;
 use store::Store;
@@ -115,9 +115,16 @@ async fn start(
         .iter()
         .take(4)
         .fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    // Enough for a person with many windows, each of which asks for some pages when it opens.
+    let rates = Rates::default()
+        .messages(Rate::per_second(100))
+        .bytes(Rate::per_second(1 << 20))
+        .sessions(Rate::per_minute(120))
+        .topics(Rate::per_minute(600));
     let mut builder = Node::builder(format!("{cluster}-{database}"))
         .security(Security::secret(secret))
         .authenticate(move |request| tokens.clone().authenticate(request))
+        .rate_limit("/buddies", rates)
         .route("/buddies", Chat::new(store.clone()));
     if !http.ip().is_unspecified() {
         builder = builder.public_url(format!("http://{http}"));

@@ -39,19 +39,31 @@ async fn authenticate(request: Parts) -> Result<Option<Principal>, Response<Byte
     }
 }
 
+use exosphere::{Access, Refusal};
+
+async fn members_only(access: Access) -> Result<(), Refusal> {
+    match access.principal().map(Principal::as_str) {
+        Some("ana" | "bob") => Ok(()),
+        _ => Err(Refusal::new("members only")),
+    }
+}
+
 use std::{env, error::Error};
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Control, Node, Role, json};
+use exosphere::{Control, Node, Rate, Rates, Role, json};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_env_filter("info").init();
     let port: u16 = env::args().nth(1).as_deref().unwrap_or("8080").parse()?;
+    let rates = Rates::default().messages(Rate::per_second(5)).topics(Rate::per_minute(20));
 
     let node = Node::builder("tutorial")
         .route("/chat/{room}", json(chat))
         .authenticate(authenticate)
+        .authorize("/chat/staff", members_only)
+        .rate_limit("/chat/{room}", rates)
         .start()
         .await?;
     let page = Router::new()

@@ -32,7 +32,7 @@ impl Topic {
         message: Message,
     ) -> Result<(), PublishError> {
         let message = Fleeting::new(from, self.name().clone(), to, self.filter(message)?);
-        Ok(self.hub.with(|core, _| core.publish_fleeting(&message))?)
+        Ok(self.hub.effect(|core, _| core.publish_fleeting(&message))?)
     }
 }
 
@@ -85,7 +85,7 @@ impl Session {
     pub fn send_fleeting(&self, message: impl Into<Message>) -> Result<(), PublishError> {
         let topic = TopicName::private(self.id());
         let message = Fleeting::new(None, topic, Recipients::Everyone, message.into());
-        Ok(self.hub().with(|core, _| core.publish_fleeting(&message))?)
+        Ok(self.hub().effect(|core, _| core.publish_fleeting(&message))?)
     }
 
     fn send_others(&self, topic: &Topic, message: Message) -> Result<(), PublishError> {

@@ -11,9 +11,10 @@ use super::{
     topic::{JoinError, PublishError},
 };
 #[cfg(feature = "socketio")]
-use crate::hub::{Emitted, Handshake, Payload, Rejection};
+use crate::hub::{Emitted, Payload};
 use crate::{
-    hub::Call,
+    hub::{Applicant, Call, Denial},
+    id::TopicName,
     message::{JsonError, Message},
     proto::{Close, CloseCode, CloseReason, Detachment, Gap},
 };
@@ -68,6 +69,12 @@ pub trait Handler: Send + Sync + 'static {
     /// # Errors
     ///
     /// An error ends the session. The code of the [`Close`] tells the client whether to come back.
+    ///
+    /// # Posts without a session
+    ///
+    /// Unless a [guard](crate::Builder::authorize) covers the path, a client that posts without a session must pass
+    /// this method too, and [`disconnect`](Self::disconnect) follows its post. What these two calls join, send,
+    /// publish or close then has no effect.
     fn ready(&self, session: &Session) -> impl Future<Output = Result<(), Close>> + Send {
         async { Ok(session.join(session.path().as_str()).await?) }
     }
@@ -162,6 +169,12 @@ pub trait Handler: Send + Sync + 'static {
         let _ = (session, reason);
         async {}
     }
+
+    /// Returns true if messages of clients name further topics. The node then keeps their requests for the gate.
+    #[doc(hidden)]
+    fn names_further_topics(&self) -> bool {
+        false
+    }
 }
 
 impl<F, Fut> Handler for F
@@ -189,12 +202,26 @@ pub(crate) trait AnyHandler: Send + Sync {
         event.to_push()
     }
 
-    /// Decides whether a client of Socket.IO may connect.
-    #[cfg(feature = "socketio")]
-    fn admit(&self, handshake: Handshake) -> BoxFuture<'_, Result<(), Rejection>> {
-        let _ = handshake;
+    /// Returns whether the handler has a guard of its own.
+    fn has_guard(&self) -> bool {
+        false
+    }
+
+    /// Asks that guard.
+    fn ask_guard<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<(), Denial>> {
+        let _ = (applicant, topic);
         Box::pin(async { Ok(()) })
     }
+
+    /// Returns whether [`Call::Ready`] runs code of the application, which may refuse a client.
+    fn has_ready(&self) -> bool;
+
+    /// Returns whether clients name further topics, whose gates need their requests.
+    fn names_topics(&self) -> bool;
 
     fn request<'a>(
         &'a self,
@@ -206,6 +233,14 @@ pub(crate) trait AnyHandler: Send + Sync {
 }
 
 impl<H: Handler> AnyHandler for H {
+    fn has_ready(&self) -> bool {
+        true
+    }
+
+    fn names_topics(&self) -> bool {
+        self.names_further_topics()
+    }
+
     fn request<'a>(
         &'a self,
         session: &'a Session,
@@ -243,6 +278,19 @@ impl<H: Handler> AnyHandler for H {
     }
 }
 
+impl Close {
+    const NO_TOPICS: &str = "the limit of topics is reached; try again later";
+
+    fn for_want_of_topics() -> Self {
+        Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
+    }
+
+    /// Returns whether a handler has failed because all topics of the node are in use.
+    pub(super) fn is_for_want_of_topics(&self) -> bool {
+        self.failure.as_deref() == Some(Self::NO_TOPICS)
+    }
+}
+
 impl From<AttributeError> for Close {
     fn from(err: AttributeError) -> Self {
         Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
@@ -251,6 +299,9 @@ impl From<AttributeError> for Close {
 
 impl From<JoinError> for Close {
     fn from(err: JoinError) -> Self {
+        if err == JoinError::NoRoom {
+            return Self::for_want_of_topics();
+        }
         Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
     }
 }
@@ -271,6 +322,7 @@ impl From<PublishError> for Close {
         let cause = err.to_string();
         let code = match err {
             PublishError::TooLarge { .. } => CloseCode::TooLarge,
+            PublishError::TooManyTopics => return Self::for_want_of_topics(),
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
             // The client must not learn the names of the application's filters.
@@ -363,6 +415,10 @@ impl<H: Handler> Handler for std::sync::Arc<H> {
     ) -> impl Future<Output = ()> + Send {
         H::disconnect(self, session, reason)
     }
+
+    fn names_further_topics(&self) -> bool {
+        H::names_further_topics(self)
+    }
 }
 
 /// A handler of any type, so that an application can choose its handler while it runs.
@@ -431,6 +487,10 @@ impl Handler for BoxHandler {
 
     async fn disconnect(&self, session: &Session, reason: CloseReason) {
         let _ = self.0.call(session, Call::Disconnect(reason)).await;
+    }
+
+    fn names_further_topics(&self) -> bool {
+        self.0.names_topics()
     }
 }
 

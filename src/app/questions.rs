@@ -140,6 +140,8 @@ impl From<Refusal> for Close {
     /// Refuses one message. Its sender gets the reason if it waits for an answer, and the session goes on.
     fn from(refusal: Refusal) -> Self {
         let reason = refusal.reason().to_owned();
-        Self::of_message(CloseCode::Policy, reason.clone(), &reason)
+        let code =
+            if refusal.is_temporary() { CloseCode::TryAgainLater } else { CloseCode::Policy };
+        Self::of_message(code, reason.clone(), &reason)
     }
 }

@@ -11,7 +11,7 @@ use tower_service::Service;
 use super::{json::Reply, route::internal_error};
 use crate::{
     app::{handler::Handler, session::Session},
-    hub::{Refusal, current_question, logging::debug},
+    hub::{Denial, Refusal, current_question, logging::debug},
     message::Message,
     path,
     proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
@@ -122,7 +122,7 @@ where
     B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + 'static,
 {
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
-        let (path, body) = path_and_body(session, &message)?;
+        let (path, body) = path_and_body(session, &message).await?;
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = path;
@@ -151,6 +151,10 @@ where
         let failed = |close: Close| internal_error(close.reason.into_owned());
         Some(deliver(session, &mut response).await.map_or_else(failed, |()| response))
     }
+
+    fn names_further_topics(&self) -> bool {
+        true
+    }
 }
 
 /// Sends the body of a response to the destination that its [`Reply`] names. The body stays in the response
@@ -173,32 +177,23 @@ fn to_message(body: Bytes) -> Message {
 }
 
 /// Returns the path that a message is for, and its body.
-fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Bytes), Close> {
+async fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Bytes), Close> {
     let rest = message.as_text().and_then(|text| text.strip_prefix(PATH_DELIMITER));
     let (below, body) = match rest.and_then(|rest| rest.split_once(PATH_DELIMITER)) {
         Some((below, body)) if below.starts_with('/') => (below, Bytes::from(body.to_owned())),
         _ => ("", message.as_bytes().clone()),
     };
-    let path = percent_encoding::utf8_percent_encode(session.path().as_str(), PATH);
+    let path = path::write(session.path());
     let path = format!("{path}{below}").parse::<Uri>();
     let path = path.map_err(|_| Close::new(CloseCode::Policy, "the path is invalid"))?;
     let read = path::read(path.path());
-    read.map_err(|invalid| Close::new(CloseCode::Policy, invalid.to_string()))?;
+    let topic = read.map_err(|invalid| Close::new(CloseCode::Policy, invalid.to_string()))?;
+    if topic != *session.path() {
+        let refused = |denial: Denial| Refusal::new(&*denial.reason());
+        session.pass_gate(&topic, true).await.map_err(refused)?;
+    }
     Ok((path, body))
 }
-
-/// The characters that must be encoded in a path.
-const PATH: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS
-    .add(b' ')
-    .add(b'"')
-    .add(b'#')
-    .add(b'%')
-    .add(b'<')
-    .add(b'>')
-    .add(b'?')
-    .add(b'`')
-    .add(b'{')
-    .add(b'}');
 
 impl<S> fmt::Debug for Rest<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

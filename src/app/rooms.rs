@@ -210,6 +210,19 @@ impl Handler for Rooms {
     }
 }
 
+/// Returns the paths at which a handler of rooms would use this topic. No client may name such a topic itself.
+pub(super) fn possible_routes(topic: &str) -> impl Iterator<Item = &str> {
+    let is_of_room = |below: &str| {
+        let mut segments = below.split('/');
+        let is_dialect = |name| RoomsDialect::ALL.iter().any(|dialect| dialect.name() == name);
+        matches!(segments.next(), Some(MESSAGES | EVENTS))
+            && segments.next().is_some_and(is_dialect)
+            && segments.next().is_some()
+    };
+    let slashes = topic.match_indices('/').map(|(at, _)| at);
+    slashes.filter(move |at| is_of_room(&topic[at + 1..])).map(|at| &topic[..at])
+}
+
 /// Returns the rooms that a session has joined, with its member record in each.
 fn rooms_of(session: &Session) -> BTreeMap<String, Member> {
     session.attribute(ATTRIBUTE).ok().flatten().unwrap_or_default()
@@ -315,7 +328,7 @@ impl<'a> Room<'a> {
     fn join_messages(&self, dialect: RoomsDialect, since: Option<u64>) -> Result<(), Close> {
         let topic = self.topic(dialect, MESSAGES).name();
         let session = self.session.id();
-        let joined = self.session.hub().with(|core, now| {
+        let joined = self.session.hub().effect(|core, now| {
             let topics = core.replica().topics();
             let known = topics.find(topic).map(|topic| topics.get(topic));
             if !known.is_some_and(|topic| topic.members.contains_key(&session)) {

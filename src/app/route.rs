@@ -1,55 +1,46 @@
 //! The routes of a node: which handler serves which path.
 
+mod bound;
+mod guards;
 mod table;
 
 use std::{
     collections::HashMap,
     fmt,
-    panic::AssertUnwindSafe,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future::BoxFuture};
-use http::{Request, Response, StatusCode};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tracing::Span;
 
 use crate::{
-    app::{
-        members::Members,
-        session::Session,
-        websocket::{AnyWebSocketHandler, WebSocket},
-    },
+    app::{members::Members, session::Session, websocket::WebSocket},
     hub::{
-        Bare, Call, Callee, CountedSocket, Fault, Front, Happening, Hub, Line, Mailbox, Tasks,
-        because, clock,
-        logging::{debug, error, warn},
-        message_of,
+        Applicant, Bare, Callees, CountedSocket, Denial, Front, GatedMailbox, Hub, Intent, Line,
+        Mailbox, Pass, RouteGuards, Subject, Tasks,
     },
     id::{Principal, SessionId, TopicName},
-    proto::Close,
+    proto::{Dismissal, SessionRecord},
 };
 #[cfg(feature = "socketio")]
-use crate::{
-    hub::{Emitted, Handshake, Rejection},
-    message::Message,
-};
+use crate::{hub::Emitted, message::Message};
 
 pub use table::{InvalidRoute, RouteInfo, SwapError};
 pub(crate) use table::{Route, Table};
 
-use table::SessionRoute;
+use bound::{BareSockets, BoundSession, BoundSocket};
+use guards::Applicants;
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
 pub(crate) struct Routes {
     directory: Arc<Directory>,
-    clients: Tasks,
     /// The queue of handler calls for each session. It lives as long as a task fills it or runs it.
     mailboxes: Mutex<Mailboxes>,
+    /// True if the gate or any route has a guard.
+    has_guards: bool,
 }
 
 #[derive(Default)]
@@ -69,10 +60,14 @@ impl Routes {
         members: Members,
         span: Span,
     ) -> Arc<Self> {
-        let directory = Arc::new(Directory { table, hub, members });
-        let routes = Arc::new(Self { directory, clients, mailboxes: Mutex::default() });
-        let front: Weak<Self> = Arc::downgrade(&routes);
-        routes.directory.hub.set_handlers(front, span);
+        let has_guards = hub.gate().has_guards() || table.has_guards();
+        let applicants = Applicants::default();
+        let bare_sockets = BareSockets::default();
+        let directory =
+            Arc::new(Directory { table, hub, members, clients, applicants, bare_sockets });
+        let routes = Arc::new(Self { directory, mailboxes: Mutex::default(), has_guards });
+        let callees: Weak<Self> = Arc::downgrade(&routes);
+        routes.directory.hub.set_handlers(callees, span);
         routes
     }
 
@@ -91,18 +86,24 @@ impl Routes {
         self.directory.session(id)
     }
 
-    fn bind(
+    fn session_mailbox(
         &self,
-        id: SessionId,
+        session: SessionId,
         path: &str,
         principal: Option<&Principal>,
-    ) -> Option<BoundSession> {
-        let found = self.table().at(path)?;
-        let Route::Sessions(route) = found.value else { return None };
-        let name = TopicName::parse(path).ok()?;
-        let params = Params::new(&found.params);
-        let session = Session::new(id, name, params, principal.cloned(), self.directory());
-        Some(BoundSession { session, route: Arc::clone(route), was_ready: false.into() })
+    ) -> Option<Arc<Mailbox>> {
+        let mut mailboxes = self.mailboxes.lock();
+        if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
+            return Some(mailbox);
+        }
+        let bound = BoundSession::new(&self.directory, session, path, principal)?;
+        let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
+        if mailboxes.by_session.len() >= mailboxes.sweep_at {
+            mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
+            mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
+        }
+        mailboxes.by_session.insert(session, Arc::downgrade(&mailbox));
+        Some(mailbox)
     }
 }
 
@@ -111,6 +112,9 @@ pub(crate) struct Directory {
     table: Table,
     pub(super) hub: Arc<Hub>,
     pub(super) members: Members,
+    clients: Tasks,
+    applicants: Applicants,
+    bare_sockets: BareSockets,
 }
 
 impl Directory {
@@ -126,28 +130,111 @@ impl Directory {
     }
 }
 
+impl Callees for Routes {
+    fn mailbox_of(&self, session: &SessionRecord) -> Option<Arc<Mailbox>> {
+        self.session_mailbox(session.id, &session.path, session.holder.principal.as_ref())
+    }
+
+    fn dismiss(&self, dismissal: &Dismissal) {
+        self.directory.bare_sockets.dismiss(dismissal);
+    }
+}
+
 impl Front for Routes {
     fn has_route(&self, path: &str) -> bool {
         self.table().sessions_at(path).is_some()
     }
 
-    fn mailbox(
-        &self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-    ) -> Option<Arc<Mailbox>> {
-        let mut mailboxes = self.mailboxes.lock();
-        if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
-            return Some(mailbox);
+    fn is_bare(&self, path: &str) -> bool {
+        self.table().at(path).is_some_and(|found| matches!(found.value, Route::WebSockets(..)))
+    }
+
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    fn has_guards(&self) -> bool {
+        self.has_guards
+    }
+
+    fn identify<'a>(
+        &'a self,
+        applicant: Applicant,
+        topic: Option<&'a TopicName>,
+        added: &'a mut HeaderMap,
+    ) -> BoxFuture<'a, Result<Applicant, Denial>> {
+        Box::pin(self.directory.hub.gate().identify(&self.directory, applicant, topic, added))
+    }
+
+    fn admit<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+        intent: Intent,
+    ) -> BoxFuture<'a, Result<Pass, Denial>> {
+        let hub = &self.directory.hub;
+        Box::pin(hub.gate().admit(hub, &self.directory, applicant, topic, intent))
+    }
+
+    fn refuse(&self, applicant: &Applicant, topic: Option<&TopicName>, denial: Denial) -> Denial {
+        let subject = Subject {
+            route: topic
+                .and_then(|topic| self.directory.route_of(topic))
+                .map(|route| route.template),
+            topic: topic.cloned(),
+            principal: applicant.holder().principal.clone(),
+            session: None,
+        };
+        self.directory.hub.gate().refusals().refuse(&subject, denial)
+    }
+
+    fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox> {
+        let (id, mailbox) = match session {
+            Some(id) => (id, self.session_mailbox(id, pass.topic(), pass.principal())?),
+            None => {
+                let bound = BoundSession::of_visitor(&self.directory, pass)?;
+                (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))
+            }
+        };
+        if self.has_guards && self.table().sessions_at(pass.topic())?.handler().names_topics() {
+            self.directory.applicants.insert(id, &mailbox, pass.applicant());
         }
-        let mailbox = self.visitor(session, path, principal)?;
-        if mailboxes.by_session.len() >= mailboxes.sweep_at {
-            mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
-            mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
-        }
-        mailboxes.by_session.insert(session, Arc::downgrade(&mailbox));
-        Some(mailbox)
+        Some(GatedMailbox::new(mailbox, pass, session, &self.directory.hub))
+    }
+
+    fn request<'a>(
+        &'a self,
+        pass: &'a Pass,
+        session: Option<SessionId>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
+        let bound = match session {
+            Some(id) => BoundSession::new(&self.directory, id, pass.topic(), pass.principal()),
+            None => BoundSession::of_visitor(&self.directory, pass),
+        };
+        Box::pin(async move { bound?.request(request).await })
+    }
+
+    fn shared_presence(&self, pass: &Pass) -> Option<Arc<[String]>> {
+        self.table().sessions_at(pass.topic())?.shared_attributes.get().cloned()
+    }
+
+    fn bare(&self, pass: &Pass) -> Option<Bare> {
+        let found = self.table().at(pass.topic())?;
+        let Route::WebSockets(_, handler) = found.value else { return None };
+        let hub = &self.directory.hub;
+        let line = Arc::new(Line::new());
+        let params = Params::new(&found.params);
+        let path = pass.topic().clone();
+        let socket = WebSocket::new(
+            path,
+            params,
+            pass.principal().cloned(),
+            Arc::clone(&line),
+            Arc::clone(hub),
+        );
+        let bound = BoundSocket::new(&self.directory, socket, handler, &line, pass);
+        let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
+        let mailbox = GatedMailbox::new(mailbox, pass, None, hub);
+        let counted = CountedSocket::new(Arc::clone(hub));
+        Some(Bare { mailbox, line, whole_bytes: handler.whole_bytes(), counted })
     }
 
     #[cfg(feature = "socketio")]
@@ -158,75 +245,6 @@ impl Front for Routes {
     #[cfg(feature = "socketio")]
     fn to_push(&self, path: &str, event: &Emitted) -> Option<(String, Message)> {
         self.table().sessions_at(path)?.handler().to_push(event)
-    }
-
-    #[cfg(feature = "socketio")]
-    fn admit(&self, handshake: Handshake) -> BoxFuture<'_, Result<(), Rejection>> {
-        let Some(route) = self.table().sessions_at(&handshake.path) else {
-            return Box::pin(async { Err(Rejection::new("Invalid namespace")) });
-        };
-        let handler = route.handler();
-        Box::pin(async move {
-            let admitted = AssertUnwindSafe(async { handler.admit(handshake).await });
-            admitted.catch_unwind().await.unwrap_or_else(|panic| {
-                let panic = message_of(&*panic);
-                error!(panic, "handler panicked, Socket.IO client refused");
-                Err(Rejection::new("the handler failed"))
-            })
-        })
-    }
-
-    fn request<'a>(
-        &'a self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-        request: Request<Bytes>,
-    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
-        let bound = self.bind(session, path, principal);
-        Box::pin(async move {
-            let BoundSession { session, route, .. } = bound?;
-            let handler = route.handler();
-            let answer = async { handler.request(&session, request).await };
-            AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
-                let route = &*route.template;
-                let panic = message_of(&*panic);
-                error!(route, panic, "handler panicked, request answered with 500");
-                Some(internal_error("the handler failed"))
-            })
-        })
-    }
-
-    fn visitor(
-        &self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-    ) -> Option<Arc<Mailbox>> {
-        let bound = self.bind(session, path, principal)?;
-        Some(Arc::new(Mailbox::new(bound, self.clients.clone())))
-    }
-
-    fn shared_presence(&self, path: &str) -> Option<Arc<[String]>> {
-        self.table().sessions_at(path)?.shared_attributes.get().cloned()
-    }
-
-    fn is_bare(&self, path: &str) -> bool {
-        self.table().at(path).is_some_and(|found| matches!(found.value, Route::WebSockets(_)))
-    }
-
-    fn bare(&self, path: &str, principal: Option<Principal>) -> Option<Bare> {
-        let found = self.table().at(path)?;
-        let Route::WebSockets(handler) = found.value else { return None };
-        let name = TopicName::parse(path).ok()?;
-        let line = Arc::new(Line::new());
-        let hub = Arc::clone(&self.directory.hub);
-        let params = Params::new(&found.params);
-        let socket = WebSocket::new(name, params, principal, Arc::clone(&line), hub);
-        let bound = BoundSocket { socket, handler: Arc::clone(handler), line: Arc::clone(&line) };
-        let mailbox = Arc::new(Mailbox::new(bound, self.clients.clone()));
-        let counted = CountedSocket::new(Arc::clone(&self.directory.hub));
-        Some(Bare { mailbox, line, whole_bytes: handler.whole_bytes(), counted })
     }
 }
 
@@ -256,156 +274,5 @@ impl Params {
 impl fmt::Debug for Routes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Routes").finish_non_exhaustive()
-    }
-}
-
-/// A route's handler, bound to the session whose events it receives.
-struct BoundSession {
-    session: Session,
-    route: Arc<SessionRoute>,
-    /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
-    /// to check.
-    was_ready: AtomicBool,
-}
-
-impl BoundSession {
-    /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
-    async fn ready_for_message(&self) -> Result<(), Close> {
-        if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { self.ready().await }
-    }
-
-    /// Calls the handler's `ready` for the session, unless that was done before.
-    async fn ready(&self) -> Result<(), Close> {
-        let id = self.session.id();
-        let hub = self.session.hub();
-        let known = hub.look(|core| core.replica().session(id).map(|known| known.ready));
-        if known == Some(false) {
-            let ready = self.route.handler().call(&self.session, Call::Ready).await;
-            // Any error of `ready` ends the session, because a session that has not joined its topics is
-            // useless.
-            ready.map_err(|close| Close { failure: None, ..close })?;
-            let has_topics = hub.with(|core, now| {
-                core.set_ready(id, now);
-                let topics = core.replica().topics();
-                let mut joined = core.replica().topics_of(id).iter();
-                joined.any(|&topic| topics.get(topic).name.private_session().is_none())
-            });
-            if !has_topics {
-                self.route.log_no_topics();
-            }
-        }
-        // If this node does not know the session yet, it may be replicated here later and still need `ready`.
-        self.was_ready.store(known.is_some(), Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node handles
-    /// the session's pushes.
-    async fn push(&self) -> Result<(), Close> {
-        let id = self.session.id();
-        let hub = self.session.hub();
-        self.ready_for_message().await?;
-        let Some((key, message)) = hub.with(|core, now| core.begin_push(id, now)) else {
-            return Ok(());
-        };
-        if key.answered().is_some() {
-            // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
-            hub.with(|core, now| core.finish_push(id, &key, now));
-            return Ok(());
-        }
-        hub.counters().received();
-        let handler = self.route.handler();
-        let handling = async {
-            let result = handler.call(&self.session, Call::Message(message)).await;
-            self.session.conclude(&result);
-            result
-        };
-        let result = because(id, key.clone(), handling).await;
-        hub.with(|core, now| core.finish_push(id, &key, now));
-        result
-    }
-}
-
-impl Callee for BoundSession {
-    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
-        Box::pin(async move {
-            let hub = self.session.hub();
-            let began = hub.counters().begin_call();
-            let is_message = matches!(call, Call::Message(_));
-            #[cfg(feature = "socketio")]
-            let is_message = is_message || matches!(call, Call::Event(_));
-            if is_message {
-                hub.counters().received();
-            }
-            let result = match call {
-                Call::Ready => self.ready().await,
-                Call::Push => self.push().await,
-                // The client may have reconnected or left since this was queued. Report its current state.
-                Call::Detached(_) => match hub.absence(self.session.id()) {
-                    Some(why) => {
-                        self.route.handler().call(&self.session, Call::Detached(why)).await
-                    }
-                    None => Ok(()),
-                },
-                Call::Resumed if hub.absence(self.session.id()).is_some() => Ok(()),
-                _ if is_message => {
-                    self.ready_for_message().await?;
-                    self.route.handler().call(&self.session, call).await
-                }
-                _ => self.route.handler().call(&self.session, call).await,
-            };
-            hub.counters().end_call(began);
-            result
-        })
-    }
-
-    fn end(&self, close: Close) {
-        self.session.close(close);
-    }
-
-    fn log(&self, fault: Fault<'_>) {
-        let route = &*self.route.template;
-        let session = self.session.id().to_string();
-        let session = &session[..8];
-        match fault {
-            Fault::Error(Close { code, reason, .. }) => {
-                if let Some(sessions) = self.route.ended.count(clock::now()) {
-                    warn!(route, session, ?code, %reason, sessions, "handler ended the session");
-                }
-            }
-            Fault::Message(cause) => {
-                if let Some(messages) = self.route.failed.count(clock::now()) {
-                    warn!(route, session, cause, messages, "handler failed, session goes on");
-                }
-            }
-            Fault::Refusal(cause) => debug!(route, session, cause, "message refused"),
-            Fault::Panic(panic) => {
-                error!(route, session, panic, "handler panicked, session closed (1011)");
-            }
-        }
-    }
-}
-
-/// A handler of bare WebSockets, bound to the socket whose events it receives.
-struct BoundSocket {
-    socket: WebSocket,
-    handler: Arc<dyn AnyWebSocketHandler>,
-    line: Arc<Line>,
-}
-
-impl Callee<Happening> for BoundSocket {
-    fn call(&self, happening: Happening) -> BoxFuture<'_, Result<(), Close>> {
-        self.handler.call(&self.socket, happening)
-    }
-
-    fn end(&self, close: Close) {
-        self.line.close(close.code.get(), close.reason);
-    }
-
-    fn log(&self, fault: Fault<'_>) {
-        if let Fault::Panic(panic) = fault {
-            let path = self.socket.path().as_str();
-            error!(path, panic, "handler panicked, WebSocket closed (1011)");
-        }
     }
 }

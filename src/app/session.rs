@@ -19,8 +19,11 @@ use crate::{
         route::{Directory, Params},
         topic::{JoinError, PublishError, Receipt, ResumeError, Topic, Topics},
     },
-    connection::{ClientRequest, Connection},
-    hub::{Hub, InvalidPattern, Pattern, current_push, logging::warn, next_cause, traces::traced},
+    connection::{ClientRequest, Connection, Evidence, Transport},
+    hub::{
+        Hub, InvalidPattern, Pattern, Trial, current_push, logging::warn, next_cause,
+        traces::traced,
+    },
     id::{Cause, InvalidTopicName, NodeId, Principal, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{Attributes, Close, Core, Person, Recipients, Refused},
@@ -66,6 +69,10 @@ impl Session {
         &self.inner.directory.hub
     }
 
+    pub(super) fn directory(&self) -> &Arc<Directory> {
+        &self.inner.directory
+    }
+
     /// Returns the path that the client requested, decoded. It is also the name of the route's topic.
     pub fn path(&self) -> &TopicName {
         &self.inner.path
@@ -97,13 +104,19 @@ impl Session {
     /// Returns the client's connection to this node. `None` if the client is connected to another node, or
     /// away. A polling client counts as connected between two polls.
     pub fn connection(&self) -> Option<Connection> {
+        if Trial::of(self.id()).is_some() {
+            return Some(Connection::new(Transport::LongPolling, Evidence::NextRequest));
+        }
         self.hub().connection_of(self.inner.id)
     }
 
     /// Returns the request with which the client connected to this node. `None` if the client is connected
     /// to another node, or away.
     pub fn request(&self) -> Option<ClientRequest> {
-        self.hub().request_of(self.inner.id)
+        match Trial::of(self.id()) {
+            Some(trial) => Some(trial.request.clone()),
+            None => self.hub().request_of(self.inner.id),
+        }
     }
 
     /// Returns a text that identifies the message which the handler receives in the current call. It is the
@@ -160,6 +173,9 @@ impl Session {
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
         let hub = self.hub();
+        if Trial::is_running() {
+            return Ok(Receipt::of_trial(Arc::clone(hub)));
+        }
         let session = self.inner.id;
         let id = traced(&TopicName::private(session), message, |message| {
             hub.with(|core, now| core.send(session, message, cause(), now))
@@ -184,7 +200,7 @@ impl Session {
     pub async fn join(&self, topic: &str) -> Result<(), JoinError> {
         self.check_slash(topic);
         let topic = TopicName::parse(topic)?;
-        Ok(self.hub().with(|core, now| core.join(self.inner.id, &topic, now))?)
+        Ok(self.hub().effect(|core, now| core.join(self.inner.id, &topic, now))?)
     }
 
     /// Removes this session from a topic. The client still gets what was published before.
@@ -198,7 +214,7 @@ impl Session {
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn leave(&self, topic: &str) -> Result<(), JoinError> {
         let topic = TopicName::parse(topic)?;
-        Ok(self.hub().with(|core, now| core.leave(self.inner.id, &topic, now))?)
+        Ok(self.hub().effect(|core, now| core.leave(self.inner.id, &topic, now))?)
     }
 
     /// Publishes a message to a topic, as [`Topic::publish`] does.
@@ -280,13 +296,17 @@ impl Session {
     /// Dropping the future before it is ready means that nothing happened.
     pub async fn resume(&self) -> Result<(), ResumeError> {
         let topic = TopicName::private(self.inner.id);
-        Ok(self.hub().with(|core, now| core.resume(&topic, now))?)
+        Ok(self.hub().effect(|core, now| core.resume(&topic, now))?)
     }
 
-    /// Ends the session, on whichever node its client is connected. Harmless if the session has ended
-    /// already.
+    /// Ends the session. Its client gets the code and the reason, on whichever node it is connected. Harmless if
+    /// the session has ended already.
     pub fn close(&self, close: Close) {
-        self.hub().end(self.inner.id, close);
+        if let Some(trial) = Trial::of(self.id()) {
+            trial.closed.lock().get_or_insert(close);
+        } else if !Trial::is_running() {
+            self.hub().end(self.inner.id, close);
+        }
     }
 
     /// Sets an attribute of this session, such as the name or the status of its user. Every node of the
@@ -342,6 +362,9 @@ impl Session {
     ///
     /// [`JsonError::Read`]: the attribute has another type.
     pub fn attribute<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JsonError> {
+        if let Some(trial) = Trial::of(self.id()) {
+            return read(trial.attributes.lock().get(name).map(|value| &**value));
+        }
         let find = |core: &Core| core.replica().attributes(self.id())?.get(name).cloned();
         read(self.hub().with(|core, _| find(core)).as_deref())
     }
@@ -349,6 +372,16 @@ impl Session {
     fn change_attribute(&self, name: &str, value: Option<&str>) -> Result<(), AttributeError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(AttributeError::InvalidName { bytes: name.len() });
+        }
+        if let Some(trial) = Trial::of(self.id()) {
+            let mut attributes = trial.attributes.lock();
+            match value {
+                Some(value) => attributes.insert(name.to_owned(), value.into()),
+                None => attributes.remove(name),
+            };
+        }
+        if Trial::is_running() {
+            return Ok(());
         }
         self.hub().with(|core, now| {
             let known = core.replica().attributes(self.id());

@@ -10,7 +10,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use thiserror::Error;
 
 use crate::{
-    hub::{Hub, Pattern, Refusal, next_cause, traces::traced},
+    hub::{Hub, Pattern, Refusal, Trial, next_cause, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::Message,
     proto::{self, Accounting, Recipients, Refused},
@@ -242,7 +242,7 @@ impl Topic {
     ///
     /// [`PublishError::ShuttingDown`]: nothing changed.
     pub fn cancel(&self, name: &str) -> Result<bool, PublishError> {
-        Ok(self.hub.with(|core, now| core.cancel_later(self.name(), name, now))?)
+        Ok(self.hub.effect(|core, now| core.cancel_later(self.name(), name, now))?)
     }
 
     /// Returns whether a message is scheduled in this topic under `name`, as far as this node knows.
@@ -258,6 +258,9 @@ impl Topic {
         period: Option<Duration>,
     ) -> Result<Stored, PublishError> {
         let _valid: PushKey = name.parse()?;
+        if Trial::is_running() {
+            return Ok(Receipt::of_trial(Arc::clone(&self.hub)).stored(0).await);
+        }
         let message = self.filter(message)?;
         let key = (self.name(), name);
         let accepted =
@@ -293,6 +296,9 @@ impl Topic {
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
+        if Trial::is_running() {
+            return Ok(Receipt::of_trial(Arc::clone(&self.hub)));
+        }
         let id = traced(&self.name, self.filter(message)?, |message| {
             let cause = cause();
             self.hub.with(|core, now| core.publish_because(&self.name, to, message, cause, now))

@@ -167,7 +167,7 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
             let at = SystemTime::from(info.published).duration_since(SystemTime::UNIX_EPOCH)?;
             let id = format!("{sequence}@{}", at.as_nanos());
             let payload = message.payload.clone();
-            let incoming = incoming(id, &message.subject, message.headers.as_ref(), payload);
+            let incoming = incoming(task, id, &message.subject, message.headers.as_ref(), payload);
             batch.push_back(Incoming {
                 lost: losses.count(sequence, info.consumer_sequence),
                 ..incoming

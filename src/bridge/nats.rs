@@ -61,7 +61,7 @@ async fn publish_all(
         // NATS sends each message once, and gives it no id.
         let of = |Arrived { message: it, lost }: Arrived<async_nats::Message>| {
             let id = Uuid::new_v4().to_string();
-            Incoming { lost, ..incoming(id, &it.subject, it.headers.as_ref(), it.payload) }
+            Incoming { lost, ..incoming(task, id, &it.subject, it.headers.as_ref(), it.payload) }
         };
         let mut messages: VecDeque<_> = read.into_iter().map(of).collect();
         while let Err(error) = task.store(&mut messages).await {
@@ -122,6 +122,7 @@ pub(super) fn consumer(task: &BridgeTask) -> String {
 
 /// Converts a NATS message into an `Incoming`.
 pub(super) fn incoming(
+    task: &BridgeTask,
     id: String,
     subject: &str,
     headers: Option<&HeaderMap>,
@@ -129,13 +130,23 @@ pub(super) fn incoming(
 ) -> Incoming {
     let header = |name| headers.and_then(|it| it.get(name)).map(|it| it.as_str().to_owned());
     let origin = header(CLUSTER).zip(header(ID)).map(|(cluster, id)| Origin { cluster, id });
+    let named = header(FROM)
+        .filter(|topic| task.plan.bridge.trusts_header || names_subject(topic, subject));
     Incoming {
         id,
         lost: 0,
         message: message_from(payload, header(BINARY).is_some()),
-        topic: Some(header(FROM).unwrap_or_else(|| topic_of(subject))),
+        topic: Some(named.unwrap_or_else(|| topic_of(subject))),
         origin,
     }
+}
+
+/// Returns whether a bridge of another cluster would send a topic's messages to this subject, by `{topic}` or by a
+/// subject such as `east.{topic}`.
+fn names_subject(topic: &str, subject: &str) -> bool {
+    let Ok(topic) = TopicName::parse(topic) else { return false };
+    let own = subject_of(TOPIC, &topic);
+    subject == own || subject.split_once('.').is_some_and(|(_, rest)| rest == own)
 }
 
 /// Returns the headers of a message. JetStream deduplicates messages by their id header.
@@ -224,6 +235,16 @@ mod tests {
         ] {
             assert_eq!(has_subject(pattern, subject), has, "{pattern}");
         }
+    }
+
+    #[test]
+    fn a_header_cannot_name_a_topic_that_the_subject_does_not() {
+        assert!(
+            names_subject("/orders/eu", "orders.eu") && names_subject("/news/a", "east.news.a")
+        );
+        assert!(
+            !names_subject("/admin", "orders.eu") && !names_subject("/admin", "orders.eu.admin")
+        );
     }
 
     #[test]

@@ -98,8 +98,8 @@ impl Events {
         let swept = Arc::clone(&hub);
         tasks.spawn(span, async move { swept.sweep().await });
         let admission =
-            Admission { hosts, gone_give_way: true, ..Admission::new(0, MAX_FOLLOWERS) };
-        let reception = Reception { authenticate: None, cookies: None, gives_cookies: false };
+            Admission { hosts, gone_give_way: true, ..Admission::new(0, 1 << 20, MAX_FOLLOWERS) };
+        let reception = Reception { cookies: None, gives_cookies: false };
         let server = Server::new(
             Arc::clone(&hub),
             routes,

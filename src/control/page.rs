@@ -67,7 +67,7 @@ static FILES: LazyLock<Box<[File]>> = LazyLock::new(|| {
     Box::new(files! {
         "index.html" "console.css" "console.js" "api.js" "audit.js" "bridges.js" "chart.js" "configuration.js"
         "dom.js" "events.js" "format.js" "ledger.js" "licence.js" "live.js" "messages.js" "motes.js" "nodes.js"
-        "overview.js" "parts.js" "picture.js" "search.js" "sessions.js" "statistics.js" "topics.js"
+        "overview.js" "parts.js" "picture.js" "refusals.js" "search.js" "sessions.js" "statistics.js" "topics.js"
     })
 });
 

@@ -10,11 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use crate::{
-    connection::ClientRequest,
-    id::{Principal, TopicName},
-    message::Message,
-};
+use crate::message::Message;
 
 /// The event name under which plain messages of the other transports appear.
 pub(crate) const MESSAGE: &str = "message";
@@ -223,16 +219,6 @@ impl fmt::Debug for Emitted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Emitted").field("name", &self.name).finish_non_exhaustive()
     }
-}
-
-/// What a client presents when it connects to a namespace.
-#[derive(Clone, Debug)]
-pub(crate) struct Handshake {
-    pub(crate) path: TopicName,
-    /// The client's `auth`, a JSON object.
-    pub(crate) auth: String,
-    pub(crate) principal: Option<Principal>,
-    pub(crate) request: ClientRequest,
 }
 
 /// The error that a client receives when it may not connect to a namespace.

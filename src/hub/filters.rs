@@ -221,19 +221,34 @@ where
     }
 }
 
-/// The reason why a filter refuses to publish a message, or why a [handler](crate::Session::answer) refuses one.
+/// The reason why a filter or a [handler](crate::Session::answer) refuses a message, or why a
+/// [guard](crate::Builder::authorize) refuses a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Refusal(String);
+pub struct Refusal {
+    reason: String,
+    is_temporary: bool,
+}
 
 impl Refusal {
     /// Creates a refusal with this reason, which the publisher or the client receives.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self(reason.into())
+        Self { reason: reason.into(), is_temporary: false }
+    }
+
+    /// Creates a refusal that may pass, for a guard that cannot decide now, as when its database is down. The
+    /// client tries again by itself.
+    pub fn temporary(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), is_temporary: true }
     }
 
     /// Returns the reason.
     pub fn reason(&self) -> &str {
-        &self.0
+        &self.reason
+    }
+
+    /// Returns whether the refusal is [temporary](Self::temporary).
+    pub fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 }
 

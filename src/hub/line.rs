@@ -174,6 +174,10 @@ impl Word for Happening {
     fn is_last(&self) -> bool {
         matches!(self, Self::Closed(_))
     }
+
+    fn is_message(&self) -> bool {
+        matches!(self, Self::Message(_) | Self::Piece { .. })
+    }
 }
 
 /// The reason why a bare WebSocket ended, as reported to its handler.

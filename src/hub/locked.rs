@@ -10,6 +10,7 @@
 //! One task, the sweeper, runs all timers: the core's timeouts, and closing connections whose credentials
 //! have expired.
 
+mod access;
 mod due;
 mod failing;
 mod farewell;
@@ -40,15 +41,15 @@ use tracing::Span;
 
 use self::turns::KeyHasher;
 use super::{
-    Call, FanOutTarget, Filters, Front, Handlers, Scribe, Tasks, clock, statistics::Counters,
+    Call, Callees, FanOutTarget, Filters, Gate, Handlers, Pass, Scribe, Tasks, clock,
+    gate::note_opened, statistics::Counters,
 };
 use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Close, CloseCode, CloseReason, Core, CoreLimits,
-        Detachment, Holder, NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey,
-        Verdict, WatchKey,
+        Attached, AttachmentKey, AudienceKey, Close, CloseCode, Core, CoreLimits, Detachment,
+        NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey, Verdict, WatchKey,
     },
 };
 use figures::Samples;
@@ -98,6 +99,7 @@ pub(crate) struct Hub {
     handlers: Handlers,
     heartbeat_millis: AtomicU64,
     filters: Filters,
+    gate: Gate,
     /// The thread that writes the store, if there is one.
     scribe: OnceLock<Scribe>,
 }
@@ -191,6 +193,7 @@ impl Hub {
             handlers: Handlers::default(),
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
             filters: Filters::default(),
+            gate: Gate::default(),
             scribe: OnceLock::new(),
         }
     }
@@ -212,7 +215,12 @@ impl Hub {
     /// Panics if `act` does. The node then [fails](failing).
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
         self.change(|state, now| {
+            let opened = state.core.replica().topics().opened();
             let value = act(&mut state.core, now);
+            match state.core.replica().topics().opened() - opened {
+                0 => {}
+                topics => note_opened(topics),
+            }
             if self.counters.is_on() {
                 state.samples.look_at_published(&mut state.core, now);
             }
@@ -257,19 +265,17 @@ impl Hub {
         self.locked(|state| look(&state.core))
     }
 
-    /// Attaches a client that connected to `path` with `request` and authenticated as `holder`: see
-    /// [`Core::attach`].
+    /// Attaches a client that has passed the gate: see [`Core::attach`].
     pub(crate) fn attach(
         &self,
         asked: Option<SessionId>,
         fresh: SessionId,
-        path: &str,
-        holder: &Holder,
+        pass: &Pass,
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
         self.change(|state, now| {
-            let attached = state.core.attach(asked, fresh, path, holder, now);
+            let attached = state.core.attach(asked, fresh, pass.topic(), pass.holder(), now);
             let slot = Slot {
                 session: attached.session,
                 waker: None,
@@ -321,16 +327,6 @@ impl Hub {
     pub(crate) fn set_heartbeat(&self, every: Duration) {
         let millis = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
         self.heartbeat_millis.store(millis, Ordering::Relaxed);
-    }
-
-    /// Ends a session, and sends `close` to its client if that is attached here.
-    pub(crate) fn end(&self, session: SessionId, close: Close) {
-        self.change(|state, now| {
-            if let Some(slot) = state.slot_of(session) {
-                slot.ended = Some(close);
-            }
-            state.core.close(session, CloseReason::Application, now);
-        });
     }
 
     /// Returns how a session's client is connected here, if it is.
@@ -413,7 +409,7 @@ impl Hub {
     /// # Cancel safety
     ///
     /// Dropping the future does not withdraw the post: it may still be carried out.
-    pub(crate) async fn post(&self, post: Post) -> Posted {
+    pub(crate) async fn post(&self, _: &Pass, post: Post) -> Posted {
         let (sender, posted) = oneshot::channel();
         let key = self.change(|state, now| {
             let key = state.core.post(post, now);
@@ -437,8 +433,8 @@ impl Hub {
     }
 
     /// Sets the handlers, which run in `span`, and passes them the calls that were buffered so far.
-    pub(crate) fn set_handlers(&self, front: Weak<dyn Front>, span: Span) {
-        self.handlers.set(front, span);
+    pub(crate) fn set_handlers(&self, callees: Weak<dyn Callees>, span: Span) {
+        self.handlers.set(callees, span);
         let early = self.locked(|state| state.early.take());
         self.call(early.unwrap_or_default());
     }

@@ -1,5 +1,5 @@
 //! The queues through which handlers are called, one call at a time and in order. Also tracks which push
-//! causes a handler's effects, and defines [`Front`], which finds the handler of a path.
+//! causes a handler's effects.
 //!
 //! A mailbox belongs to a session, not to a connection. Calls that come over a WebSocket, in a POST
 //! and from the sweeper go through the same queue. Only a bare WebSocket has a mailbox of its own.
@@ -20,18 +20,16 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{CountedSocket, Happening, Line, Tasks, logging::quietly, message_of};
+use super::{Tasks, logging::quietly, message_of};
 use crate::{
-    id::{Cause, Principal, PushKey, SessionId},
+    id::{Cause, PushKey, SessionId},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Detachment, Gap, SessionRecord},
+    proto::{Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord},
 };
 
 /// How many calls may wait for a handler. At the limit, the node does not read from the client.
@@ -73,6 +71,9 @@ pub(crate) trait Word: Send + 'static {
     /// Returns whether no call comes after this one.
     fn is_last(&self) -> bool;
 
+    /// Returns whether this is something that the client has written.
+    fn is_message(&self) -> bool;
+
     /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
     fn join<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let _ = waiting;
@@ -100,6 +101,14 @@ impl Word for Call {
 
     fn is_last(&self) -> bool {
         matches!(self, Self::Disconnect(_))
+    }
+
+    fn is_message(&self) -> bool {
+        #[cfg(feature = "socketio")]
+        if matches!(self, Self::Event(_)) {
+            return true;
+        }
+        matches!(self, Self::Message(_))
     }
 
     /// Merges a gap into the queued gap of the same topic, and `Resumed` or `Detached` into a queued call of
@@ -273,7 +282,9 @@ impl<W: Word> Mailbox<W> {
         if let Ok(Err(close)) = &said {
             if let Some(failure) = &close.failure {
                 let fault = match close.code {
-                    CloseCode::Policy => Fault::Refusal(failure),
+                    CloseCode::Normal | CloseCode::Policy | CloseCode::TryAgainLater => {
+                        Fault::Refusal(failure)
+                    }
                     _ => Fault::Message(failure),
                 };
                 quietly(|| self.callee.log(fault));
@@ -387,96 +398,39 @@ pub(crate) fn current_push() -> Option<(SessionId, PushKey)> {
     PUSH.try_with(|push| (push.session, push.key.clone())).ok()
 }
 
-/// A table that finds the handler of a path.
-pub(crate) trait Front: Send + Sync {
-    /// Returns whether there is a handler of sessions for `path`.
-    fn has_route(&self, path: &str) -> bool;
+/// The receivers of the core's events.
+pub(crate) trait Callees: Send + Sync {
+    /// Returns the mailbox of a session, if its path has a handler.
+    fn mailbox_of(&self, session: &SessionRecord) -> Option<Arc<Mailbox>>;
 
-    /// Returns the mailbox of `session`, whose client is `principal` and asked for `path`. It is the same
-    /// mailbox for each call while the session is known here. Returns `None` if the path has no handler.
-    fn mailbox(
-        &self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-    ) -> Option<Arc<Mailbox>>;
-
-    /// Returns whether the handler of `path` handles Socket.IO events.
-    #[cfg(feature = "socketio")]
-    fn knows_events(&self, path: &str) -> bool;
-
-    /// Returns the client's key for an event at `path`, and the event as a message. `None` if it has no key, so that the
-    /// handler gets the event each time that it is sent.
-    #[cfg(feature = "socketio")]
-    fn to_push(&self, path: &str, event: &super::Emitted) -> Option<(String, Message)>;
-
-    /// Lets the handler of a path decide whether a client of Socket.IO may connect.
-    #[cfg(feature = "socketio")]
-    fn admit(
-        &self,
-        handshake: super::Handshake,
-    ) -> Pin<Box<dyn Future<Output = Result<(), super::Rejection>> + Send + '_>>;
-
-    /// Returns the answer of the handler of `path` to a request that does not connect a client.
-    /// `None` if the handler does not answer.
-    fn request<'a>(
-        &'a self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-        request: Request<Bytes>,
-    ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>>;
-
-    /// Returns a mailbox for one message of a client that has no session.
-    fn visitor(
-        &self,
-        session: SessionId,
-        path: &str,
-        principal: Option<&Principal>,
-    ) -> Option<Arc<Mailbox>>;
-
-    /// Returns which attributes of people the clients of `path` may see, or `None` if they may not see who
-    /// is present.
-    fn shared_presence(&self, path: &str) -> Option<Arc<[String]>>;
-
-    /// Returns whether there is a handler of bare WebSockets for `path`.
-    fn is_bare(&self, path: &str) -> bool;
-
-    /// Returns the parts of a bare WebSocket that `principal` opens at `path`. `None` if the path
-    /// has no handler of bare WebSockets.
-    fn bare(&self, path: &str, principal: Option<Principal>) -> Option<Bare>;
+    /// Closes the bare WebSockets that a dismissal concerns. They have no sessions, so the core does not know them.
+    fn dismiss(&self, dismissal: &Dismissal);
 }
 
 /// Routes the core's events to handlers, for events that do not come from a client's connection.
 #[derive(Debug, Default)]
-pub(crate) struct Handlers(OnceLock<(Weak<dyn Front>, Span)>);
+pub(crate) struct Handlers(OnceLock<(Weak<dyn Callees>, Span)>);
 
 impl Handlers {
     /// Sets where handlers are found, and the span in which they run. Only the first call has an effect.
-    pub(crate) fn set(&self, front: Weak<dyn Front>, span: Span) {
-        let _ = self.0.set((front, span));
+    pub(crate) fn set(&self, callees: Weak<dyn Callees>, span: Span) {
+        let _ = self.0.set((callees, span));
     }
 
     /// Queues a call to the handler of `session`, if its path has one.
     pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
-        let Some((front, span)) = self.0.get() else { return };
-        let Some(front) = front.upgrade() else { return };
-        let principal = session.holder.principal.as_ref();
-        if let Some(mailbox) = front.mailbox(session.id, &session.path, principal) {
+        let Some((callees, span)) = self.0.get() else { return };
+        if let Some(mailbox) = callees.upgrade().and_then(|callees| callees.mailbox_of(session)) {
             mailbox.put(Letter { call, answer: None }, span);
         }
     }
-}
 
-/// The parts of a bare WebSocket: the mailbox for what comes in, and the line for what goes out.
-#[derive(Debug)]
-pub(crate) struct Bare {
-    pub(crate) mailbox: Arc<Mailbox<Happening>>,
-    pub(crate) line: Arc<Line>,
-    /// The longest message, in bytes, that the handler receives as a whole.
-    pub(crate) whole_bytes: usize,
-    /// Counts the WebSocket as open until it is dropped.
-    pub(crate) counted: CountedSocket,
+    /// See [`Callees::dismiss`].
+    pub(crate) fn dismiss(&self, dismissal: &Dismissal) {
+        if let Some(callees) = self.0.get().and_then(|(callees, _)| callees.upgrade()) {
+            callees.dismiss(dismissal);
+        }
+    }
 }
 
 #[cfg(test)]

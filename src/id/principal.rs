@@ -26,11 +26,18 @@ pub struct Principal {
     /// neither compared nor sent to other nodes.
     #[serde(skip)]
     end_millis: Option<NonZeroU64>,
+    /// The application's claims as JSON. They are not compared, and only frames of sessions carry them. A
+    /// `String` keeps the pointer thin: every node has a principal for each session.
+    #[serde(skip)]
+    claims: Option<Arc<String>>,
 }
 
 impl Principal {
     /// The most bytes that a principal may have.
     pub const MAX_BYTES: usize = 256;
+
+    /// The most bytes that the claims of a principal may have, as JSON.
+    pub const MAX_CLAIMS_BYTES: usize = 4 << 10;
 
     /// Returns the principal with this name.
     ///
@@ -39,7 +46,7 @@ impl Principal {
     /// [`InvalidPrincipal`] if the name is empty or too long.
     pub fn new(name: &str) -> Result<Self, InvalidPrincipal> {
         match name.len() {
-            1..=Self::MAX_BYTES => Ok(Self { name: name.into(), end_millis: None }),
+            1..=Self::MAX_BYTES => Ok(Self { name: name.into(), end_millis: None, claims: None }),
             bytes => Err(InvalidPrincipal { bytes }),
         }
     }
@@ -83,6 +90,33 @@ impl Principal {
     /// Returns the name.
     pub fn as_str(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the claims as JSON.
+    pub(crate) fn claims_json(&self) -> Option<&str> {
+        self.claims.as_deref().map(String::as_str)
+    }
+
+    /// Replaces the claims with some that are JSON already.
+    pub(crate) fn set_claims_json(&mut self, json: String) {
+        self.claims = Some(Arc::new(json));
+    }
+
+    /// Takes the claims of an earlier record of the same session, if this one has none. Earlier versions drop
+    /// the claims of a session that they take over.
+    pub(crate) fn inherit_claims(&mut self, earlier: &Self) {
+        if self.claims.is_none() {
+            self.claims.clone_from(&earlier.claims);
+        }
+    }
+
+    /// Replaces this principal with the same one, newly authenticated. Its claims replace the earlier ones.
+    pub(crate) fn renew(&mut self, newer: &Self) {
+        let had_claims = self.claims.is_some();
+        *self = newer.clone();
+        if had_claims && self.claims.is_none() {
+            self.set_claims_json("null".to_owned()); // Otherwise the old ones would be inherited.
+        }
     }
 }
 

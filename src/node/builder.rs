@@ -2,6 +2,7 @@
 
 mod address;
 mod authentication;
+mod authorization;
 mod swappable;
 
 use std::{
@@ -32,10 +33,10 @@ use crate::{
         websocket::WebSocketHandler,
     },
     cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
-    hub::{Front, Hub, Named, Tasks, clock, logging},
+    hub::{Front, Gate, Hub, Named, Tasks, clock, logging},
     license::{License, PublicKey},
     proto::{self, Durability, FlightLimits, SlowConsumers},
-    server::{Admission, Authenticate, Cookies, Reception, Server, Slots},
+    server::{Admission, Cookies, Reception, Server, Slots},
 };
 
 /// The longest name of a cluster, in bytes.
@@ -48,7 +49,7 @@ const MAX_CLUSTER_BYTES: usize = 64;
 pub struct Builder {
     mesh: MeshConfig,
     pub(super) admission: Admission,
-    authenticate: Option<Authenticate>,
+    gate: Gate,
     gives_cookies: bool,
     routes: Table,
     limits: Limits,
@@ -66,11 +67,12 @@ impl Builder {
         let mesh = MeshConfig::new(cluster);
         let routes = Table::default();
         let limits = Limits::default();
-        let admission = Admission::new(limits.posted_bytes, limits.parked_polls);
+        let admission =
+            Admission::new(limits.posted_bytes, limits.partial_bytes, limits.parked_polls);
         Self {
             mesh,
             admission,
-            authenticate: None,
+            gate: Gate::default(),
             gives_cookies: false,
             routes,
             limits,
@@ -122,7 +124,7 @@ impl Builder {
     /// These connections follow the same rules and limits as all others: which clients may connect, how
     /// many, how long a client may be silent, and how much may wait for it.
     pub fn websocket(mut self, path: &str, handler: impl WebSocketHandler) -> Self {
-        self.insert(path, Route::WebSockets(Arc::new(handler)));
+        self.insert(path, Route::WebSockets(path.into(), Arc::new(handler)));
         self
     }
 
@@ -283,7 +285,8 @@ impl Builder {
     }
 
     /// Sets how many bytes the bodies of all requests may have together that this node has received and not
-    /// yet answered. A request that does not fit gets a response with status 503: waiting helps.
+    /// yet answered. At the limit, uploads that stall give way to other requests. A request that does not fit gets a
+    /// response with status 503: waiting helps.
     ///
     /// Defaults to 64 MiB. A body has at most 1 MiB, so a lower limit than that refuses some requests for
     /// ever.
@@ -303,7 +306,8 @@ impl Builder {
     }
 
     /// Sets how many topics this node may have, not counting the private topics of sessions. At the limit,
-    /// the node refuses to publish to a new topic, and sessions cannot join one.
+    /// the least recently used topic without sessions gives way to a new one, and loses its history. Only if all
+    /// topics are in use does the node refuse to publish to a new topic, or to let a session join one.
     ///
     /// Defaults to 100,000. A topic is removed when it has neither sessions nor messages.
     pub fn max_topics(mut self, topics: usize) -> Self {
@@ -451,7 +455,8 @@ impl Builder {
         let tasks = Tasks::guarded();
         let clients = Tasks::default(); // `logging` says why these have no guard.
         let stop = cancel_on_drop(tasks.clone());
-        let hub = Arc::new(Hub::new(id, self.limits.of_core(&self.core), tasks.clone()));
+        let hub = Hub::new(id, self.limits.of_core(&self.core), tasks.clone());
+        let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);
         swappable::apply_retention(&hub, self.retention);
         let store = match self.store {
@@ -464,17 +469,14 @@ impl Builder {
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
-        let reception = reception(&mesh, self.authenticate, self.gives_cookies, &self.admission)?;
+        let reception = reception(&mesh, self.gives_cookies, &self.admission)?;
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
         let swept = Arc::clone(&hub);
         tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
         #[cfg(feature = "grpc")]
-        let grpc = {
-            let routes: Arc<Routes> = Arc::clone(&routes);
-            let hub = Arc::clone(&hub);
-            let reception = Arc::clone(&reception);
-            Arc::new(crate::server::Grpc::new(hub, routes, clients.clone(), reception))
-        };
+        let partial = self.admission.partial.clone();
+        #[cfg(feature = "grpc")]
+        let grpc = crate::server::Grpc::new(hub.clone(), routes.clone(), clients.clone(), partial);
         let front = Arc::clone(&routes) as Arc<dyn Front>;
         let admission = self.admission;
         let server =
@@ -485,7 +487,7 @@ impl Builder {
             server: Arc::new(server),
             routes,
             #[cfg(feature = "grpc")]
-            grpc,
+            grpc: Arc::new(grpc),
             slots: Slots::new(self.limits.connections),
             audit: super::AuditLog::default(),
             inspections: super::InspectionThrottle::default(),
@@ -517,10 +519,9 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// Returns the part of the server that authenticates requests.
+/// Returns the part of the server that reads and gives cookies.
 fn reception(
     mesh: &Mesh,
-    authenticate: Option<Authenticate>,
     gives_cookies: bool,
     admission: &Admission,
 ) -> Result<Arc<Reception>, StartError> {
@@ -530,7 +531,7 @@ fn reception(
     if gives_cookies && cookies.is_none() {
         return Err(StartError::NothingToSeal { what: "browser cookies" });
     }
-    Ok(Arc::new(Reception { authenticate, cookies, gives_cookies }))
+    Ok(Arc::new(Reception { cookies, gives_cookies }))
 }
 
 fn log_started(node: &Node) {

@@ -181,7 +181,6 @@ mod tests {
         cluster::Security,
         connection::{Connection, Evidence, Transport},
         id::SessionId,
-        proto::Holder,
     };
 
     #[tokio::test]
@@ -194,7 +193,13 @@ mod tests {
         // No task serves these clients, so they never leave.
         for id in [1, 2].map(SessionId::from_bits) {
             let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
-            let _ = node.inner.hub.attach(None, id, "/a", &Holder::default(), connection, None);
+            let _ = node.inner.hub.attach(
+                None,
+                id,
+                &crate::hub::Pass::unchecked("/a"),
+                connection,
+                None,
+            );
         }
         node.drain_later(None);
         let line = log.line_with("drain timed out").await;

@@ -2,13 +2,13 @@
 
 use super::{
     Node,
-    inspect::calendar,
+    inspect::{MAX_REFUSALS, calendar},
     question::{Question, split},
 };
 use crate::{
-    id::{MessageId, SessionId, TopicName},
+    id::{MessageId, Principal, SessionId, TopicName},
     proto::{Core, Explanation, Fate, Testimony},
-    report::{ExplanationReport, FateReport, MessageDetails, end_of},
+    report::{ExplanationReport, FateReport, MessageDetails, RefusalReport, StepReport, end_of},
 };
 
 impl Node {
@@ -58,7 +58,46 @@ impl Node {
             (testimonies, unanswered) = split(self.ask_all(&ask(topic)).await);
         }
         let explanation = Explanation::of(message, session, &testimonies, unanswered);
-        ExplanationReport::of(&explanation, &testimonies)
+        let mut report = ExplanationReport::of(&explanation, &testimonies);
+        let principal =
+            |core: &Core| core.replica().session_or_closed(session)?.holder.principal.clone();
+        let principal = self.inspect(principal).await;
+        for refusal in self.refusals_of(Some(session), principal).await {
+            let at = report.steps.iter().position(|step| step.at_ms > refusal.at_ms);
+            let detail = refusal.sentence();
+            let RefusalReport { at_ms, node, action, .. } = refusal;
+            report.steps.insert(
+                at.unwrap_or(report.steps.len()),
+                StepReport { at_ms, node, what: action, detail },
+            );
+        }
+        report
+    }
+
+    /// Returns the recent refusals of a session and of its user on all nodes, the oldest first.
+    pub(super) async fn refusals_of(
+        &self,
+        session: Option<SessionId>,
+        principal: Option<Principal>,
+    ) -> Vec<RefusalReport> {
+        // Nodes of earlier versions do not know this question, and have nothing to say.
+        let (answers, _) =
+            self.gather::<Vec<RefusalReport>>(&Question::Refusals { session, principal }).await;
+        let mut refusals = answers.concat();
+        refusals.sort_by_key(|refusal| refusal.at_ms);
+        refusals
+    }
+
+    /// Returns the recent refusals of a session and of its user on this node.
+    pub(super) fn own_refusals(
+        &self,
+        session: Option<SessionId>,
+        principal: Option<&Principal>,
+    ) -> Vec<RefusalReport> {
+        self.inner.hub.gate().refusals().recent(self.id(), MAX_REFUSALS, |subject| {
+            session.is_some() && subject.session == session
+                || principal.is_some() && subject.principal.as_ref() == principal
+        })
     }
 
     /// Returns what became of a message, from what all nodes know and answer within a second. Returns

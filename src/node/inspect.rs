@@ -35,10 +35,14 @@ const PENDING_WITHIN: usize = 128;
 /// and 1,000 sessions take about a millisecond.
 const MAX_COMPARED: usize = 100_000;
 
+/// How many of the latest refusals a report lists.
+pub(super) const MAX_REFUSALS: usize = 20;
+
 impl Node {
     /// Returns this node's report on itself.
     pub fn report(&self) -> NodeReport {
         let own_limits = self.limits();
+        let refusals = self.inner.hub.gate().refusals();
         let mut report = NodeReport {
             member: self.this_member(),
             cluster: self.inner.mesh.cluster().to_owned(),
@@ -50,6 +54,8 @@ impl Node {
             statistics: self.statistics_report(),
             log_filter: self.log_filter(),
             warnings: warnings::current(&self.inner.hub),
+            refusals: refusals.counts(),
+            recent_refusals: refusals.recent(self.id(), MAX_REFUSALS, |_| true),
             store: self.store_state().map(|state| store(&state)),
             license: self.license().as_ref().map(license),
             security: self.inner.mesh.security().to_owned(),
@@ -219,6 +225,7 @@ fn limits(limits: &proto::CoreLimits, own: &Limits) -> LimitsReport {
         connections: own.connections,
         parked_polls: own.parked_polls,
         posted_bytes: own.posted_bytes,
+        partial_bytes: own.partial_bytes,
         heartbeat_ms: millis(own.heartbeat),
         idle_connection_ms: millis(own.idle_connection),
     }

@@ -22,6 +22,9 @@ const CONNECTIONS: usize = 100_000;
 /// The default number of bytes that may be posted at the same time.
 const POSTED_BYTES: usize = 64 << 20;
 
+/// The default number of bytes that incomplete messages may take together.
+const PARTIAL_BYTES: usize = 128 << 20;
+
 /// The default number of plain long polls that may wait.
 const PARKED_POLLS: usize = 50_000;
 
@@ -70,8 +73,8 @@ pub struct Limits {
     /// connection, and the request is lost. A change applies to connections that begin later. Defaults to
     /// 75 s, because most load balancers reuse connections for 60 s. Google's need 620 s.
     pub idle_connection: Duration,
-    /// How many bytes all topics may have together. Beyond that, the largest topics drop their oldest
-    /// messages. Defaults to 256 MiB.
+    /// How many bytes all topics may have together. Beyond that, histories give way first, and then
+    /// the unread messages of whoever uses most. Defaults to 256 MiB.
     pub logs_bytes: usize,
     /// One budget for messages, for the journals of all nodes, and for snapshots that this node receives, at
     /// least 64 MiB. It lowers `logs_bytes` and `sessions` as far as needed: 1 GiB allows 205 MiB of messages
@@ -80,6 +83,9 @@ pub struct Limits {
     pub memory_bytes: Option<usize>,
     /// See [`Builder::max_parked_polls`](crate::Builder::max_parked_polls). Defaults to 50,000.
     pub parked_polls: usize,
+    /// How many bytes the half-received messages of WebSockets and gRPC calls may take together. At the limit, those
+    /// that stall give way to others, and their connections are closed. Defaults to 128 MiB.
+    pub partial_bytes: usize,
     /// See [`Builder::max_posted_bytes`](crate::Builder::max_posted_bytes). Defaults to 64 MiB.
     pub posted_bytes: usize,
     /// How long a session is kept while its client is away, from one second to a day. A change applies to
@@ -177,6 +183,7 @@ impl Default for Limits {
             logs_bytes: core.logs_bytes,
             memory_bytes: core.memory_bytes,
             parked_polls: PARKED_POLLS,
+            partial_bytes: PARTIAL_BYTES,
             posted_bytes: POSTED_BYTES,
             presence_grace: core.presence_grace,
             raise_open_files: true,

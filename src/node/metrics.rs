@@ -8,7 +8,7 @@ use super::{Node, limits::warnings, statistics::transport_name};
 use crate::{
     hub::{Statistics, Times},
     proto::{Dropped, Tally},
-    report::{LinkReport, NodeReport, detachment_name},
+    report::{LinkReport, NodeReport, RefusalCount, detachment_name},
 };
 
 impl Node {
@@ -18,6 +18,7 @@ impl Node {
         let report = self.report();
         write_node(&mut page, &report);
         write_links(&mut page, &report.links);
+        write_refusals(&mut page, &report.refusals);
         self.write_members(&mut page);
         self.write_messages(&mut page);
         self.write_sessions(&mut page);
@@ -59,6 +60,9 @@ impl Node {
             .value(accounting.unaccounted());
         let help = "Messages of the whole cluster that wait to be published later.";
         page.gauge("messages_scheduled", help).value(scheduled);
+        let help = "Messages of histories that gave way to a limit of topics or of memory.";
+        page.counter("history_evicted_total", help)
+            .value(self.inner.hub.look(|core| core.replica().topics().evicted()));
         let rings = [("sessions", usage.remembered), ("deliveries", usage.remembered_deliveries)];
         let help = "Records in the flight recorder, of sessions and of deliveries.";
         page.gauge("flight_records", help).by("ring", rings);
@@ -77,6 +81,18 @@ impl Node {
         if let Some(people) = people {
             let help = "People who are connected to any node of the cluster, each counted once.";
             page.gauge("people", help).value(people);
+        }
+    }
+}
+
+fn write_refusals(page: &mut MetricsPage, counts: &[RefusalCount]) {
+    for (action, help) in [
+        ("refused", "Requests, connections and messages that were refused, by route and cause."),
+        ("slowed", "Messages that a rate limit has delayed, by route and cause."),
+    ] {
+        let mut metric = page.counter(&format!("clients_{action}_total"), help);
+        for count in counts.iter().filter(|count| count.action == action) {
+            metric.series("", &[("route", &count.route), ("cause", &count.cause)], count.total);
         }
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{Inner, Node, steering::NodeChange};
 use crate::{
     cluster::{ASK_PATIENCE, AskError},
-    id::{MessageId, NodeId, SessionId, TopicName},
+    id::{MessageId, NodeId, Principal, SessionId, TopicName},
 };
 
 /// A query or command that only the addressed node can answer or carry out.
@@ -42,6 +42,8 @@ pub(crate) enum Question {
         /// The topic in which the message was published, if the asking node knows it.
         topic: Option<TopicName>,
     },
+    /// The recent refusals of a session and of its user: a list of [`RefusalReport`](crate::report::RefusalReport).
+    Refusals { session: Option<SessionId>, principal: Option<Principal> },
     /// What operators did on the node: a list of [`AuditEntry`](crate::report::AuditEntry).
     Audit,
     /// The node's bridges: a list of [`BridgeReport`](crate::report::BridgeReport).
@@ -135,6 +137,9 @@ impl Node {
             Question::Fate(message) => value(&self.fate_report(message).await),
             Question::Testify { message, session, topic } => {
                 value(&self.testify(message, session, topic.as_ref()).await)
+            }
+            Question::Refusals { session, principal } => {
+                value(&self.own_refusals(session, principal.as_ref()))
             }
             Question::Audit => value(&self.inner.audit.entries()),
             #[cfg(any(feature = "nats", feature = "redis"))]

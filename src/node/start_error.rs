@@ -88,6 +88,22 @@ pub enum StartError {
         /// What is wrong with it.
         why: String,
     },
+    /// The pattern of a [guard](crate::Builder::authorize) is invalid.
+    #[error("invalid pattern {pattern:?} of `authorize`: {why}")]
+    InvalidGuard {
+        /// The pattern.
+        pattern: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A [rate limit](crate::Builder::rate_limit) or its pattern is invalid.
+    #[error("invalid rate limit of {pattern:?}: {why}")]
+    InvalidRates {
+        /// The pattern.
+        pattern: String,
+        /// What is wrong.
+        why: String,
+    },
     /// The [history](crate::Builder::history) of topics is set to something invalid.
     #[error("invalid history of the topics {pattern:?}: {reason}")]
     InvalidHistory {

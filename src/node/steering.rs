@@ -134,6 +134,7 @@ impl Node {
         slots.keep_idle(limits.idle_connection);
         server.admission().parking.resize(limits.parked_polls);
         server.admission().bodies.resize(limits.posted_bytes);
+        server.admission().partial.resize(limits.partial_bytes);
         *kept = limits;
         Ok(())
     }

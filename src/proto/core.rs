@@ -253,7 +253,7 @@ impl Core {
     ) -> Result<MessageId, Refused> {
         self.check_staying()?;
         check_message(&message, &to)?;
-        self.check_topic(topic)?;
+        self.make_room_for(topic, now)?;
         let effect = cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
         // During a restore, an earlier message that only the snapshot contains does not count as a duplicate
         // yet.
@@ -366,7 +366,7 @@ impl Core {
         if self.replica.topics_of(session).len() >= SessionState::MAX_TOPICS {
             return Err(Refused::TooManyTopics);
         }
-        self.check_topic(topic)?;
+        self.make_room_for(topic, now)?;
         let from = self.start_of(session, topic);
         self.commit(Op::Joined { session, epoch, topic: topic.clone(), from }, now);
         Ok(())
@@ -446,6 +446,7 @@ impl Core {
                     }
                 }
                 Change::AttributesChanged(_) | Change::Detached(_) => {}
+                Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
                 Change::Grew(topic) => self.wake_readers(topic),
                 Change::Missing { topic, before } => {
                     self.subscriptions.handle_missing(&topic, &before);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
-    proto::{CloseReason, Detachment, Position, Recipients, SessionState, Stamp},
+    proto::{CloseReason, Detachment, Dismissal, Position, Recipients, SessionState, Stamp},
 };
 
 /// One operation of a journal. It is a fact that has happened, so no node refuses it.
@@ -45,6 +45,9 @@ pub enum Op {
         /// When the session left. If it has joined again since, it stays a member.
         left: Stamp,
     },
+    /// The application has taken a client's access away. Each node ends the connections that it has, with the
+    /// application's code and reason.
+    Dismissed(Dismissal),
     /// A causal dependency: no node applies the following operations of this journal before
     /// `after`. So readers get a client's messages in order, even if the client moved to another
     /// node between them.
@@ -167,7 +170,8 @@ impl Op {
             | Self::Left { session, .. }
             | Self::SessionDetached { session, .. }
             | Self::SessionReady { session } => Some(*session),
-            Self::Follows { .. }
+            Self::Dismissed(_)
+            | Self::Follows { .. }
             | Self::Published { .. }
             | Self::RecordSet { .. }
             | Self::Resumed { .. }

@@ -28,9 +28,12 @@
 //! The operation that creates something may arrive later than the one that ends it. So a close that
 //! overtakes the claim it closes leaves a tombstone, and so does a membership that ended.
 
+mod change;
 mod fold;
+mod readers;
 mod restore;
 
+pub use change::Change;
 pub(super) use restore::Restoring;
 
 use std::{
@@ -41,11 +44,11 @@ use std::{
 };
 
 use super::{
-    Attributes, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op,
-    OpenPush, Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
-    published_keys::PublishedKeys, withdrawals::Withdrawals,
+    Attributes, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op, OpenPush,
+    Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
+    dismissal::People, published_keys::PublishedKeys, withdrawals::Withdrawals,
 };
-use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName};
+use crate::id::{Cause, Epoch, MessageId, NodeId, SessionId, TopicName};
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
@@ -67,70 +70,6 @@ const MAX_EARLY: usize = 1_024;
 
 /// How many closes are remembered. At the limit the oldest are forgotten.
 const MAX_TOMBSTONES: usize = 65_536;
-
-/// A change of the replica, for the core to act on.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Change {
-    /// The application has changed attributes of a session.
-    AttributesChanged(SessionId),
-    /// A session was claimed.
-    Claimed {
-        /// The session.
-        session: SessionId,
-        /// The node that owned it before, if there was one.
-        lost: Option<NodeId>,
-    },
-    /// A session has ended.
-    Closed {
-        /// The session.
-        session: SessionRecord,
-        /// The node that notifies the session's handler.
-        owner: NodeId,
-        /// The reason.
-        reason: CloseReason,
-        /// The topics in which it was.
-        topics: Vec<TopicKey>,
-    },
-    /// A session has lost its attachment.
-    Detached(SessionId),
-    /// A topic has a new message to read.
-    Grew(TopicKey),
-    /// A session joined a topic or left it.
-    MembershipChanged {
-        /// The session.
-        session: SessionId,
-        /// The topic.
-        topic: TopicKey,
-    },
-    /// Other nodes have dropped messages of a topic that is not open here, before this node had them.
-    Missing {
-        /// The topic.
-        topic: TopicName,
-        /// These messages lie before this position.
-        before: Position,
-    },
-    /// A push was accepted that the handler must receive.
-    Pushed {
-        /// The session that sent it.
-        session: SessionId,
-        /// The client's key for it.
-        key: PushKey,
-    },
-    /// A record was set or removed.
-    RecordSet(Arc<str>),
-    /// The clients of a topic's sessions must connect again.
-    Resumed(TopicName),
-    /// A topic was closed.
-    TopicClosed,
-    /// A message has fewer recipients than before, or none.
-    Withdrawn {
-        /// The message's topic.
-        topic: TopicKey,
-        /// The message.
-        id: MessageId,
-    },
-}
 
 /// How many origins are remembered as retired. At the limit, the first one is forgotten for good,
 /// and another node may then report its decisions again. So the limit is above the number of nodes
@@ -191,6 +130,7 @@ pub struct Replica {
     /// Snapshots that are being sent share these entries. An entry that changes in the meantime is copied.
     sessions: SharedMap<SessionId, Arc<KnownSession>>,
     owners: BTreeMap<NodeId, usize>,
+    people: People,
     /// The highest version number of any attribute that this node has seen.
     last_attribute: u64,
     topics: Topics,
@@ -223,6 +163,7 @@ impl Replica {
             known: Position::new(),
             sessions: SharedMap::default(),
             owners: BTreeMap::new(),
+            people: People::default(),
             last_attribute: 0,
             topics: Topics::new(own, limits),
             tombstones: BTreeMap::new(),
@@ -527,17 +468,6 @@ impl Replica {
             self.join_private(session, key, id);
         }
         self.changes.push_back(Change::Grew(key));
-    }
-
-    /// Returns the position up to which every recipient has the messages of `topic`. Returns `None`
-    /// if no session is in it.
-    pub fn settled(&self, topic: TopicKey) -> Option<Position> {
-        let topic = self.topics.get(topic);
-        let is_early = |session| self.early.iter().any(|&(early, _)| early == session);
-        match topic.name.private_session() {
-            Some(session) if is_early(session) => Some(Position::new()),
-            _ => topic.settled(),
-        }
     }
 
     /// Makes a session a member of its private topic, from the start. No operation does that: the

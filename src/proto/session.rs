@@ -176,7 +176,9 @@ impl SessionState {
             topic.as_str().len() + size_of_val(member) + member.acknowledged.cost() + until
         });
         let left = self.departed.iter().map(|it| it.0.as_str().len() + size_of_val(it));
-        self.session.path.len() + self.attributes.cost() + joined.chain(left).sum::<usize>()
+        let claims = self.session.holder.principal.as_ref().and_then(Principal::claims_json);
+        let own = self.session.path.len() + self.attributes.cost() + claims.map_or(0, str::len);
+        own + joined.chain(left).sum::<usize>()
     }
 }
 
@@ -415,6 +417,8 @@ pub enum CloseCode {
     TooLarge = 1009,
     /// Something went wrong on the node. The client should come back later.
     Internal = 1011,
+    /// A limit of the node is reached. The client should come back later.
+    TryAgainLater = 1013,
     /// The client is not allowed to access what it requested. It should not come back.
     Forbidden = 4403,
     /// The client read too slowly, and some messages are dropped by now. It should come back.
@@ -430,6 +434,14 @@ impl CloseCode {
     /// Returns the number on the wire.
     pub const fn get(self) -> u16 {
         self as u16
+    }
+
+    /// Returns the code with this number, if this version knows it.
+    pub(super) fn from_number(number: u16) -> Option<Self> {
+        use CloseCode::*;
+        let of_websockets = [Normal, GoingAway, Protocol, NotText, Policy, TooLarge, Internal];
+        let further = [TryAgainLater, Forbidden, SlowConsumer, Superseded];
+        of_websockets.into_iter().chain(further).find(|code| code.get() == number)
     }
 
     /// Returns whether this number may be sent. The other numbers are reserved, or were never assigned.

@@ -216,23 +216,25 @@ impl TopicLog {
         self.is_history(now) && newest.is_some_and(is_old)
     }
 
-    /// Drops messages that all readers and nodes have, even from the history, until the rest takes
-    /// `bytes` or less.
+    /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
+    /// until the rest takes `bytes` or less. Returns how many were dropped.
     pub(super) fn release(
         &mut self,
-        (settled, stable): (Option<&Position>, &Position),
+        settled: Option<&Position>,
+        stable: &Position,
         bytes: usize,
-        now: Instant,
         ledger: &mut Ledger,
-    ) {
+    ) -> u64 {
+        let mut released = 0;
         while self.bytes > bytes
-            && let Some((stored, entry)) = self.entries.front()
-            && now.saturating_duration_since(*stored) >= self.limits.floor
+            && let Some((_, entry)) = self.entries.front()
             && settled.is_none_or(|settled| settled.covers(entry.id))
             && stable.covers(entry.id)
         {
             self.settle_oldest(ledger);
+            released += 1;
         }
+        released
     }
 
     /// Drops the messages of a dead origin, and all older ones. A reader that lacks one gets a gap.

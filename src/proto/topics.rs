@@ -8,6 +8,12 @@
 //! 3. A topic that keeps messages for later readers only is in `resting` instead, and is looked at from time
 //!    to time.
 
+mod fair_share;
+mod state;
+
+pub(super) use fair_share::Readers;
+pub use state::TopicState;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -16,11 +22,11 @@ use std::{
 };
 
 use super::{
-    Accounting, DropCause, Ending, Entry, History, LogLimits, Membership, NodeEvent, Pattern,
-    Position, Recipients, Selection, SharedMap, Stamp, TopicLog, forgotten_topics::ForgottenTopics,
+    Accounting, DropCause, Ending, Entry, History, LogLimits, NodeEvent, Pattern, Position,
+    Recipients, Selection, TopicLog, forgotten_topics::ForgottenTopics, idle_topics::IdleTopics,
     ledger::Ledger,
 };
-use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
+use crate::id::{MessageId, NodeId, Seq, TopicName};
 
 /// How often to check the topics that keep messages only as history.
 const ROUSE_EVERY: Duration = Duration::from_secs(1);
@@ -47,6 +53,12 @@ pub struct Topics {
     latest: Vec<Pattern>,
     pub(super) ledger: Ledger,
     forgotten: ForgottenTopics,
+    /// The topics that give way first. A session that has joined since the last check may be missing here.
+    idle: IdleTopics,
+    /// How many topics were opened, not counting private ones.
+    opened: u64,
+    /// How many messages of a history have given way to a limit of the node.
+    evicted: u64,
     limits: LogLimits,
 }
 
@@ -66,6 +78,9 @@ impl Topics {
             latest: Vec::new(),
             ledger: Ledger::new(own),
             forgotten: ForgottenTopics::default(),
+            idle: IdleTopics::default(),
+            opened: 0,
+            evicted: 0,
             limits,
         }
     }
@@ -80,15 +95,12 @@ impl Topics {
         if key.0 == self.slots.len() {
             self.slots.push(None);
         }
-        self.slots[key.0] = Some(TopicState {
-            name: name.clone(),
-            log,
-            members: SharedMap::default(),
-            leaving: BTreeSet::new(),
-        });
+        self.slots[key.0] = Some(TopicState::new(name.clone(), log));
         self.names.insert(name.clone(), key);
         if name.private_session().is_none() {
+            self.opened += 1;
             self.ledger.events.tell(|| NodeEvent::TopicOpened(name.clone()));
+            self.note_use(key);
         }
         self.private += usize::from(name.private_session().is_some());
         self.change(key);
@@ -151,6 +163,7 @@ impl Topics {
     /// be dropped or a session may still depart.
     pub(super) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
+        self.note_use(key);
         let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {
             return;
         };
@@ -176,6 +189,7 @@ impl Topics {
             && let Some(topic) = slot.take_if(|topic| topic.is_idle())
         {
             self.due.remove(&key);
+            self.idle.remove(key);
             self.rouse(key);
             self.names.remove(&topic.name);
             self.forgotten.remember(&topic.name, topic.log.gone);
@@ -263,19 +277,6 @@ impl Topics {
         let (topic, ledger) = self.change(key);
         ledger.set_now(now);
         topic.log.trim(settled, stable, now, ledger);
-    }
-
-    /// Drops a topic's oldest messages that all readers and nodes have, even from the history,
-    /// until the rest takes `bytes` or less.
-    pub(super) fn release(
-        &mut self,
-        key: TopicKey,
-        everybody: (Option<&Position>, &Position),
-        bytes: usize,
-        now: Instant,
-    ) {
-        let (topic, ledger) = self.change(key);
-        topic.log.release(everybody, bytes, now, ledger);
     }
 
     /// Drops the messages of a dead origin in a topic, and those that are older.
@@ -472,95 +473,6 @@ impl Topics {
 /// closes. Sets of topics that are only to be checked may keep a stale key, and use [`Topics::try_get`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TopicKey(pub(super) usize);
-
-/// A topic.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct TopicState {
-    /// The topic's name.
-    pub name: TopicName,
-    /// The topic's messages.
-    pub log: TopicLog,
-    /// The sessions that read it, on any node. Snapshots that are being sent share these entries.
-    /// An entry that changes in the meantime is copied.
-    pub members: SharedMap<SessionId, Arc<Membership>>,
-    /// The members that have left, and still get what was published before.
-    leaving: BTreeSet<SessionId>,
-}
-
-impl TopicState {
-    /// Returns the position up to which every recipient has the messages. Returns `None` if there
-    /// is no session.
-    pub fn settled(&self) -> Option<Position> {
-        let mut members = self.members.values().map(|member| &member.acknowledged);
-        let mut settled = members.next()?.clone();
-        members.for_each(|acknowledged| settled.meet(acknowledged));
-        Some(settled)
-    }
-
-    /// Returns whether a member has left and needs nothing more: it has received everything that it
-    /// was still to get, or was notified of a gap. `applied` is what this node has seen.
-    fn is_over(&self, session: SessionId, member: &Membership, applied: &Position) -> bool {
-        let Some(until) = &member.until else {
-            return false;
-        };
-        let has = |id| !member.lacks(id);
-        let was_told = |(origin, lost): (_, Seq)| {
-            member.acknowledged.get(origin) >= lost.min(until.get(origin))
-        };
-        let is_for = |entry: &Entry| {
-            entry.to().include(session)
-                || self.log.is_missed_duplicate(entry, session, (&member.acknowledged, until))
-        };
-        applied.includes(until)
-            && self.log.lost().iter().all(was_told)
-            && self.log.iter().all(|entry| has(entry.id()) || !is_for(entry))
-    }
-
-    /// Returns the members that have left, and have received all messages from before their leave.
-    pub fn departed(&self, applied: &Position) -> Vec<(SessionId, Stamp)> {
-        let left = self.leaving.iter().filter_map(|id| Some((id, self.members.get(id)?)));
-        let over = left.filter(|&(&session, member)| self.is_over(session, member, applied));
-        over.map(|(&session, member)| (session, member.stamp)).collect()
-    }
-
-    /// Returns whether time alone may change something: a message may be dropped, or a session may depart.
-    pub(super) fn awaits_time(&self) -> bool {
-        self.is_being_left() || !self.log.is_empty()
-    }
-
-    /// Returns whether a session has left the topic and is still a member.
-    pub(super) fn is_being_left(&self) -> bool {
-        !self.leaving.is_empty()
-    }
-
-    /// Adds a membership, or merges `member` into the known one.
-    pub(super) fn admit(&mut self, session: SessionId, member: Membership) {
-        let has_left = match self.members.get_mut(&session) {
-            Some(here) => {
-                Arc::make_mut(here).merge(member);
-                here.until.is_some()
-            }
-            None => self.members.get_or_insert_with(session, || Arc::new(member)).until.is_some(),
-        };
-        if has_left {
-            self.leaving.insert(session)
-        } else {
-            self.leaving.remove(&session)
-        };
-    }
-
-    /// Removes a member.
-    pub(super) fn dismiss(&mut self, session: SessionId) {
-        self.members.remove(&session);
-        self.leaving.remove(&session);
-    }
-
-    /// Returns whether the topic can be closed without losing anything.
-    pub fn is_idle(&self) -> bool {
-        self.members.is_empty() && self.log.is_empty()
-    }
-}
 
 #[cfg(test)]
 mod tests {

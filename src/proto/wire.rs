@@ -82,6 +82,7 @@ mod kind {
     pub(super) const FLEETING: u8 = 34;
     pub(super) const ATTRIBUTE_SET: u8 = 36;
     pub(super) const RECORD_SET: u8 = 37;
+    pub(super) const DISMISSED: u8 = 38;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.
@@ -121,10 +122,15 @@ impl<'a> Header<'a> {
         T::deserialize(&mut self.0).map_err(|_| WireError::Malformed)
     }
 
-    /// Reads the state of a session, and its attributes if there are any.
+    /// Reads the state of a session, and its attributes and claims if there are any.
     fn read_session(&mut self) -> Result<SessionState, WireError> {
         let mut state: SessionState = self.read()?;
         state.attributes = self.read().unwrap_or_default();
+        if let Some(principal) = &mut state.session.holder.principal
+            && let Some((claims,)) = self.read_further()
+        {
+            principal.set_claims_json(claims);
+        }
         Ok(state)
     }
 

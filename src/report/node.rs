@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::AccountingReport;
+use super::{AccountingReport, RefusalCount, RefusalReport};
 use crate::proto::Detachment;
 
 /// A node's report on itself.
@@ -51,6 +51,10 @@ pub struct NodeReport {
     pub log_filter: Option<String>,
     /// The current warnings.
     pub warnings: Vec<WarningReport>,
+    /// How often clients were refused or slowed, by route and cause.
+    pub refusals: Vec<RefusalCount>,
+    /// The last 20 clients that were refused or slowed, the latest first.
+    pub recent_refusals: Vec<RefusalReport>,
 }
 
 /// A node's server for clients.
@@ -130,6 +134,8 @@ pub struct LimitsReport {
     pub parked_polls: usize,
     /// Maximum total size of request bodies in progress, in bytes.
     pub posted_bytes: usize,
+    /// Maximum total size of half-received WebSocket and gRPC messages, in bytes.
+    pub partial_bytes: usize,
     /// How often the node sends heartbeats to clients that connect from now on.
     pub heartbeat_ms: u64,
     /// How long a connection stays open without a request.

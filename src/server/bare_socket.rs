@@ -33,7 +33,9 @@ use super::{
     signals::Alarm,
 };
 use crate::{
-    hub::{EXPIRED, Happening, Line, Mailbox, Saying, Tasks, WebSocketEnd, clock, logging::debug},
+    hub::{
+        EXPIRED, GatedMailbox, Happening, Line, Saying, Tasks, WebSocketEnd, clock, logging::debug,
+    },
     proto::CloseCode,
 };
 
@@ -45,7 +47,7 @@ const HEARTBEAT_PING: &[u8] = b"exosphere";
 pub(super) struct BareSocket<IO> {
     socket: Socket<IO>,
     line: Arc<Line>,
-    mailbox: Arc<Mailbox<Happening>>,
+    mailbox: GatedMailbox<Happening>,
     /// The event that waits for room in the handler's mailbox. Reading from the client pauses
     /// meanwhile.
     blocked: Option<Happening>,
@@ -79,7 +81,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
     pub(super) fn new(
         socket: Socket<IO>,
         line: Arc<Line>,
-        mailbox: Arc<Mailbox<Happening>>,
+        mailbox: GatedMailbox<Happening>,
         every: Duration,
     ) -> Self {
         let alarm = Alarm::new(clock::now() + every);
@@ -247,7 +249,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        hub::{Callee, HEARTBEAT, Over},
+        hub::{Callee, HEARTBEAT, Mailbox, Over},
         message::Message,
         proto::Close,
         server::FrameReader,
@@ -283,7 +285,7 @@ mod tests {
     ) -> (DuplexStream, Arc<Line>, impl Future<Output = Duration> + use<>) {
         let (client, server) = duplex(pipe_bytes);
         let (tasks, line) = (Tasks::default(), Arc::new(Line::new()));
-        let mailbox = Arc::new(Mailbox::new(notes.clone(), tasks.clone()));
+        let mailbox = GatedMailbox::unchecked(Arc::new(Mailbox::new(notes.clone(), tasks.clone())));
         let socket = Socket::new(server, Bytes::new(), FrameReader::in_pieces(1024));
         let mut conversation = BareSocket::new(socket, Arc::clone(&line), mailbox, HEARTBEAT);
         let lived = async move {

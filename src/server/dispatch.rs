@@ -2,6 +2,7 @@
 
 #[cfg(feature = "socketio")]
 mod socketio;
+mod without_connection;
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
@@ -12,14 +13,9 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Feed, Framing, Negotiation, Origin, Posted, Purpose, Slot,
-    content,
-    dialect::LEGACY_ACK,
-    history, opening,
+    Admission, Body, ClientVersion, Feed, Negotiation, Origin, Purpose, Slot, opening,
     origin::answer_preflight,
     poller::Polls,
-    receive,
-    received::answer_posts,
     reception::Reception,
     responses, script,
     stream::Stream,
@@ -27,11 +23,11 @@ use super::{
     websocket,
 };
 use crate::{
-    connection::{ClientRequest, Transport},
-    hub::{Call, Front, Hub, Tasks, clock},
+    connection::Transport,
+    hub::{Applicant, Denial, Front, Hub, Intent, Pass, Tasks, clock},
     id::{SessionId, TopicName},
     path::{self, InvalidPath},
-    proto::{CloseReason, Core, Parting, wire::MAX_MESSAGE_BYTES},
+    proto::Parting,
     server::{
         Greeting,
         http::is_kept,
@@ -98,11 +94,12 @@ impl Server {
         self.hub.counters().requested();
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (parts, body) = request.into_parts();
+        let parts = Arc::new(parts);
         let mut added = HeaderMap::new();
         let mut response = match self.try_answer(&parts, upgrade, body, &mut added).await {
             Ok(response) | Err(response) => response,
         };
-        let request = Request::from_parts(parts, ());
+        let request = Request::from_parts(Arc::unwrap_or_clone(parts), ());
         if is_temporary(response.status()) && responses::is_event_source(&request) {
             response = responses::events_later(&response);
         }
@@ -141,7 +138,7 @@ impl Server {
     /// Answers a request, and puts headers for the response into `added`.
     async fn try_answer<B>(
         self: &Arc<Self>,
-        parts: &Parts,
+        parts: &Arc<Parts>,
         upgrade: Option<OnUpgrade>,
         body: B,
         added: &mut HeaderMap,
@@ -180,83 +177,36 @@ impl Server {
             return Ok(answer_preflight(&parts.headers));
         }
         if is_bare {
-            return self.converse(&path, parts, upgrade, added).await;
+            let applicant = self.identify(parts, Some(&path), added).await?;
+            return self.converse(&applicant, &path, upgrade).await;
         }
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
-        let received = self.reception.receive(parts, added).await;
-        negotiation.holder = received.map_err(|answer| answer.map(Body::from))?;
+        let applicant = self.identify(parts, Some(&path), added).await?;
+        negotiation.holder = applicant.holder().clone();
         if negotiation.purpose == Purpose::Close {
-            return self.close(&negotiation, &path).await;
+            return self.close(&negotiation, &applicant, &path).await;
         }
         match parts.method {
             Method::GET if websocket::is_upgrade(&parts.headers) => {
-                self.attach(upgrade, negotiation, path, parts).await
+                let pass = self.front.admit(&applicant, &path, Intent::Connect).await?;
+                self.attach(upgrade, negotiation, &pass).await
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
-                self.suspend(&negotiation, &path, parts).await
+                let pass = self.front.admit(&applicant, &path, Intent::Read).await?;
+                self.suspend(&negotiation, &pass).await
             }
-            _ => self.take(&negotiation, &path, parts, body).await,
+            _ => self.take(&negotiation, &applicant, &path, body).await,
         }
     }
 
-    /// Answers a request that attaches no session, either at once or when its handler has returned.
-    async fn take<B>(
+    /// Finds out who makes a request, and puts the application's headers for the response into `added`.
+    async fn identify(
         &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-        body: B,
-    ) -> Answer
-    where
-        B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
-    {
-        if parts.method == Method::GET
-            && let Some(at_most) = history::asked(parts)?
-        {
-            let session = self.find_session(negotiation, path).await;
-            let before = negotiation.position.as_ref();
-            let hub = &self.hub;
-            let tasks = &self.tasks;
-            return Ok(history::answer(hub, tasks, session, path, before, at_most).await);
-        }
-        let bodies = &self.admission.bodies;
-        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_PATIENCE, bodies).await;
-        let Posted { body, mut held } = posted.map_err(|err| Response::from(&err))?;
-        if content::is_compressed(&parts.headers) {
-            held.add(MAX_MESSAGE_BYTES).map_err(|err| Response::from(&err))?;
-        }
-        let answer = if negotiation.postman && parts.method == Method::POST {
-            let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
-            let session = self.find_session(negotiation, path).await;
-            answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await
-        } else {
-            self.request(negotiation, path, parts, body).await
-        };
-        drop(held); // The handler has returned, so the memory is free.
-        answer
-    }
-
-    /// Passes a request that attaches no session to the handler, which may override the default response.
-    async fn request(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-        body: Bytes,
-    ) -> Answer {
-        let session = self.find_session(negotiation, path).await;
-        let request = Request::from_parts(parts.clone(), body.clone());
-        let asked = session.unwrap_or_else(opening::fresh_id);
-        let principal = negotiation.holder.principal.as_ref();
-        let answered = self.front.request(asked, path.as_str(), principal, request);
-        if let Some(response) = answered.await {
-            return Ok(response.map(Body::from));
-        }
-        match parts.method {
-            Method::GET | Method::HEAD => Ok(responses::done()),
-            Method::POST => self.post(negotiation, path, parts, body).await,
-            _ => Err(responses::method_not_allowed()),
-        }
+        parts: &Arc<Parts>,
+        path: Option<&TopicName>,
+        added: &mut HeaderMap,
+    ) -> Result<Applicant, Denial> {
+        self.front.identify(self.reception.receive(parts), path, added).await
     }
 
     /// Returns the [session](Self::session_of) that a request names. Waits briefly for replication,
@@ -284,39 +234,27 @@ impl Server {
         self.hub.counters().told(user_agent.and_then(|it| it.to_str().ok()));
     }
 
-    /// Refuses a client if the session limit is reached and no session can be evicted.
+    /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
-    fn check_room(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-    ) -> Result<(), Response<Body>> {
+    fn check_room(&self, negotiation: &Negotiation, pass: &Pass) -> Result<(), Response<Body>> {
         if let Some(close) = self.hub.turned_away() {
             return Err(responses::elsewhere(&close.reason));
         }
-        let asked = negotiation.asked.session();
-        let holder = &negotiation.holder;
-        let has_room = |core: &Core| core.has_room_for_session(asked, path.as_str(), holder);
-        let has_room = self.hub.with(|core, now| {
-            if self.admission.gone_give_way && !has_room(core) {
-                core.give_up_longest_gone(now);
-            }
-            has_room(core)
-        });
-        has_room.then_some(()).ok_or_else(responses::no_room)
+        let evicts = self.admission.gone_give_way;
+        Ok(self.hub.check_session(pass, negotiation.asked.session(), evicts)?)
     }
 
     /// Answers a client that waits for messages.
-    async fn suspend(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
+    async fn suspend(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
         match negotiation.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Streaming) => {
-                self.stream(negotiation, path, parts).await
+                self.stream(negotiation, pass).await
             }
             Purpose::Connect(Transport::Jsonp) if !self.admission.scripts => {
                 Err(responses::no_scripts())
             }
             Purpose::Connect(Transport::Jsonp | Transport::LongPolling) | Purpose::Polling => {
-                self.poll(negotiation, path, parts).await
+                self.poll(negotiation, pass).await
             }
             Purpose::Connect(Transport::WebSocket) => Err(responses::not_a_websocket()),
             _ => Ok(responses::done()),
@@ -324,23 +262,19 @@ impl Server {
     }
 
     /// Attaches the requested session, unless the session limit is reached or the handler rejects it.
-    async fn open(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-    ) -> Result<Feed, Response<Body>> {
-        self.check_room(negotiation, path)?;
-        let asked = (negotiation, request_of(parts));
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, path).await;
+    async fn open(&self, negotiation: &Negotiation, pass: &Pass) -> Result<Feed, Response<Body>> {
+        self.check_room(negotiation, pass)?;
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, negotiation, pass).await;
         match feed.ended() {
             Some(close) => Err(responses::ended(close)),
             None => Ok(feed),
         }
     }
 
-    async fn stream(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
-        let feed = self.open(negotiation, path, parts).await?;
+    async fn stream(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
+        let path = pass.topic();
+        let parts = pass.applicant().head();
+        let feed = self.open(negotiation, pass).await?;
         self.count_client(parts);
         let session = feed.session();
         let kind = match negotiation.purpose {
@@ -354,54 +288,6 @@ impl Server {
         Ok(response)
     }
 
-    /// Closes the session of a client that leaves. A plain client gets a success even if there is no such
-    /// session.
-    async fn close(&self, negotiation: &Negotiation, path: &TopicName) -> Answer {
-        let session = self.find_session(negotiation, path).await;
-        if negotiation.postman {
-            let body = Bytes::new();
-            return answer_posts(&self.hub, &*self.front, session, negotiation, path, &body).await;
-        }
-        if let Some(session) = session {
-            self.hub.with(|core, now| core.close(session, CloseReason::Client, now));
-        }
-        Ok(responses::done())
-    }
-
-    /// Passes a posted message to the handler of the path, in the name of the session if the client
-    /// has one. The answer is the handler's result.
-    async fn post(
-        &self,
-        negotiation: &Negotiation,
-        path: &TopicName,
-        parts: &Parts,
-        body: Bytes,
-    ) -> Answer {
-        let session = self.session_of(negotiation, path);
-        let principal = negotiation.holder.principal.as_ref();
-        let mailbox = match session {
-            Some(session) => self.front.mailbox(session, path.as_str(), principal),
-            None => self.front.visitor(opening::fresh_id(), path.as_str(), principal),
-        };
-        let mailbox = mailbox.ok_or_else(responses::not_found)?;
-        let message = content::read(&parts.headers, body, MAX_MESSAGE_BYTES)?;
-        // An old Atmosphere client omits the `protocol` parameter when it posts. If it names a session, it has
-        // had a handshake, and so speaks the protocol.
-        let is_greeted = session.is_some() && negotiation.client == ClientVersion::Legacy;
-        let protocol = negotiation.protocol || is_greeted;
-        let call = match message.as_text() {
-            Some(LEGACY_ACK) if protocol => return Ok(responses::done()),
-            Some(Framing::PADDING) if protocol => Call::Heartbeat,
-            _ => Call::Message(message),
-        };
-        mailbox.ask(call).await.map_err(responses::ended)?;
-        let mut response = responses::done();
-        if let Some(session) = session {
-            responses::name_session(&mut response, session);
-        }
-        Ok(response)
-    }
-
     /// Attaches the request's connection to the session that the request names, or to a new
     /// session.
     ///
@@ -411,21 +297,21 @@ impl Server {
         &self,
         upgrade: Option<OnUpgrade>,
         negotiation: Negotiation,
-        path: TopicName,
-        parts: &Parts,
+        pass: &Pass,
     ) -> Answer {
+        let parts = pass.applicant().head();
         let mut response = websocket::accept(parts)?;
         self.admission.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        self.check_room(&negotiation, &path)?;
+        self.check_room(&negotiation, pass)?;
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         self.count_client(parts);
-        let asked = (&negotiation, request_of(parts));
         let slot = parts.extensions.get().cloned();
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &path).await;
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, &negotiation, pass).await;
         let session = feed.session().to_string();
         let span = debug_span!(parent: &self.span, "session", id = &session[..8]);
-        let attach = Attach { feed, negotiation, path, slot };
+        let memory = self.admission.partial.reservation();
+        let attach = Attach { feed, negotiation, path: pass.topic().clone(), slot, memory };
         upgraded::upgrade(upgrade, attach, &self.tasks, self.span.clone(), span);
         Ok(response)
     }
@@ -433,19 +319,21 @@ impl Server {
     /// Passes the connection of a request to a handler of bare WebSockets.
     async fn converse(
         &self,
+        applicant: &Applicant,
         path: &TopicName,
-        parts: &Parts,
         upgrade: Option<OnUpgrade>,
-        added: &mut HeaderMap,
     ) -> Answer {
-        let principal = self.reception.principal(parts, added).await;
-        let principal = principal.map_err(|answer| answer.map(Body::from))?;
+        let pass = self.front.admit(applicant, path, Intent::Connect).await?;
+        let parts = applicant.head();
         let mut response = websocket::accept(parts)?;
         let selected = self.admission.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        let time_left = principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
-        let bare = self.front.bare(path.as_str(), principal);
-        let bare = bare.expect("a handler serves the path");
+        let gate = self.hub.gate();
+        let begun = gate.limiter().take_session(&pass, clock::now());
+        begun.map_err(|denial| gate.refusals().refuse(&pass.subject(None), denial))?;
+        let time_left =
+            pass.principal().and_then(|principal| principal.time_left(clock::calendar()));
+        let bare = self.front.bare(&pass).expect("a handler serves the path");
         let mut request = Request::from_parts(parts.clone(), ());
         request.extensions_mut().clear();
         if let Some(subprotocol) = selected {
@@ -455,12 +343,15 @@ impl Server {
         let slot = parts.extensions.get().cloned();
         let span = debug_span!(parent: &self.span, "websocket", path = parts.uri.path());
         let heartbeat = self.hub.heartbeat();
-        let converse = Converse { bare, request, tasks, slot, heartbeat, time_left };
+        let memory = self.admission.partial.reservation();
+        let converse = Converse { bare, request, tasks, slot, heartbeat, time_left, memory };
         upgraded::upgrade(upgrade, converse, &self.tasks, self.span.clone(), span);
         Ok(response)
     }
 
-    async fn poll(&self, negotiation: &Negotiation, path: &TopicName, parts: &Parts) -> Answer {
+    async fn poll(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
+        let path = pass.topic();
+        let parts = pass.applicant().head();
         let asked = self.session_of(negotiation, path);
         let found = asked.and_then(|session| self.polls.find(session, path));
         let begun = found
@@ -475,7 +366,7 @@ impl Server {
                 if matches!(lost, Some(Lost::Series)) {
                     return Err(responses::out_of_turn());
                 }
-                let feed = self.open(negotiation, path, parts).await?;
+                let feed = self.open(negotiation, pass).await?;
                 self.count_client(parts);
                 let parting = if waits && lost.is_none() { feed.parting().await } else { None };
                 is_certain |= parting == Some(Parting::Whole);
@@ -540,14 +431,7 @@ impl fmt::Debug for Server {
 
 /// Returns true if a retry may help after a response with this status.
 fn is_temporary(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 500 | 502..=504)
-}
-
-/// Returns the parts of a client's connect request that the node keeps.
-pub(super) fn request_of(parts: &Parts) -> ClientRequest {
-    let slot = parts.extensions.get::<Slot>();
-    let address = slot.map(|slot| slot.remote);
-    ClientRequest::new(&parts.uri, &parts.headers, address, clock::calendar())
+    matches!(status.as_u16(), 429 | 500 | 502..=504)
 }
 
 /// Answers a poll of a postman client, in the event stream format.

@@ -20,9 +20,10 @@ use std::{
 };
 
 use crate::{
-    hub::{Call, Hub, LastLoan, Mailbox, Turn, WantedMark, clock},
-    id::{SessionId, TopicName},
-    proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position},
+    hub::{Call, GatedMailbox, Hub, LastLoan, Turn, WantedMark, clock},
+    id::{PushKey, SessionId, TopicName},
+    message::Message,
+    proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position, Push},
 };
 
 /// How much is taken from the logs at once.
@@ -32,7 +33,7 @@ pub(crate) const BUDGET: Budget = Budget { messages: 256, bytes: 64 << 10 };
 #[derive(Debug)]
 pub(crate) struct Feed {
     hub: Arc<Hub>,
-    mailbox: Arc<Mailbox>,
+    mailbox: GatedMailbox,
     attached: Attached,
     /// The id of the `Series` of requests that form this connection, for a postman client without a
     /// WebSocket.
@@ -42,7 +43,7 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    pub(crate) fn new(hub: Arc<Hub>, mailbox: Arc<Mailbox>, attached: Attached) -> Self {
+    pub(crate) fn new(hub: Arc<Hub>, mailbox: GatedMailbox, attached: Attached) -> Self {
         let (loan, is_detached) = Default::default();
         Self { hub, mailbox, attached, series: None, loan, is_detached }
     }
@@ -77,6 +78,18 @@ impl Feed {
             Turn::Write { now } => Ok((batch, now)),
             Turn::End(close) => Err(close),
         })
+    }
+
+    /// Passes a push of the client to the core.
+    ///
+    /// # Errors
+    ///
+    /// The client may only read.
+    pub(crate) fn push(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
+        if super::received::is_write(key) {
+            self.mailbox.check_write()?;
+        }
+        Ok(self.hub.with(|core, now| core.push(self.key(), key, message, now)))
     }
 
     /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.
@@ -115,7 +128,7 @@ impl Feed {
         &self.hub
     }
 
-    pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
+    pub(crate) fn mailbox(&self) -> &GatedMailbox {
         &self.mailbox
     }
 
@@ -211,7 +224,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::{
-        hub::{Callee, Tasks},
+        hub::{Callee, Mailbox, Pass, Tasks},
         id::NodeId,
         proto::CoreLimits,
         server::Negotiation,
@@ -239,7 +252,15 @@ pub(super) mod tests {
         let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), tasks.clone());
         let uri = format!("/chat?{query}").parse().unwrap();
         let asked = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
-        let attached = hub.attach(None, SESSION, "/chat", &asked.holder, asked.connection(), None);
-        (Feed::new(Arc::new(hub), Arc::new(Mailbox::new(Nobody, tasks)), attached), asked)
+        let attached =
+            hub.attach(None, SESSION, &Pass::unchecked("/chat"), asked.connection(), None);
+        (
+            Feed::new(
+                Arc::new(hub),
+                GatedMailbox::unchecked(Arc::new(Mailbox::new(Nobody, tasks))),
+                attached,
+            ),
+            asked,
+        )
     }
 }

@@ -20,6 +20,7 @@ mod descriptor;
 mod dialogue;
 mod dispatcher;
 mod message;
+mod metered;
 mod subscription;
 
 use std::{
@@ -47,20 +48,22 @@ pub(super) use codec::Answer;
 use self::{
     codec::Codec,
     dialogue::Dialogue,
-    dispatcher::{Caller, Dispatcher},
+    dispatcher::Dispatcher,
     message::{AtmosphereMessage, MessageType},
+    metered::MeteredBody,
     subscription::SubscribeCall,
 };
-use super::{Body, Reception, dispatch::request_of, responses};
+use super::{Body, Pool, Slot, lasting, responses};
 use crate::{
-    hub::{Front, Hub, Tasks},
-    proto::{Holder, wire::MAX_MESSAGE_BYTES},
+    hub::{Applicant, Denial, Front, Hub, Intent, Tasks},
+    proto::wire::MAX_MESSAGE_BYTES,
 };
 
 /// The gRPC service of a node.
 pub(crate) struct Grpc {
     dispatcher: Arc<Dispatcher>,
-    reception: Arc<Reception>,
+    /// The memory limit for incomplete messages.
+    partial: Pool,
     health: HealthReporter,
     /// The other gRPC services (health and reflection), by name.
     others: Vec<(&'static str, Route)>,
@@ -72,12 +75,7 @@ type Route = Box<dyn Fn(Request<GrpcBody>) -> Answering + Send + Sync>;
 type Answering = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 impl Grpc {
-    pub(crate) fn new(
-        hub: Arc<Hub>,
-        front: Arc<dyn Front>,
-        tasks: Tasks,
-        reception: Arc<Reception>,
-    ) -> Self {
+    pub(crate) fn new(hub: Arc<Hub>, front: Arc<dyn Front>, tasks: Tasks, partial: Pool) -> Self {
         let health = HealthReporter::new();
         let set = health.set_service_status(SERVICE, ServingStatus::Serving).now_or_never();
         set.expect("nothing else holds the reporter yet, so this does not wait");
@@ -88,7 +86,7 @@ impl Grpc {
             (REFLECTION, route(descriptors().build_v1().expect(described))),
             (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(described))),
         ];
-        Self { dispatcher: Arc::new(Dispatcher { hub, front, tasks }), reception, health, others }
+        Self { dispatcher: Arc::new(Dispatcher { hub, front, tasks }), partial, health, others }
     }
 
     /// Sets the health status to `NOT_SERVING`, and notifies the clients that watch it.
@@ -115,9 +113,10 @@ impl Grpc {
         let answer = if self.dispatcher.tasks.is_cancelled() {
             dispatcher::shutting_down().into_http()
         } else {
-            match self.route(request.map(GrpcBody::new)).await {
+            let metered = |body| MeteredBody::new(GrpcBody::new(body), self.partial.reservation());
+            match self.route(request.map(|body| GrpcBody::new(metered(body)))).await {
                 Ok(answer) => answer,
-                Err(refused) => return refused.map(Body::from),
+                Err(refused) => return refused.into(),
             }
         };
         answer.map(|body| Body::from(Answer::new(body, self.dispatcher.tasks.clone())))
@@ -127,11 +126,8 @@ impl Grpc {
     ///
     /// # Errors
     ///
-    /// The application's response, if its authentication refuses the client.
-    async fn route(
-        &self,
-        request: Request<GrpcBody>,
-    ) -> Result<Response<GrpcBody>, Response<Bytes>> {
+    /// The application's authentication refuses the client.
+    async fn route(&self, request: Request<GrpcBody>) -> Result<Response<GrpcBody>, Denial> {
         let path = request.uri().path().to_owned();
         let called = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         let (service, method) = called.unwrap_or_default();
@@ -144,8 +140,10 @@ impl Grpc {
         }
         let (parts, body) = request.into_parts();
         let mut added = HeaderMap::new();
-        let holder = Holder::new(self.reception.principal(&parts, &mut added).await?, None);
-        let caller = Caller { holder, request: request_of(&parts) };
+        let address = parts.extensions.get::<Slot>().map(|slot| slot.remote);
+        let front = &self.dispatcher.front;
+        let caller = Applicant::new(Arc::new(parts.clone()), address, None);
+        let caller = lasting(&front.identify(caller, None, &mut added).await?, front.has_guards());
         let request = Request::from_parts(parts, body);
         let calls = Calls { dispatcher: Arc::clone(&self.dispatcher), caller };
         let mut grpc = tonic::server::Grpc::new(Codec).max_decoding_message_size(MAX_REQUEST_BYTES);
@@ -212,7 +210,7 @@ const MAX_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
 /// The methods of the service, called by `caller`.
 struct Calls {
     dispatcher: Arc<Dispatcher>,
-    caller: Caller,
+    caller: Applicant,
 }
 
 type Answered<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
@@ -226,7 +224,7 @@ impl UnaryService<AtmosphereMessage> for Calls {
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
         Box::pin(async move {
-            let answer = dispatcher.send(request.into_inner(), &caller.holder).await?;
+            let answer = dispatcher.send(request.into_inner(), &caller).await?;
             Ok(tonic::Response::new(answer.encode_to_vec().into()))
         })
     }
@@ -247,7 +245,7 @@ impl ServerStreamingService<AtmosphereMessage> for Calls {
                 return Err(Status::invalid_argument("the message is not of type SUBSCRIBE"));
             }
             let history = message.read_history()?;
-            let subscription = dispatcher.subscribe(&message, caller).await?;
+            let subscription = dispatcher.subscribe(&message, &caller, Intent::Read).await?;
             Ok(tonic::Response::new(SubscribeCall::new(subscription, history)))
         })
     }

@@ -5,7 +5,7 @@ use http::{HeaderValue, Response, StatusCode, request::Parts};
 
 use super::{Body, Parameters, dialect::postman_frame, negotiation::name, opening, responses};
 use crate::{
-    hub::{Hub, Tasks},
+    hub::{Hub, Pass, Tasks},
     id::{SessionId, TopicName},
     proto::{Core, HistoryReader, Older, Page, Position},
 };
@@ -51,10 +51,11 @@ pub(super) async fn answer(
     hub: &Hub,
     tasks: &Tasks,
     session: Option<SessionId>,
-    topic: &TopicName,
+    pass: &Pass,
     before: Option<&Position>,
     at_most: usize,
 ) -> Response<Body> {
+    let topic = pass.topic();
     let page = async {
         let session = session?;
         let has = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;

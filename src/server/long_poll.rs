@@ -314,10 +314,7 @@ mod tests {
     use super::*;
     use crate::{
         proto::Recipients,
-        server::{
-            feed::tests::{SESSION, connect, path},
-            opening::fresh_id,
-        },
+        server::feed::tests::{SESSION, connect, path},
     };
 
     #[tokio::test]
@@ -335,7 +332,13 @@ mod tests {
         let mut answer = std::pin::pin!(poll.answer(true));
         assert!(poll_fn(|cx| Poll::Ready(answer.as_mut().poll(cx))).await.is_pending());
         let token = poller.feed().token(&path()).unwrap();
-        hub.attach(Some(SESSION), fresh_id(), "/chat", &asked.holder, asked.connection(), None);
+        hub.attach(
+            Some(SESSION),
+            crate::id::SessionId::random(),
+            &crate::hub::Pass::unchecked("/chat"),
+            asked.connection(),
+            None,
+        );
         assert_eq!(poller.feed().token(&path()), None);
         assert_eq!(answer.await.unwrap(), (Bytes::from("m"), Some(token)));
     }

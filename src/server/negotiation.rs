@@ -120,13 +120,11 @@ impl Negotiation {
         transport: Transport,
         tracking_id: &str,
         position: Option<Position>,
-        holder: Holder,
     ) -> Self {
         Self {
             asked: TrackingId::parse(tracking_id),
             purpose: Purpose::Connect(transport),
             position,
-            holder,
             ..Self::default()
         }
     }

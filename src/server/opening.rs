@@ -6,13 +6,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tracing::Span;
 use uuid::Uuid;
 
 use super::{Feed, Negotiation, presence};
 use crate::{
-    connection::ClientRequest,
-    hub::{Call, Front, Hub, Tasks, clock, logging::debug},
-    id::{SessionId, TopicName},
+    hub::{Call, Front, Hub, Pass, Tasks, clock, logging::debug},
+    id::SessionId,
     proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
 };
 
@@ -39,13 +39,13 @@ impl Feed {
     ///
     /// # Panics
     ///
-    /// If no handler serves `path`.
+    /// If no handler serves the topic of `pass`.
     pub(super) async fn open(
         hub: &Arc<Hub>,
         front: &dyn Front,
         tasks: &Tasks,
-        (negotiation, request): (&Negotiation, ClientRequest),
-        path: &TopicName,
+        negotiation: &Negotiation,
+        pass: &Pass,
     ) -> Self {
         let asked = negotiation.asked.session();
         if let Some(asked) = asked {
@@ -54,37 +54,47 @@ impl Feed {
                 catch_up_with(hub, tasks, position).await;
             }
         }
-        let holder = &negotiation.holder;
-        let connection = negotiation.connection();
-        let path_text = path.as_str();
-        let fresh = negotiation.fresh.unwrap_or_else(fresh_id);
-        let attached = hub.attach(asked, fresh, path_text, holder, connection, Some(request));
+        let path = pass.topic();
+        let fresh = negotiation.fresh.unwrap_or_else(SessionId::random);
+        let request = Some(pass.applicant().redacted());
+        let attached = hub.attach(asked, fresh, pass, negotiation.connection(), request);
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
         // A polling client needs no expiry timer, because each poll is authenticated separately.
         if !negotiation.purpose.is_polled() {
-            expire(hub, attached.key, holder);
+            expire(hub, attached.key, pass.holder());
         }
         if let Some(position) = &negotiation.position {
             hub.with(|core, _| core.resume_at(attached.session, path, position));
         }
-        let principal = holder.principal.as_ref();
-        let mailbox = front.mailbox(attached.session, path.as_str(), principal);
-        let mailbox = mailbox.expect("a handler serves the path");
+        let mailbox =
+            front.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
         if feed.is_back(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }
-        if attached.ready_due {
-            let ready = feed.mailbox().ask(Call::Ready);
-            if tokio::time::timeout(READY_PATIENCE, ready).await.is_err() {
+        let view = presence::View::of(&feed, front, negotiation, pass);
+        if !attached.ready_due {
+            view.show();
+            return feed;
+        }
+        // `ready` may refuse the client, which must not see who is present then.
+        match tokio::time::timeout(READY_PATIENCE, feed.mailbox().ask(Call::Ready)).await {
+            Ok(Ok(())) => view.show(),
+            Ok(Err(_)) => {}
+            Err(_) => {
                 debug!("the handler's `ready` timed out, answering the client anyway");
+                let mailbox = feed.mailbox().clone();
+                tasks.spawn(Span::current(), async move {
+                    if mailbox.ask(Call::Ready).await.is_ok() {
+                        view.show();
+                    }
+                });
             }
         }
-        presence::show(&feed, front, negotiation, path);
         feed
     }
 
@@ -160,9 +170,4 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
 /// Waits for `news`, until `patience` is over or the node shuts down.
 async fn wait(tasks: &Tasks, patience: Duration, news: impl Future<Output = ()>) {
     tasks.until_cancelled(tokio::time::timeout(patience, news)).await;
-}
-
-/// Returns a session id that nobody can guess.
-pub(super) fn fresh_id() -> SessionId {
-    SessionId::from_bits(Uuid::new_v4().as_u128())
 }

@@ -411,13 +411,10 @@ mod tests {
     use super::*;
     use crate::{
         id::{NodeId, Seq},
-        proto::{Holder, Recipients},
-        server::{
-            feed::{
-                BUDGET,
-                tests::{SESSION, connect, path},
-            },
-            opening::fresh_id,
+        proto::Recipients,
+        server::feed::{
+            BUDGET,
+            tests::{SESSION, connect, path},
         },
     };
 
@@ -450,7 +447,13 @@ mod tests {
             poller
                 .feed
                 .hub()
-                .attach(Some(session), fresh_id(), "/chat", &Holder::default(), POLLED, None)
+                .attach(
+                    Some(session),
+                    SessionId::random(),
+                    &crate::hub::Pass::unchecked("/chat"),
+                    POLLED,
+                    None
+                )
                 .was_gone
         );
     }
@@ -461,7 +464,7 @@ mod tests {
         for _ in 0..SWEEP_SLICE + 1 {
             let poller = poller();
             poller.leave(poller.start().ticket, true, true);
-            polls.insert(fresh_id(), Arc::new(poller));
+            polls.insert(SessionId::random(), Arc::new(poller));
         }
         polls.remove_gone().await;
         assert_eq!(polls.by_session.lock().len(), SWEEP_SLICE + 1);

@@ -18,7 +18,7 @@ use tracing::Span;
 use super::{Feed, Negotiation, Purpose};
 use crate::{
     connection::Transport,
-    hub::{Following, Front, Hub, LISTED, PresenceChange, Watching},
+    hub::{Following, Front, Hub, LISTED, Pass, PresenceChange, Watching},
     id::{Principal, SessionId, TopicName},
     postman::{FromNode, Present, Shown},
     proto::{AttachmentKey, Person},
@@ -70,35 +70,54 @@ fn read_people(text: &str) -> Option<BTreeSet<Principal>> {
     if names.len() <= Viewed::MAX_PEOPLE { people.collect() } else { None }
 }
 
-/// Starts sending presence updates to a client, if it has asked for them and can read them.
-pub(super) fn show(feed: &Feed, front: &dyn Front, asked: &Negotiation, topic: &TopicName) {
-    let can_read = match asked.purpose {
-        Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
-        _ => asked.postman,
-    };
-    if asked.presence == Viewed::Nobody || !can_read {
-        return;
+/// What a client wants to see of who is present.
+pub(super) struct View {
+    hub: Arc<Hub>,
+    key: AttachmentKey,
+    topic: TopicName,
+    viewed: Viewed,
+    /// The attributes that the client may see. `None` if the route does not share presence.
+    attributes: Option<Arc<[String]>>,
+}
+
+impl View {
+    pub(super) fn of(feed: &Feed, front: &dyn Front, asked: &Negotiation, pass: &Pass) -> Self {
+        let can_read = match asked.purpose {
+            Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
+            _ => asked.postman,
+        };
+        let viewed = if can_read { asked.presence.clone() } else { Viewed::Nobody };
+        let attributes = if viewed == Viewed::Nobody { None } else { front.shared_presence(pass) };
+        Self {
+            hub: Arc::clone(feed.hub()),
+            key: feed.key(),
+            topic: pass.topic().clone(),
+            viewed,
+            attributes,
+        }
     }
-    let hub = feed.hub();
-    let key = feed.key();
-    let Some(attributes) = front.shared_presence(topic.as_str()) else {
-        hub.show_alone(key, encode(topic, Err(NOT_SHARED.to_owned())));
-        return;
-    };
-    match &asked.presence {
-        Viewed::Nobody => {}
-        Viewed::Everybody => {
-            if hub.show_presence(key, topic) {
-                let task = show_to_all(Arc::clone(hub), topic.clone(), attributes);
+
+    /// Starts sending presence updates, if the client has asked for them and can read them.
+    pub(super) fn show(self) {
+        let Self { hub, key, topic, viewed, attributes } = self;
+        match (viewed, attributes) {
+            (Viewed::Nobody, _) => {}
+            (_, None) => hub.show_alone(key, encode(&topic, Err(NOT_SHARED.to_owned()))),
+            (Viewed::Everybody, Some(attributes)) => {
+                if hub.show_presence(key, &topic) {
+                    let task = show_to_all(Arc::clone(&hub), topic, attributes);
+                    hub.tasks().spawn(Span::current(), task);
+                }
+            }
+            (Viewed::Some(people), Some(attributes)) => {
+                let watching = hub.watch_people(Some(&topic), people);
+                let task = show_to_one(Arc::clone(&hub), key, topic, attributes, watching);
                 hub.tasks().spawn(Span::current(), task);
             }
+            (Viewed::Invalid, Some(_)) => {
+                hub.show_alone(key, encode(&topic, Err(INVALID.to_owned())))
+            }
         }
-        Viewed::Some(people) => {
-            let watching = hub.watch_people(Some(topic), people.clone());
-            let task = show_to_one(Arc::clone(hub), key, topic.clone(), attributes, watching);
-            hub.tasks().spawn(Span::current(), task);
-        }
-        Viewed::Invalid => hub.show_alone(key, encode(topic, Err(INVALID.to_owned()))),
     }
 }
 

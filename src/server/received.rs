@@ -1,53 +1,27 @@
 //! Receives the whole body of a request within limits of size, time and memory, and answers posts
 //! of postman.
 
-use std::{error::Error as StdError, pin::pin, time::Duration};
+use std::{error::Error as StdError, future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes};
 use http::{Response, StatusCode};
-use http_body_util::BodyExt;
 use thiserror::Error;
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Body, Negotiation, Purpose, Room, poller::Series, responses};
+use super::{Body, Negotiation, NoRoom, Pool, Purpose, Reservation, poller::Series, responses};
 use crate::{
-    hub::{Call, Front, Hub},
-    id::{SessionId, TopicName},
+    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause},
+    id::{PushKey, SessionId, TopicName},
     message::Message,
     postman::{FromClient, FromNode, InvalidFrame},
     proto,
     proto::{Mark, Post, StoredPush},
 };
 
-/// The memory limit for all request bodies that a node holds. Cheap to clone: clones share the same
-/// limit.
-pub(crate) type Bodies = Room;
-
-/// A body's reservation within the memory limit. Dropping it releases the reservation.
-#[derive(Debug)]
-pub(crate) struct Held {
-    taken: Option<OwnedSemaphorePermit>,
-    room: Room,
-}
-
-impl Held {
-    /// Extends the reservation by `bytes`.
-    pub(super) fn add(&mut self, bytes: usize) -> Result<(), ReceiveError> {
-        let bytes = u32::try_from(bytes).map_err(|_| ReceiveError::NoRoom)?;
-        let more = self.room.take(bytes).ok_or(ReceiveError::NoRoom)?;
-        match &mut self.taken {
-            Some(taken) => taken.merge(more),
-            none => *none = Some(more),
-        }
-        Ok(())
-    }
-}
-
 /// A complete body, and the memory that it takes.
 #[derive(Debug)]
 pub(crate) struct Posted {
     pub(crate) body: Bytes,
-    pub(crate) held: Held,
+    pub(crate) held: Reservation,
 }
 
 /// Receives the whole of `body`. A client that only announces a large body takes no memory.
@@ -64,7 +38,7 @@ pub(crate) async fn receive<B>(
     body: B,
     limit_bytes: usize,
     patience: Duration,
-    bodies: &Bodies,
+    bodies: &Pool,
 ) -> Result<Posted, ReceiveError>
 where
     B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
@@ -74,23 +48,29 @@ where
     if body.size_hint().lower() > limit_bytes as u64 {
         return Err(ReceiveError::TooBig(limit_bytes));
     }
-    let mut held = Held { taken: None, room: bodies.clone() };
-    let receiving = async {
-        // Even a single piece is copied, because it may be a small part of a large buffer.
-        let mut whole = Vec::new();
-        while let Some(frame) = body.frame().await {
+    let mut held = bodies.reservation();
+    // Even a single piece is copied, because it may be a small part of a large buffer.
+    let mut whole = Vec::new();
+    let receiving = poll_fn(|cx| {
+        while let Poll::Ready(frame) = body.as_mut().poll_frame(cx) {
+            let Some(frame) = frame else {
+                return Poll::Ready(Ok(held.set_complete(whole.len())?));
+            };
             let frame = frame.map_err(|error| ReceiveError::Broken(error.into()))?;
             let Ok(data) = frame.into_data() else { continue };
             if whole.len() + data.remaining() > limit_bytes {
-                return Err(ReceiveError::TooBig(limit_bytes));
+                return Poll::Ready(Err(ReceiveError::TooBig(limit_bytes)));
             }
-            held.add(data.remaining())?;
             whole.put(data);
         }
-        whole.shrink_to_fit();
-        Ok(Posted { body: Bytes::from(whole), held })
-    };
-    tokio::time::timeout(patience, receiving).await.unwrap_or(Err(ReceiveError::TooSlow(patience)))
+        held.set_incomplete(whole.len(), cx.waker())?;
+        Poll::Pending
+    });
+    tokio::time::timeout(patience, receiving)
+        .await
+        .unwrap_or(Err(ReceiveError::TooSlow(patience)))?;
+    whole.shrink_to_fit();
+    Ok(Posted { body: Bytes::from(whole), held })
 }
 
 /// The body of a request did not arrive completely. Nothing was done with it.
@@ -110,7 +90,26 @@ pub(crate) enum ReceiveError {
     Broken(#[source] Box<dyn StdError + Send + Sync>),
 }
 
+impl From<NoRoom> for ReceiveError {
+    fn from(_: NoRoom) -> Self {
+        Self::NoRoom
+    }
+}
+
 impl ReceiveError {
+    /// Returns the response. A refusal for want of memory is counted.
+    pub(super) fn answer(
+        &self,
+        front: &dyn Front,
+        applicant: &Applicant,
+        topic: Option<&TopicName>,
+    ) -> Response<Body> {
+        if matches!(self, Self::NoRoom) {
+            front.refuse(applicant, topic, Denial::for_now(RefusalCause::Memory, self.to_string()));
+        }
+        Response::from(self)
+    }
+
     /// Returns the status of the answer.
     pub(crate) fn status(&self) -> StatusCode {
         match self {
@@ -139,6 +138,7 @@ pub(super) async fn answer_posts(
     front: &dyn Front,
     session: Option<SessionId>,
     negotiation: &Negotiation,
+    applicant: &Applicant,
     path: &TopicName,
     body: &Bytes,
 ) -> Result<Response<Body>, Response<Body>> {
@@ -148,23 +148,48 @@ pub(super) async fn answer_posts(
         Purpose::Close => Ok((Post::done(session), Vec::new())),
         _ => read(session, negotiation.series, body),
     };
-    let (post, fleeting) =
+    let (mut post, fleeting) =
         post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
-    if !fleeting.is_empty() {
-        let mailbox = front.mailbox(session, path.as_str(), negotiation.holder.principal.as_ref());
-        for message in fleeting {
-            // A fleeting message is dropped if the handler is busy.
-            let _ = mailbox.as_ref().map(|mailbox| mailbox.try_post(Call::Message(message)));
-        }
-        if post.pushes.is_empty() && post.confirmed.is_none() {
-            return Ok(responses::done());
+    let is_written = !fleeting.is_empty() || post.pushes.iter().any(|(key, _)| is_write(key));
+    let intent = if is_written { Intent::Connect } else { Intent::Read };
+    let pass = front.admit(applicant, path, intent).await?;
+    let mut refused = Vec::new();
+    if is_written && let Some(mailbox) = front.mailbox(&pass, Some(session)) {
+        if let Err(close) = mailbox.check_write() {
+            refused = refuse_writes(&mut post, &close.reason);
+        } else {
+            for message in fleeting {
+                let _ = mailbox.try_post(Call::Message(message)); // Dropped if the handler is busy.
+            }
         }
     }
-    match tokio::time::timeout(STORED_PATIENCE, hub.post(post)).await {
-        Ok(proto::Posted::Stored(stored)) => {
-            let lines: String = stored.into_iter().map(line).collect();
-            Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
-        }
+    let is_empty = is_written && post.pushes.is_empty() && post.confirmed.is_none();
+    let lines = if is_empty { Vec::new() } else { store(hub, &pass, post).await? };
+    let lines: String = lines.into_iter().chain(refused).map(|line| line.encode() + "\n").collect();
+    Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
+}
+
+/// Returns whether a push is something that the client writes. A client that may only read still answers the
+/// application's questions.
+pub(super) fn is_write(key: &PushKey) -> bool {
+    key.answered().is_none()
+}
+
+/// Takes the pushes out of the post of a client that may only read, and returns the lines that refuse them. Each
+/// line stands for one of the post's first pushes, so a post either refuses or stores.
+fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
+    let answers = post.pushes.iter().take_while(|(key, _)| !is_write(key)).count();
+    let rest = post.pushes.split_off(answers);
+    if answers > 0 {
+        return Vec::new();
+    }
+    let writes = rest.into_iter().map(|(key, _)| key).take_while(is_write);
+    writes.map(|key| FromNode::Refused { key, error: reason.to_owned() }).collect()
+}
+
+async fn store(hub: &Hub, pass: &Pass, post: Post) -> Result<Vec<FromNode>, Response<Body>> {
+    match tokio::time::timeout(STORED_PATIENCE, hub.post(pass, post)).await {
+        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
         Ok(_) | Err(_) => Err(responses::post_again()),
     }
 }
@@ -192,9 +217,9 @@ fn read(
     Ok((Post::new(session, confirmed, pushes), fleeting))
 }
 
-fn line(stored: StoredPush) -> String {
+fn line(stored: StoredPush) -> FromNode {
     let StoredPush { key, level, nodes, .. } = stored;
-    FromNode::Acknowledged { key, level, nodes }.encode() + "\n"
+    FromNode::Acknowledged { key, level, nodes }
 }
 
 #[cfg(test)]
@@ -217,7 +242,7 @@ mod tests {
     where
         B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
     {
-        super::receive(body, limit_bytes, patience, &Bodies::new(100)).await.map(|it| it.body)
+        super::receive(body, limit_bytes, patience, &Pool::new(100)).await.map(|it| it.body)
     }
 
     fn pieces(
@@ -256,7 +281,7 @@ mod tests {
     /// Goal: the memory for all bodies together is limited, and free again once they are dropped.
     #[tokio::test]
     async fn a_body_beyond_the_memory_limit_is_refused_until_others_are_dropped() {
-        let bodies = Bodies::new(5);
+        let bodies = Pool::new(5);
         let receive = |body: &[&'static str]| super::receive(pieces(body), 5, PATIENCE, &bodies);
         let first = receive(&["ab", "c"]).await.unwrap();
         let refused = receive(&["ab", "c"]).await.unwrap_err();

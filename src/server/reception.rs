@@ -1,52 +1,29 @@
-//! Identifies who makes a request: by the application's authentication, and by the browser's
-//! cookie. Also [`Admission`], the settings for which clients may connect.
+//! Browsers' cookies, by which their sessions are found. Also [`Admission`], the settings for which clients may
+//! connect.
 
-use std::{fmt, future::Future, pin::Pin};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use http::{HeaderMap, Response, StatusCode, header, request::Parts};
+use http::{Response, header, request::Parts};
 
 use super::{
-    Bodies, Body, Cookies, Hosts, Origin, Room, Slot, Subprotocols, parameters::check_head,
-    responses,
+    Body, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, parameters::check_head, responses,
 };
-use crate::{
-    hub::{EXPIRED, clock},
-    id::Principal,
-    proto::Holder,
-};
+use crate::{hub::Applicant, proto::Holder};
 
-/// The application's answer to an authentication: the principal, if any, with headers for the
-/// response, or the response that refuses the client.
-pub(crate) type Authenticated = Result<(Option<Principal>, HeaderMap), Response<Bytes>>;
-
-/// The application's function that authenticates a request.
-pub(crate) type Authenticate =
-    Box<dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Authenticated> + Send>> + Send + Sync>;
-
-/// How a node identifies its clients: authentication and cookies.
-#[derive(Default)]
+/// Reads and gives the cookies of browsers.
+#[derive(Debug, Default)]
 pub(crate) struct Reception {
-    pub(crate) authenticate: Option<Authenticate>,
     pub(crate) cookies: Option<Cookies>,
     /// True if browsers are given cookies.
     pub(crate) gives_cookies: bool,
 }
 
 impl Reception {
-    /// Returns who makes a request, including the cookie by which the browser's sessions are found. Puts
-    /// the application's headers for the response into `added`.
-    ///
-    /// # Errors
-    ///
-    /// The application's response, if it refuses the client, or 401 if the client's credential has expired.
-    pub(super) async fn receive(
-        &self,
-        request: &Parts,
-        added: &mut HeaderMap,
-    ) -> Result<Holder, Response<Bytes>> {
-        let browser = self.cookies.as_ref().and_then(|it| it.read(&request.headers));
-        Ok(Holder::new(self.principal(request, added).await?, browser))
+    /// Returns who makes a request, as far as that is known before the gate.
+    pub(super) fn receive(&self, request: &Arc<Parts>) -> Applicant {
+        let browser = self.cookies.as_ref().and_then(|cookies| cookies.read(&request.headers));
+        let address = request.extensions.get::<Slot>().map(|slot| slot.remote);
+        Applicant::new(Arc::clone(request), address, browser)
     }
 
     /// Adds a cookie to the answer that begins a session, unless the browser has one.
@@ -64,41 +41,11 @@ impl Reception {
             response.headers_mut().append(header::SET_COOKIE, cookies.fresh(is_secure));
         }
     }
-
-    /// Returns the authenticated principal of a request, without looking at cookies. Puts the application's
-    /// headers for the response into `added`.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`receive`](Self::receive).
-    pub(super) async fn principal(
-        &self,
-        request: &Parts,
-        added: &mut HeaderMap,
-    ) -> Result<Option<Principal>, Response<Bytes>> {
-        let principal = match &self.authenticate {
-            Some(authenticate) => {
-                let (principal, headers) = authenticate(request.clone()).await?;
-                *added = headers;
-                principal
-            }
-            // The server that the node is mounted in may have authenticated the request.
-            None => request.extensions.get::<Principal>().cloned(),
-        };
-        let left = principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
-        if left.is_some_and(|left| left.is_zero()) {
-            let mut refused = Response::new(Bytes::from(format!("{EXPIRED}\n")));
-            *refused.status_mut() = StatusCode::UNAUTHORIZED;
-            return Err(refused);
-        }
-        Ok(principal)
-    }
 }
 
-impl fmt::Debug for Reception {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reception").field("cookies", &self.cookies).finish_non_exhaustive()
-    }
+/// Returns an applicant to keep after its request has ended. Its connection then no longer counts as open.
+pub(crate) fn lasting(applicant: &Applicant, is_guarded: bool) -> Applicant {
+    applicant.lasting(is_guarded, |extensions| drop(extensions.remove::<Slot>()))
 }
 
 /// Which clients may connect, and how.
@@ -119,14 +66,16 @@ pub(crate) struct Admission {
     /// True if JSONP is enabled. Any page can read its answers.
     pub(crate) scripts: bool,
     /// The memory limit for bodies that are being received.
-    pub(crate) bodies: Bodies,
+    pub(crate) bodies: Pool,
+    /// The memory limit for incomplete messages of WebSockets and gRPC.
+    pub(crate) partial: Pool,
     /// The limit of plain polls that wait for a message.
     pub(crate) parking: Room,
 }
 
 impl Admission {
-    /// Creates the default settings, with limits for the bodies being received and for waiting polls.
-    pub(crate) fn new(posted_bytes: usize, parked_polls: usize) -> Self {
+    /// Creates the default settings, with limits for what is being received and for waiting polls.
+    pub(crate) fn new(posted_bytes: usize, partial_bytes: usize, parked_polls: usize) -> Self {
         Self {
             origins: Vec::new(),
             hosts: Hosts::default(),
@@ -135,7 +84,8 @@ impl Admission {
             #[cfg(feature = "socketio")]
             socket_io: super::socketio::Mount::default(),
             scripts: false,
-            bodies: Bodies::new(posted_bytes),
+            bodies: Pool::new(posted_bytes),
+            partial: Pool::new(partial_bytes),
             parking: Room::new(parked_polls),
         }
     }

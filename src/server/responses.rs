@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     connection::Transport,
-    hub::logging::debug,
+    hub::{Denial, RefusalCause, logging::debug},
     id::SessionId,
     proto::{Close, CloseCode},
 };
@@ -77,6 +77,7 @@ pub(crate) fn error(status: StatusCode, sentence: &str) -> Response<Body> {
 /// Returns the error for a request whose session has ended.
 pub(super) fn ended(Close { code, reason, .. }: Close) -> Response<Body> {
     let status = match code {
+        CloseCode::TryAgainLater => return unavailable(&reason, RETRY_AFTER_SECONDS),
         CloseCode::Forbidden => StatusCode::FORBIDDEN,
         CloseCode::GoingAway | CloseCode::SlowConsumer => StatusCode::SERVICE_UNAVAILABLE,
         CloseCode::Normal => StatusCode::GONE,
@@ -130,6 +131,7 @@ pub(crate) fn elsewhere(why: &str) -> Response<Body> {
 }
 
 /// Returns the error for a new session when the limit of sessions is reached.
+#[cfg(any(test, feature = "socketio"))]
 pub(crate) fn no_room() -> Response<Body> {
     let sentence = "the limit of sessions is reached; try again later";
     unavailable(sentence, RETRY_AFTER_SECONDS)
@@ -329,6 +331,25 @@ pub(crate) fn common(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // Without this header, nginx buffers the response instead of streaming it.
     headers.insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
+}
+
+impl From<Denial> for Response<Body> {
+    fn from(mut denial: Denial) -> Self {
+        if let Some(response) = denial.take_response() {
+            return response.map(Body::from);
+        }
+        let mut response = ended(denial.close().clone());
+        if denial.cause() == RefusalCause::Expired {
+            *response.status_mut() = StatusCode::UNAUTHORIZED;
+        } else if denial.cause().is_rate() {
+            *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+        }
+        if let Some(wait) = denial.retry_after() {
+            let seconds = wait.as_millis().div_ceil(1_000) as u64;
+            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        }
+        response
+    }
 }
 
 impl From<NegotiationError> for Response<Body> {

@@ -337,7 +337,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
                     debug!(%error, "reading from the WebSocket failed");
                     return Poll::Ready(End::Gone(match error {
                         SocketError::Violation(_) => Detachment::Violation,
-                        SocketError::Ended | SocketError::Io(_) => Detachment::Lost,
+                        SocketError::Ended | SocketError::Io(_) | SocketError::NoRoom => {
+                            Detachment::Lost
+                        }
                     }));
                 }
             }
@@ -397,12 +399,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
 
     /// Passes a push to the core, or keeps it until the core accepts it.
     fn push(&mut self, key: PushKey, message: Message) {
-        match self.feed.hub().with(|core, now| core.push(self.feed.key(), &key, &message, now)) {
-            Push::Later => self.blocked = Some(Blocked::Push(key, message)),
-            Push::Refused(refused) => {
+        match self.feed.push(&key, &message) {
+            Ok(Push::Later) => self.blocked = Some(Blocked::Push(key, message)),
+            Ok(Push::Refused(refused)) => {
                 self.socket.push(self.dialect.refused(key, &refused.to_string()));
             }
-            _ => {}
+            Ok(_) => {}
+            Err(close) => self.socket.push(self.dialect.refused(key, &close.reason)),
         }
     }
 

@@ -40,10 +40,9 @@ use self::{
     polling::Refused,
 };
 use crate::{
-    connection::ClientRequest,
-    hub::{Front, Hub, Payload, Tasks, clock},
+    hub::{Applicant, Front, Hub, Payload, Tasks, clock},
     id::{MessageId, NodeId, Seq, SessionId},
-    proto::{Core, Holder, wire::MAX_MESSAGE_BYTES},
+    proto::{Core, wire::MAX_MESSAGE_BYTES},
 };
 
 pub(crate) use connect::{ROOT, path_of, public_id, sessions_like};
@@ -227,10 +226,7 @@ impl Endpoint {
 
     /// Opens a polling connection and returns the response to its first poll. Returns `None` if the node
     /// is at its limit of polling connections.
-    pub(in crate::server) fn begin(
-        self: &Arc<Self>,
-        client: (Holder, ClientRequest),
-    ) -> Option<String> {
+    pub(in crate::server) fn begin(self: &Arc<Self>, client: Applicant) -> Option<String> {
         if self.conns.lock().len() >= MAX_POLLED {
             return None;
         }
@@ -277,13 +273,14 @@ impl Endpoint {
     pub(in crate::server) fn open(
         self: &Arc<Self>,
         upgraded: Option<ConnRequest>,
-        client: (Holder, ClientRequest),
+        client: Applicant,
         slot: Option<super::Slot>,
+        memory: super::Reservation,
     ) -> Option<Opening> {
         let is_known = upgraded.as_ref().is_none_or(|request| {
             self.remote_owner(request).is_some() || self.find(request).is_ok()
         });
-        is_known.then(|| Opening { endpoint: Arc::clone(self), upgraded, client, slot })
+        is_known.then(|| Opening { endpoint: Arc::clone(self), upgraded, client, slot, memory })
     }
 
     /// Emits an event to the client of a session, on whichever node it is, and waits for the acknowledgement.
@@ -323,7 +320,7 @@ impl Endpoint {
     /// Looks up a request's connection. Fails if it is unknown or belongs to another principal.
     fn find(&self, request: &ConnRequest) -> Result<Arc<Conn>, Refused> {
         let conn = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
-        (conn.holder.principal == request.principal).then_some(conn).ok_or(Refused)
+        (conn.client.holder().principal == request.principal).then_some(conn).ok_or(Refused)
     }
 
     fn insert(&self, conn: &Arc<Conn>) {

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tracing::Span;
 
 use super::{
-    Feed, FrameReader, Negotiation, Slot, Socket,
+    Feed, FrameReader, Negotiation, Reservation, Slot, Socket,
     bare_socket::BareSocket,
     http::{Io, Watched},
     session_socket::SessionSocket,
@@ -55,12 +55,13 @@ pub(super) struct Attach {
     pub(super) negotiation: Negotiation,
     pub(super) path: TopicName,
     pub(super) slot: Option<Slot>,
+    pub(super) memory: Reservation,
 }
 
 impl Upgrade for Attach {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { feed, negotiation, path, slot } = self;
-        let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
+        let Self { feed, negotiation, path, slot, memory } = self;
+        let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
         SessionSocket::new(socket, feed, &negotiation, &path).run().map(|()| drop(permit))
     }
@@ -72,6 +73,7 @@ pub(super) struct Converse {
     pub(super) request: http::Request<()>,
     pub(super) tasks: Tasks,
     pub(super) slot: Option<Slot>,
+    pub(super) memory: Reservation,
     /// How often the client is pinged.
     pub(super) heartbeat: Duration,
     /// How long the client's credential stays valid, if it expires.
@@ -80,9 +82,9 @@ pub(super) struct Converse {
 
 impl Upgrade for Converse {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { bare, request, tasks, slot, heartbeat, time_left } = self;
+        let Self { bare, request, tasks, slot, heartbeat, time_left, memory } = self;
         let Bare { mailbox, line, whole_bytes, counted } = bare;
-        let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes));
+        let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes)).within(memory);
         mailbox.post(Happening::Opened(request));
         let mut conversation = BareSocket::new(socket, line, mailbox, heartbeat);
         time_left.into_iter().for_each(|left| conversation.end_after(left));

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
-    hub::{Front, Tasks},
+    hub::{Access, Front, Gate, Rates, Refusal, Tasks},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, Durability, History, Holder},
 };
@@ -199,6 +199,27 @@ impl Builder {
     /// starts, and so has a handler of its own, as each process would.
     pub fn route<H: Handler>(mut self, path: &str, handler: impl Fn() -> H + 'static) -> Self {
         self.settings.routes.push((path.to_owned(), Box::new(move || Arc::new(handler()))));
+        self
+    }
+
+    /// Adds a guard to every node: see [`Builder::authorize`](crate::Builder::authorize). It sees the client's
+    /// principal with its claims, and an empty request.
+    pub fn authorize<F, Fut>(mut self, pattern: &str, guard: F) -> Self
+    where
+        F: Fn(Access) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        let own = pattern.to_owned();
+        let add = move |gate: &mut Gate| gate.add_guard(&own, guard.clone());
+        self.settings.gate.push((pattern.to_owned(), Box::new(add)));
+        self
+    }
+
+    /// Sets rate limits on every node: see [`Builder::rate_limit`](crate::Builder::rate_limit).
+    pub fn rate_limit(mut self, pattern: &str, rates: Rates) -> Self {
+        let own = pattern.to_owned();
+        let add = move |gate: &mut Gate| gate.add_rates(&own, rates);
+        self.settings.gate.push((pattern.to_owned(), Box::new(add)));
         self
     }
 

@@ -13,7 +13,7 @@ use tokio::{
 use super::{Client, client_state::ClientState, machine::Machine, network::Network};
 use crate::{
     connection::{self, Evidence, Transport},
-    hub::{Call, Front, Hub},
+    hub::{self, Applicant, Call, Front, Hub},
     id::{SessionId, TopicName},
     proto::{Batch, Close, CloseCode, Core, Holder, Push},
     server::{Feed, feed::BUDGET},
@@ -141,10 +141,16 @@ async fn connect(
     if let Some(asked) = asked {
         catch_up(&machine.hub, asked).await;
     }
-    let fresh = network.fresh_session();
-    let path = path.as_str();
-    let attached = machine.hub.attach(asked, fresh, path, holder, CONNECTED, None);
-    let mailbox = machine.routes.mailbox(attached.session, path, holder.principal.as_ref());
+    let applicant = Applicant::without_request(holder.principal.clone());
+    let admitted = machine.routes.admit(&applicant, path, hub::Intent::Connect).await;
+    let admitted =
+        admitted.and_then(|pass| machine.hub.check_session(&pass, asked, false).map(|()| pass));
+    let pass = match admitted {
+        Ok(pass) => pass,
+        Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
+    };
+    let attached = machine.hub.attach(asked, network.fresh_session(), &pass, CONNECTED, None);
+    let mailbox = machine.routes.mailbox(&pass, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {
         mailbox.post(Call::Ready);
@@ -200,10 +206,11 @@ fn push(feed: &Feed, state: &Mutex<ClientState>) {
     }
     loop {
         let Some((key, message)) = state.lock().to_push() else { return };
-        match feed.hub().with(|core, now| core.push(feed.key(), &key, &message, now)) {
-            Push::Accepted => state.lock().handle_pushed(&key),
-            Push::Later => return,
-            Push::Refused(why) => state.lock().handle_refused(&key, why.to_string()),
+        match feed.push(&key, &message) {
+            Ok(Push::Accepted) => state.lock().handle_pushed(&key),
+            Ok(Push::Later) => return,
+            Ok(Push::Refused(why)) => state.lock().handle_refused(&key, why.to_string()),
+            Err(close) => state.lock().handle_refused(&key, close.reason.into_owned()),
         }
     }
 }

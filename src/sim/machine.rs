@@ -16,13 +16,13 @@ use crate::{
         route::{InvalidRoute, Route, Routes, Table},
         session::Session,
     },
-    hub::{Call, Hub, Tasks},
-    id::NodeId,
+    hub::{Applicant, Call, Denial, Gate, Hub, Tasks},
+    id::{NodeId, TopicName},
     proto::{Announcement, Close, CoreLimits, Member, Roster},
 };
 #[cfg(feature = "socketio")]
 use crate::{
-    hub::{Emitted, Handshake, Rejection},
+    hub::Emitted,
     message::Message,
     server::socketio::{Endpoint, Settings},
     socketio::SocketIo,
@@ -31,10 +31,14 @@ use crate::{
 /// Makes the handler of one node.
 pub(super) type MakeHandler = Box<dyn Fn() -> Arc<dyn AnyHandler>>;
 
+/// Adds a guard or rate limits to the gate of one node.
+pub(super) type GateRule = Box<dyn Fn(&mut Gate) -> Result<(), String>>;
+
 /// The settings that all nodes share.
 #[derive(Default)]
 pub(super) struct NodeSettings {
     pub(super) routes: Vec<(String, MakeHandler)>,
+    pub(super) gate: Vec<(String, GateRule)>,
     pub(super) limits: CoreLimits,
     pub(super) retention: Retention,
     #[cfg(feature = "socketio")]
@@ -44,6 +48,7 @@ pub(super) struct NodeSettings {
 /// The handlers of one node.
 pub(super) struct Application {
     table: Table,
+    gate: Gate,
     #[cfg(feature = "socketio")]
     socket_io: Option<Settings>,
 }
@@ -54,6 +59,10 @@ impl NodeSettings {
         &self,
         dead: &CancellationToken,
     ) -> Result<Application, InvalidRoute> {
+        let mut gate = Gate::default();
+        for (pattern, add) in &self.gate {
+            add(&mut gate).map_err(|why| InvalidRoute { template: pattern.clone(), why })?;
+        }
         let mut table = Table::default();
         let mut insert = |path: &str, handler: Arc<dyn AnyHandler>| {
             let handler = CrashingHandler { handler, dead: dead.clone() };
@@ -67,10 +76,11 @@ impl NodeSettings {
             for (path, namespace) in io.namespaces {
                 insert(&path, Arc::new(namespace))?;
             }
-            return Ok(Application { table, socket_io: Some(io.settings) });
+            return Ok(Application { table, gate, socket_io: Some(io.settings) });
         }
         Ok(Application {
             table,
+            gate,
             #[cfg(feature = "socketio")]
             socket_io: None,
         })
@@ -97,7 +107,7 @@ impl Machine {
         let tasks = Tasks::default();
         let dead = CancellationToken::new();
         let app = settings.application(&dead).expect("the builder has checked the routes");
-        let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()));
+        let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()).with_gate(app.gate));
         hub.with(|core, now| settings.retention.clone().apply(core, now));
         let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
@@ -191,12 +201,24 @@ impl AnyHandler for CrashingHandler {
         self.handler.to_push(event)
     }
 
-    #[cfg(feature = "socketio")]
-    fn admit(
-        &self,
-        handshake: Handshake,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send + '_>> {
-        Box::pin(self.until_crash(self.handler.admit(handshake)))
+    fn has_guard(&self) -> bool {
+        self.handler.has_guard()
+    }
+
+    fn ask_guard<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Denial>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.ask_guard(applicant, topic)))
+    }
+
+    fn has_ready(&self) -> bool {
+        self.handler.has_ready()
+    }
+
+    fn names_topics(&self) -> bool {
+        self.handler.names_topics()
     }
 
     fn request<'a>(

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, SinkExt, StreamExt};
-use http::{HeaderMap, Uri};
+use http::Request;
 use parking_lot::Mutex;
 use serde_json::{Value, value::RawValue};
 use socketioxide_core::{
@@ -32,8 +32,7 @@ use super::{
     network::Network,
 };
 use crate::{
-    connection::ClientRequest,
-    hub::{Emitted, Payload, clock},
+    hub::{Applicant, Emitted, Payload, clock},
     id::{InvalidTopicName, NodeId, Principal, SessionId},
     proto::Holder,
     server::socketio::{
@@ -204,15 +203,16 @@ impl SocketIoClient {
     /// Runs the connections of the client, until it is gone for good.
     async fn run(self, mut dialer: Dialer, holder: Holder) {
         let network = Arc::clone(&dialer.network);
-        let uri = Uri::from_static("/socket.io/?EIO=4&transport=websocket");
+        let request = Request::get("/socket.io/?EIO=4&transport=websocket").body(());
+        let (head, ()) = request.expect("the request is valid").into_parts();
+        let client = Applicant::simulated(head, holder.principal);
         while !self.state.lock().is_dismissed
             && let Some(machine) = dialer.dial().await
         {
             // The pipe is unbounded, so that the client never blocks on a write and keeps reading.
             let (near, far) = tokio::io::duplex(usize::MAX);
-            let request = ClientRequest::new(&uri, &HeaderMap::new(), None, clock::calendar());
             let endpoint = machine.socket_io.clone().expect("all nodes serve Socket.IO");
-            endpoint.accept(far, (holder.clone(), request)).await;
+            endpoint.accept(far, client.clone()).await;
             let mut socket = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
             dialer.hold(&machine, self.exchange(&mut socket, &network)).await;
             let last = self.state.lock().handle_disconnected(dialer.is_closed());

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt;
+use tracing::Span;
+
 use super::{
     arguments::IntoArguments,
-    socket::{EmitError, RoomError, Socket, message, topic_of},
+    socket::{EmitError, RoomError, Socket, is_shared, message, topic_of},
 };
 use crate::{
     app::{
-        session::ClusterHandle,
+        session::{ClusterHandle, Session},
         topic::{PublishError, Topic},
     },
-    id::{InvalidTopicName, SessionId},
+    id::{InvalidTopicName, SessionId, TopicName},
     message::Message,
     proto::Recipients,
     server::socketio::{Started, public_id, sessions_like},
@@ -32,9 +35,18 @@ pub struct Broadcast {
     namespace: Topic,
     cluster: ClusterHandle,
     started: Started,
-    rooms: Vec<String>,
-    except: Vec<String>,
-    without: Option<SessionId>,
+    rooms: Vec<Room>,
+    except: Vec<Room>,
+    /// The client in whose name this is done. It is left out, and must pass the gates of rooms that are topics.
+    sender: Option<Session>,
+}
+
+#[derive(Clone, Debug)]
+enum Room {
+    /// A room whose name may come from a client.
+    Named(String),
+    /// A topic that the application has named.
+    Topic(String),
 }
 
 impl Broadcast {
@@ -44,24 +56,30 @@ impl Broadcast {
     pub(crate) fn new(namespace: Topic, cluster: ClusterHandle, started: Started) -> Self {
         let rooms = Vec::new();
         let except = Vec::new();
-        Self { namespace, cluster, started, rooms, except, without: None }
+        Self { namespace, cluster, started, rooms, except, sender: None }
     }
 
-    pub(super) fn without(mut self, session: SessionId) -> Self {
-        self.without = Some(session);
+    pub(super) fn sent_by(mut self, session: Session) -> Self {
+        self.sender = Some(session);
         self
     }
 
     /// Chooses the clients in a room, in addition to those of other rooms. The id of a client is a room, too.
     /// Without any room, all clients of the namespace are chosen.
     pub fn to(mut self, room: &str) -> Self {
-        self.rooms.push(room.to_owned());
+        self.rooms.push(Room::Named(room.to_owned()));
+        self
+    }
+
+    /// Chooses the clients in any topic, without asking its guards. Never pass on a name from a client.
+    pub fn to_topic(mut self, topic: &str) -> Self {
+        self.rooms.push(Room::Topic(topic.to_owned()));
         self
     }
 
     /// Leaves out the clients in a room, or the client with this id.
     pub fn except(mut self, room: &str) -> Self {
-        self.except.push(room.to_owned());
+        self.except.push(Room::Named(room.to_owned()));
         self
     }
 
@@ -72,9 +90,9 @@ impl Broadcast {
     /// [`EmitError`]: the event was not emitted. If several rooms or exceptions are chosen, and there are more
     /// than 1,000 clients, some of them may have got it.
     pub async fn emit(&self, event: &str, arguments: impl IntoArguments) -> Result<(), EmitError> {
-        self.publish(message(event, arguments)?, |topic, to, message| {
-            topic.publish_for(to, message).map(drop)
-        })
+        let message = message(event, arguments)?;
+        self.pass_gates().await?;
+        self.publish(message, |topic, to, message| topic.publish_for(to, message).map(drop))
     }
 
     /// Emits a best-effort event to the chosen clients that are connected now, like `volatile` in
@@ -83,15 +101,49 @@ impl Broadcast {
     ///
     /// # Errors
     ///
-    /// The same as for [`emit`](Self::emit).
+    /// The same as for [`emit`](Self::emit). If the guard of a topic has to wait, the event is emitted once it has
+    /// answered, and no error is reported.
     pub fn emit_volatile(
         &self,
         event: &str,
         arguments: impl IntoArguments,
     ) -> Result<(), EmitError> {
-        self.publish(message(event, arguments)?, |topic, to, message| {
-            topic.send_fleeting(None, to, message)
+        let message = message(event, arguments)?;
+        let Some(sender) = self.sender.as_ref().filter(|_| self.guarded().next().is_some()) else {
+            return self.publish_fleeting(message);
+        };
+        let broadcast = self.clone();
+        let mut emitting = Box::pin(async move {
+            broadcast.pass_gates().await?;
+            broadcast.publish_fleeting(message)
+        });
+        // Most guards answer at once, and the event then keeps its place among the others.
+        (&mut emitting).now_or_never().unwrap_or_else(|| {
+            sender.spawn(Span::current(), emitting.map(drop));
+            Ok(())
         })
+    }
+
+    /// Returns the chosen rooms that are topics, and whose names may come from a client.
+    fn guarded(&self) -> impl Iterator<Item = &str> {
+        self.rooms.iter().filter_map(|room| match room {
+            Room::Named(name) if is_shared(name) => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Checks that the sender may write to these topics.
+    async fn pass_gates(&self) -> Result<(), EmitError> {
+        let Some(sender) = &self.sender else { return Ok(()) };
+        for name in self.guarded() {
+            let passed = sender.pass_gate(&TopicName::parse(name)?, true).await;
+            passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
+        }
+        Ok(())
+    }
+
+    fn publish_fleeting(&self, message: Message) -> Result<(), EmitError> {
+        self.publish(message, |topic, to, message| topic.send_fleeting(None, to, message))
     }
 
     fn publish(
@@ -132,7 +184,10 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not join, and the remaining clients were skipped.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
-        let topic = self.topic(room)?;
+        let topic = self.topic(&Room::Named(room.to_owned()))?;
+        if let Some(sender) = self.sender.as_ref().filter(|_| is_shared(room)) {
+            sender.pass_gate(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
+        }
         for session in self.chosen()? {
             topic.add(session).await?;
         }
@@ -145,7 +200,7 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not leave, and the remaining clients were skipped.
     pub async fn leave(&self, room: &str) -> Result<(), RoomError> {
-        let topic = self.topic(room)?;
+        let topic = self.topic(&Room::Named(room.to_owned()))?;
         for session in self.chosen()? {
             topic.remove(session).await?;
         }
@@ -162,17 +217,23 @@ impl Broadcast {
         Ok(())
     }
 
-    fn topic(&self, room: &str) -> Result<Topic, InvalidTopicName> {
-        self.cluster.topic(topic_of(self.namespace.name(), room)?.as_str())
+    fn topic(&self, room: &Room) -> Result<Topic, InvalidTopicName> {
+        match room {
+            Room::Named(name) => {
+                self.cluster.topic(topic_of(self.namespace.name(), name)?.as_str())
+            }
+            Room::Topic(name) => self.cluster.topic(name),
+        }
     }
 
     /// Returns the session whose socket id is `room`, on any node.
-    fn find(&self, room: &str) -> Option<SessionId> {
+    fn find(&self, room: &Room) -> Option<SessionId> {
+        let Room::Named(room) = room else { return None };
         let clients = self.namespace.readers(sessions_like(room)?);
-        clients.into_iter().find(|client| public_id(*client) == room)
+        clients.into_iter().find(|client| public_id(*client) == *room)
     }
 
-    fn members(&self, room: &str) -> Result<Vec<SessionId>, InvalidTopicName> {
+    fn members(&self, room: &Room) -> Result<Vec<SessionId>, InvalidTopicName> {
         match self.find(room) {
             Some(client) => Ok(vec![client]),
             None => Ok(self.topic(room)?.readers(..)),
@@ -180,7 +241,7 @@ impl Broadcast {
     }
 
     fn excluded(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
-        let mut excluded = BTreeSet::from_iter(self.without);
+        let mut excluded = BTreeSet::from_iter(self.sender.as_ref().map(Session::id));
         for room in &self.except {
             excluded.extend(self.members(room)?);
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, request::Parts};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ use crate::{
         session::Session,
     },
     connection::ClientRequest,
-    hub::{Acknowledge, Call, Emitted, Handshake, Outline, Rejection},
+    hub::{Acknowledge, Applicant, Call, Denial, Emitted, Outline, RefusalCause, Rejection},
     id::{Principal, TopicName},
     message::{JsonError, Message},
     proto::{Close, CloseReason},
@@ -62,6 +62,9 @@ impl Namespace {
 
     /// Sets the function that decides whether a client may connect. It is called each time that a client
     /// connects, also when it recovers.
+    ///
+    /// Clients of other transports must pass it too, with an empty `auth`, for each request. So must a socket that
+    /// joins the namespace's path as a room, or emits to it.
     pub fn authorize<F, Fut>(mut self, decide: F) -> Self
     where
         F: Fn(Visitor) -> Fut + Send + Sync + 'static,
@@ -72,7 +75,8 @@ impl Namespace {
     }
 
     /// Sets the function that greets a client. It is called each time that a client connects, also when it
-    /// recovers. An error refuses the client.
+    /// recovers. An error refuses the client. Clients of other transports are not greeted, so guard the namespace
+    /// with [`authorize`](Self::authorize).
     pub fn on_connect<F, Fut>(mut self, greet: F) -> Self
     where
         F: Fn(Socket, Connected) -> Fut + Send + Sync + 'static,
@@ -160,16 +164,31 @@ impl AnyHandler for Namespace {
         Some((key?, event.payload.to_message(&event.name)))
     }
 
-    fn admit(
-        &self,
-        handshake: Handshake,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send + '_>> {
+    fn has_guard(&self) -> bool {
+        self.authorize.is_some()
+    }
+
+    fn ask_guard<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Denial>> + Send + 'a>> {
         Box::pin(async move {
-            match &self.authorize {
-                Some(authorize) => authorize(Visitor(handshake)).await.map_err(|refusal| refusal.0),
-                None => Ok(()),
-            }
+            let Some(authorize) = &self.authorize else { return Ok(()) };
+            let request = applicant.redacted();
+            let visitor = Visitor { applicant: applicant.clone(), path: topic.clone(), request };
+            authorize(visitor).await.map_err(|Refusal(Rejection { message, data })| {
+                Denial::new(RefusalCause::Guard, message).with_data(data)
+            })
         })
+    }
+
+    fn has_ready(&self) -> bool {
+        false
+    }
+
+    fn names_topics(&self) -> bool {
+        true
     }
 
     fn request<'a>(
@@ -298,7 +317,11 @@ impl Connected {
 
 /// A client that wants to connect to a namespace.
 #[derive(Clone, Debug)]
-pub struct Visitor(Handshake);
+pub struct Visitor {
+    applicant: Applicant,
+    path: TopicName,
+    request: ClientRequest,
+}
 
 impl Visitor {
     /// Reads the `auth` of the client, which is a JSON object. It is empty if the client sent none.
@@ -307,22 +330,28 @@ impl Visitor {
     ///
     /// [`JsonError::Read`]: the object is not of this type.
     pub fn auth<T: DeserializeOwned>(&self) -> Result<T, JsonError> {
-        read(&self.0.auth)
+        read(self.applicant.auth())
     }
 
     /// Returns the path of the namespace.
     pub fn path(&self) -> &TopicName {
-        &self.0.path
+        &self.path
     }
 
     /// Returns who the client is, if the application has authenticated it.
     pub fn principal(&self) -> Option<&Principal> {
-        self.0.principal.as_ref()
+        self.applicant.holder().principal.as_ref()
     }
 
-    /// Returns the request with which the client connected to this node.
+    /// Returns the request with which the client connected to this node, without its credentials. See
+    /// [`http_request`](Self::http_request).
     pub fn request(&self) -> &ClientRequest {
-        &self.0.request
+        &self.request
+    }
+
+    /// Returns that request as it arrived, with all headers and its whole query.
+    pub fn http_request(&self) -> &Parts {
+        self.applicant.head()
     }
 }
 

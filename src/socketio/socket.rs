@@ -106,16 +106,30 @@ impl Socket {
         answer.map(Arguments).ok_or(AcknowledgeError::Disconnected)
     }
 
-    /// Adds this client to a room of the namespace. A room whose name begins with a slash is the topic with
-    /// that name, which clients of all transports share. So do not pass on a name from a client as it is: the
-    /// client could read any topic.
+    /// Adds this client to a room of the namespace.
+    ///
+    /// A room whose name begins with a slash is the topic with that name, which clients of all transports share.
+    /// The client must pass the [guards](crate::Builder::authorize) of that topic, so the name may come from it. A
+    /// topic without any guard is open to it.
     ///
     /// # Errors
     ///
     /// [`RoomError`]: the client is in the same rooms as before.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
         let topic = topic_of(self.session.path(), room)?;
+        if is_shared(room) {
+            self.session.pass_gate(&topic, false).await.map_err(|_| RoomError::Refused)?;
+        }
         Ok(self.session.join(topic.as_str()).await?)
+    }
+
+    /// Adds this client to any topic, without asking its guards. Never pass on a name from a client.
+    ///
+    /// # Errors
+    ///
+    /// [`RoomError`]: the client is in the same rooms as before.
+    pub async fn join_topic(&self, topic: &str) -> Result<(), RoomError> {
+        Ok(self.session.join(TopicName::parse(topic)?.as_str()).await?)
     }
 
     /// Removes this client from a room of the namespace.
@@ -135,9 +149,16 @@ impl Socket {
         topics.filter_map(|topic| room_of(path, &topic)).collect()
     }
 
-    /// Returns the clients in a room, except for this one, to emit an event to them.
+    /// Returns the clients in a room, except for this one, to emit an event to them. If the room's name begins with
+    /// a slash, this client must be allowed to write to that topic.
     pub fn to(&self, room: &str) -> Broadcast {
         self.broadcast().to(room)
+    }
+
+    /// Returns the clients in any topic, except for this one, without asking its guards. Never pass on a name from a
+    /// client.
+    pub fn to_topic(&self, topic: &str) -> Broadcast {
+        self.broadcast().to_topic(topic)
     }
 
     /// Returns all other clients of the namespace except those in a room.
@@ -149,7 +170,7 @@ impl Socket {
     pub fn broadcast(&self) -> Broadcast {
         let topic = self.session.topic();
         let cluster = self.session.cluster();
-        Broadcast::new(topic, cluster, Started::clone(&self.started)).without(self.session.id())
+        Broadcast::new(topic, cluster, Started::clone(&self.started)).sent_by(self.session.clone())
     }
 
     /// Disconnects this client from the namespace. It does not connect again by itself.
@@ -171,9 +192,14 @@ fn check(event: &str) -> Result<(), EmitError> {
 /// The characters escaped in a room's name: those that are invalid or special in a topic name.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
+/// Returns whether a room is a topic that lies outside of its namespace.
+pub(super) fn is_shared(room: &str) -> bool {
+    room.starts_with('/')
+}
+
 /// Returns the topic of a room.
 pub(super) fn topic_of(path: &TopicName, room: &str) -> Result<TopicName, InvalidTopicName> {
-    if room.starts_with('/') {
+    if is_shared(room) {
         TopicName::parse(room)
     } else {
         TopicName::parse(&format!("socket.io{path}#{}", utf8_percent_encode(room, ESCAPED)))
@@ -202,6 +228,12 @@ pub enum EmitError {
     /// The event was not published.
     #[error(transparent)]
     Publish(#[from] PublishError),
+    /// A room is a topic to which the emitting client may not write.
+    #[error("the client may not write to this topic: {reason}")]
+    Refused {
+        /// The reason that the topic's guard gave.
+        reason: String,
+    },
     /// The event name is reserved by Socket.IO. Use another name.
     #[error("the event name {event:?} is reserved by Socket.IO: use another one")]
     Reserved {
@@ -235,6 +267,9 @@ pub enum RoomError {
     /// The room has no valid name. Trying again does not help.
     #[error("invalid room: {0}")]
     Name(#[from] InvalidTopicName),
+    /// The room is a topic that the client may not read.
+    #[error("the client may not read this topic")]
+    Refused,
 }
 
 #[cfg(test)]

@@ -401,7 +401,8 @@ async fn a_connection_beyond_the_limit_is_refused_until_another_closes() {
 }
 
 #[tokio::test]
-async fn a_topic_beyond_the_limit_is_refused_and_private_topics_do_not_count() {
+async fn a_topic_beyond_the_limit_is_refused_once_all_have_sessions_and_private_topics_do_not_count()
+ {
     let (told, mut joined) = mpsc::unbounded_channel();
     let join = move |session: Session, _: Message| {
         let told = told.clone();
@@ -415,10 +416,12 @@ async fn a_topic_beyond_the_limit_is_refused_and_private_topics_do_not_count() {
     let node = place.node().route("/chat", join).max_topics(2).start().await.unwrap();
     let mut client = Client::new(serve(&node), "/chat").await;
     let topic = |name| node.topic(name).unwrap();
-    topic("second").publish("x").await.unwrap();
+    topic("idle").publish("x").await.unwrap();
+    topic("second").add(client.id.parse().unwrap()).await.unwrap();
     topic("second").publish("y").await.unwrap();
     let refused = topic("third").publish("x").await;
     assert_eq!(refused.unwrap_err(), PublishError::TooManyTopics);
+    assert_eq!(client.text().await, "y");
     client.send("join").await;
     assert_eq!(client.text().await, "private");
     assert_eq!(joined.recv().await, Some(Err(JoinError::NoRoom)));

@@ -406,6 +406,7 @@ async fn each_path_has_its_parameters_and_its_own_topic() {
     node.topic("/caf\u{e9}/of/\u{1f680}").unwrap().publish("to one").await.unwrap();
     assert_eq!(clients[1].text().await, "to one");
     assert_eq!(post(http, "/a%20b/of/c", b"posted").await.status, 200);
+    assert_eq!(ready(&mut tells).await.param("app"), Some("a b"), "a post must pass `ready`");
     assert_eq!(message(&mut tells).await, "posted");
 }
 

@@ -181,8 +181,8 @@ async fn a_stranger_cannot_post_as_another_client_or_end_its_session() {
     let target = format!("/chat/a?{named}&user=alice&X-Atmosphere-Transport=close");
     assert_eq!(get(two.http[1], &target).await.status, 200);
     assert_eq!(alice.closed().await, 1000);
-    let ended = within(PATIENCE, "a session ends", two.ended.recv()).await;
-    assert_eq!(ended.as_deref(), Some("alice"));
+    // Each post of a stranger has ended with a `disconnect` of its own.
+    while within(PATIENCE, "her session ends", two.ended.recv()).await.unwrap() != "alice" {}
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod access;
 mod app;
 #[cfg(feature = "control")]
 mod atmosphere_admin;
@@ -14,6 +15,7 @@ mod buddies;
 mod embedding;
 #[cfg(feature = "control")]
 mod errors;
+mod fair_shares;
 mod handlers;
 mod holders;
 mod hooks;

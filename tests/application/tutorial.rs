@@ -87,5 +87,9 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
     post(at(ports[0]), &format!("{room}?user=ana"), br#"{"text": "hello"}"#).await;
     let said = reader.event().await.unwrap().data;
     assert_eq!(said, r#"{"user":"ana","text":"hello"}"#);
+    for (user, status) in [("eve", 403), ("bob", 200)] {
+        let staff = format!("/chat/staff?user={user}");
+        assert_eq!(post(at(ports[1]), &staff, br#"{"text": "hello"}"#).await.status, status);
+    }
     drop(nodes);
 }

@@ -27,24 +27,24 @@ use tonic_reflection::pb::v1::{
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
 
-const SUBSCRIBE: i32 = 0;
+pub(crate) const SUBSCRIBE: i32 = 0;
 const UNSUBSCRIBE: i32 = 1;
-const MESSAGE: i32 = 2;
+pub(crate) const MESSAGE: i32 = 2;
 const HEARTBEAT: i32 = 3;
-const ACK: i32 = 4;
+pub(crate) const ACK: i32 = 4;
 const ERROR: i32 = 5;
 
 const POSITION: &str = "X-Exosphere-Position";
 
 /// The message of both directions, with the field numbers of the published service.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Said {
+pub(crate) struct Said {
     #[prost(int32, tag = "1")]
-    kind: i32,
+    pub(crate) kind: i32,
     #[prost(string, tag = "2")]
     topic: String,
     #[prost(string, tag = "3")]
-    payload: String,
+    pub(crate) payload: String,
     #[prost(bytes = "vec", tag = "4")]
     binary_payload: Vec<u8>,
     #[prost(map = "string, string", tag = "5")]
@@ -54,11 +54,11 @@ struct Said {
 }
 
 impl Said {
-    fn new(kind: i32, topic: &str) -> Self {
+    pub(crate) fn new(kind: i32, topic: &str) -> Self {
         Self { kind, topic: topic.to_owned(), ..Self::default() }
     }
 
-    fn message(topic: &str, payload: &str) -> Self {
+    pub(crate) fn message(topic: &str, payload: &str) -> Self {
         Self { payload: payload.to_owned(), ..Self::new(MESSAGE, topic) }
     }
 
@@ -74,7 +74,7 @@ impl Said {
     }
 
     /// Returns the status code of an error.
-    fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         assert_eq!(self.kind, ERROR, "{self:?}");
         Code::from_bytes(self.headers["grpc-status"].as_bytes())
     }
@@ -118,7 +118,7 @@ async fn subscribe_by(addr: SocketAddr, user: &str, said: Said) -> Result<Stream
 }
 
 /// A call of `Stream`.
-struct Call {
+pub(crate) struct Call {
     out: mpsc::Sender<Said>,
     incoming: Streaming<Said>,
 }
@@ -129,7 +129,7 @@ impl Call {
     }
 
     /// Opens a call from a client that claims to be `user`.
-    async fn by(addr: SocketAddr, user: &str) -> Self {
+    pub(crate) async fn by(addr: SocketAddr, user: &str) -> Self {
         let (out, outgoing) = mpsc::channel(16);
         let outgoing = stream::unfold(outgoing, |mut outgoing| async move {
             outgoing.recv().await.map(|said| (said, outgoing))
@@ -141,7 +141,7 @@ impl Call {
         Self { out, incoming: called.unwrap().into_inner() }
     }
 
-    async fn say(&mut self, said: Said) {
+    pub(crate) async fn say(&mut self, said: Said) {
         self.out.send(said).await.expect("the call goes on");
     }
 
@@ -149,7 +149,7 @@ impl Call {
         within(PATIENCE, "a gRPC message", self.incoming.next()).await
     }
 
-    async fn next(&mut self) -> Said {
+    pub(crate) async fn next(&mut self) -> Said {
         self.try_next().await.expect("the call goes on").expect("the call has not failed")
     }
 
@@ -203,7 +203,7 @@ async fn chat(place: &Place) -> (Node, SocketAddr) {
 }
 
 /// Serves gRPC on a port of its own.
-fn serve_grpc(node: &Node) -> SocketAddr {
+pub(crate) fn serve_grpc(node: &Node) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     let served = node.clone();

@@ -92,15 +92,23 @@ impl Client {
         self.socket.send(Message::text(text.into())).await.expect("the connection is open");
     }
 
+    /// Sends a text, unless the node has closed the connection.
+    pub(crate) async fn try_send(&mut self, text: &str) {
+        let _ = self.socket.send(Message::text(text)).await;
+    }
+
     pub(crate) async fn send_binary(&mut self, bytes: Vec<u8>) {
         self.socket.send(Message::binary(bytes)).await.expect("the connection is open");
     }
 
     /// Returns what arrives next, except pings and heartbeats.
     pub(crate) async fn next(&mut self) -> Received {
+        within(PATIENCE, "the client receives something", self.receive()).await
+    }
+
+    async fn receive(&mut self) -> Received {
         loop {
-            let next = within(PATIENCE, "the client receives something", self.socket.next()).await;
-            return match next {
+            return match self.socket.next().await {
                 Some(Ok(Message::Text(text))) if text == "X" && !self.id.is_empty() => continue,
                 Some(Ok(Message::Text(text))) => Received::Text(text.to_string()),
                 Some(Ok(Message::Binary(bytes))) => Received::Binary(bytes.to_vec()),

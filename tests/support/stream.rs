@@ -117,6 +117,12 @@ impl Stream {
         self.body = quoted.map(|it| serde_json::from_str(it).unwrap()).unwrap_or_default();
     }
 
+    /// Returns the next part of the body. `None` at the end.
+    pub(crate) async fn more(&mut self) -> Option<String> {
+        self.receive().await?;
+        Some(std::mem::take(&mut self.body))
+    }
+
     /// Returns the rest of the body.
     pub(crate) async fn rest(&mut self) -> String {
         while self.receive().await.is_some() {}

@@ -15,9 +15,10 @@ use exosphere::{
         BrowserId, Cause, Epoch, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName,
     },
     proto::{
-        Attribute, Attributes, CloseReason, Closed, Closure, Core, CoreLimits, Detachment, Entry,
-        Fleeting, Holder, Inbox, Mark, Membership, Op, OpenPush, Position, Post, Posted, Presence,
-        Recipients, Released, SessionState, Stamp, StoredPush,
+        Attribute, Attributes, Close, CloseCode, CloseReason, Closed, Closure, Core, CoreLimits,
+        Detachment, Dismissal, Dismissed, Entry, Fleeting, Holder, Inbox, Mark, Membership, Op,
+        OpenPush, Position, Post, Posted, Presence, Recipients, Released, SessionState, Stamp,
+        StoredPush,
         progress::Report,
         wire::{Encoded, Frame, Hello, Proof, SnapshotPart},
     },
@@ -304,10 +305,19 @@ fn attribute_values() -> Vec<(&'static str, u64, Op)> {
     let attribute = Attribute { number: 3, node: node(1), value: Some("\"away\"".into()) };
     let mut state = new_session();
     state.attributes = Attributes::of("status".into(), attribute);
+    let alice = Dismissed::Person {
+        principal: Principal::new("alice").expect("it is valid"),
+        topic: Some(topic()),
+    };
     vec![
         ("attribute", 36, set(3, Some("\"away\""))),
         ("attribute-removed", 37, set(4, None)),
         ("claimed-attributes", 38, Op::SessionClaimed(state)),
+        (
+            "dismissed",
+            41,
+            Op::Dismissed(Dismissal::new(alice, &Close::new(CloseCode::Forbidden, "bye"))),
+        ),
     ]
 }
 

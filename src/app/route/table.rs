@@ -27,14 +27,15 @@ pub(crate) struct Table {
 #[derive(Clone)]
 pub(crate) enum Route {
     Sessions(Arc<SessionRoute>),
-    WebSockets(Arc<dyn AnyWebSocketHandler>),
+    /// With its template.
+    WebSockets(Arc<str>, Arc<dyn AnyWebSocketHandler>),
 }
 
 impl Route {
     /// Returns a route whose sessions `handler` serves, until the route is switched to another handler.
     pub(crate) fn sessions(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
         Self::Sessions(Arc::new(SessionRoute {
-            template: template.to_owned(),
+            template: template.into(),
             current: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
             ended: WarningLimiter::default(),
             failed: WarningLimiter::default(),
@@ -46,7 +47,7 @@ impl Route {
 
 /// A route for sessions. Its handler can be replaced while the node runs.
 pub(crate) struct SessionRoute {
-    pub(super) template: String,
+    pub(super) template: Arc<str>,
     current: RwLock<NamedHandler>,
     /// Rate-limits the warning that the handler has ended a session with an error.
     pub(super) ended: WarningLimiter,
@@ -159,8 +160,13 @@ impl Table {
     pub(super) fn sessions_at(&self, path: &str) -> Option<&SessionRoute> {
         match self.at(path)?.value {
             Route::Sessions(route) => Some(route),
-            Route::WebSockets(_) => None,
+            Route::WebSockets(..) => None,
         }
+    }
+
+    /// Returns whether any route has a guard of its own.
+    pub(super) fn has_guards(&self) -> bool {
+        self.handlers.values().any(|handler| handler.has_guard())
     }
 
     /// Returns the routes, ordered by template.
@@ -168,7 +174,7 @@ impl Table {
         let routes = self.templates.iter().map(|(template, route)| {
             let handler = match route {
                 Route::Sessions(route) => Some(route.current.read().name.clone()),
-                Route::WebSockets(_) => None,
+                Route::WebSockets(..) => None,
             };
             RouteInfo { template: template.clone(), handler }
         });

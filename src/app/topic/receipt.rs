@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::{
     hub::Hub,
-    id::MessageId,
+    id::{MessageId, Seq},
     proto::{Ending, Fate, Level, Verdict},
 };
 
@@ -25,6 +25,15 @@ impl Receipt {
         Self { id, hub }
     }
 
+    /// Returns the receipt of a message that a [trial](crate::hub::Trial) has not published.
+    pub(crate) fn of_trial(hub: Arc<Hub>) -> Self {
+        Self { id: MessageId::new(hub.id(), NEVER), hub }
+    }
+
+    fn is_of_trial(&self) -> bool {
+        self.id.seq == NEVER
+    }
+
     /// Returns the message's id, which is the same on every node, for ever.
     pub fn id(&self) -> MessageId {
         self.id
@@ -39,6 +48,9 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn stored(&self, nodes: usize) -> Stored {
+        if self.is_of_trial() {
+            return Stored { nodes: 0, short: false, level: Level::Local };
+        }
         let verdict = self.hub.watch(|core| core.watch_stored(self.id, nodes)).await;
         let (now, is_on_disk) =
             self.hub.with(|core, _| (core.stored_on(self.id), core.is_on_disk(self.id)));
@@ -61,6 +73,9 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn durable(&self) -> Result<(), NoDisk> {
+        if self.is_of_trial() {
+            return Ok(());
+        }
         match self.hub.watch(|core| core.watch_durable(self.id)).await {
             Some(Verdict::OnDisk) => Ok(()),
             _ => Err(NoDisk),
@@ -81,6 +96,9 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn settled(&self) -> Option<Ending> {
+        if self.is_of_trial() {
+            return Some(Ending::Acknowledged);
+        }
         match self.hub.watch(|core| core.watch_settled(self.id)).await {
             Some(Verdict::Settled(ending)) => ending,
             _ => None,
@@ -98,6 +116,9 @@ impl Receipt {
         })
     }
 }
+
+/// A number that no operation has.
+const NEVER: Seq = Seq::new(u64::MAX);
 
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -69,7 +69,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn add(&self, session: SessionId) -> Result<(), JoinError> {
-        Ok(self.hub.with(|core, now| core.join(session, &self.name, now))?)
+        Ok(self.hub.effect(|core, now| core.join(session, &self.name, now))?)
     }
 
     /// Removes a session from this topic, on whichever node its client is. The client still gets what was
@@ -83,7 +83,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn remove(&self, session: SessionId) -> Result<(), JoinError> {
-        Ok(self.hub.with(|core, now| core.leave(session, &self.name, now))?)
+        Ok(self.hub.effect(|core, now| core.leave(session, &self.name, now))?)
     }
 
     /// Ends the connections of all clients that read this topic, on every node, so that the clients connect
@@ -97,7 +97,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing happened.
     pub async fn resume(&self) -> Result<(), ResumeError> {
-        Ok(self.hub.with(|core, now| core.resume(&self.name, now))?)
+        Ok(self.hub.effect(|core, now| core.resume(&self.name, now))?)
     }
 
     /// Closes this topic on every node. Its sessions leave it. Nobody can publish to it or join it until it
@@ -118,7 +118,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn close(&self) -> Result<(), ClosureError> {
-        Ok(self.hub.with(|core, now| core.set_closed(&self.name, true, now))?)
+        Ok(self.hub.effect(|core, now| core.set_closed(&self.name, true, now))?)
     }
 
     /// Opens this topic again on every node. Sessions that were in it must join it again. Harmless if it is
@@ -132,7 +132,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn open(&self) -> Result<(), ClosureError> {
-        Ok(self.hub.with(|core, now| core.set_closed(&self.name, false, now))?)
+        Ok(self.hub.effect(|core, now| core.set_closed(&self.name, false, now))?)
     }
 
     /// Returns whether this topic is closed, as far as this node has heard.
@@ -141,7 +141,7 @@ impl Topic {
     }
 
     fn withdraw_from(&self, id: MessageId, from: Recipients) -> Result<(), WithdrawError> {
-        Ok(self.hub.with(|core, now| core.withdraw(&self.name, id, from, now))?)
+        Ok(self.hub.effect(|core, now| core.withdraw(&self.name, id, from, now))?)
     }
 }
 

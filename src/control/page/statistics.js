@@ -5,6 +5,7 @@ import { chart } from "./chart.js";
 import { fill, h, mark } from "./dom.js";
 import { brief, duration, number, rate, transport, transports, words } from "./format.js";
 import { live, watch } from "./live.js";
+import { refusalsPanel } from "./refusals.js";
 import { act, facts, head, nodeLink, panel, poll, showOnce } from "./parts.js";
 
 const SPANS = [["1 min", 60], ["5 min", 300], ["15 min", 900]];
@@ -37,7 +38,7 @@ export function statistics({ signal }) {
   const counted = countedPanel(signal);
   const element = h("div", {},
     head("Statistics", { tools: h("div", { class: "segments", role: "group", "aria-label": "How far back" }, buttons) }),
-    h("div", { class: "charts" }, charts.map((it) => h("section", { class: "panel" }, it.element))), counted);
+    h("div", { class: "charts" }, charts.map((it) => h("section", { class: "panel" }, it.element))), refusalsPanel(signal), counted);
   return { title: "Statistics", element };
 }
 

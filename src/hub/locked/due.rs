@@ -20,8 +20,8 @@ use crate::{
     hub::{Call, FanOutTarget, fan_out},
     id::NodeId,
     proto::{
-        Budget, CoreEvent, Detachment, Lane, NodeEvent, Position, Posted, Reading, Selection,
-        SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Dismissal, Lane, NodeEvent, Position, Posted, Reading,
+        Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -32,6 +32,7 @@ pub(super) struct Due {
     writables: Vec<Weak<dyn FanOutTarget>>,
     /// Calls to session handlers, for events that do not come from a client's connection.
     calls: Vec<(SessionRecord, Call)>,
+    dismissals: Vec<Dismissal>,
     lanes: BTreeSet<(Lane, Option<NodeId>)>,
     verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
     posted: Vec<(oneshot::Sender<Posted>, Posted)>,
@@ -100,6 +101,14 @@ impl State {
                     due.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }
                 CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
+                CoreEvent::Dismissed { dismissal, attachments } => {
+                    for key in attachments {
+                        if let Some(slot) = self.slots.get_mut(&key) {
+                            slot.ended = Some(dismissal.close.clone());
+                        }
+                    }
+                    due.dismissals.push(dismissal);
+                }
                 CoreEvent::AttachmentEnded { key, why } => {
                     if let Some(slot) = self.slots.get_mut(&key) {
                         self.live.take_back(&mut self.core, slot);
@@ -137,6 +146,9 @@ impl Hub {
         fan_out::write_to(due.writables, &self.tasks);
         self.lanes.wake(due.lanes);
         self.call(due.calls);
+        for dismissal in &due.dismissals {
+            self.handlers.dismiss(dismissal);
+        }
         if due.is_sweep_earlier {
             self.timeout.notify_one();
         }

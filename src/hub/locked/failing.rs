@@ -85,7 +85,7 @@ mod tests {
         connection::{Connection, Evidence, Transport},
         hub::Tasks,
         id::{NodeId, SessionId, TopicName},
-        proto::{CoreLimits, Detachment, Holder, Recipients, Refused},
+        proto::{CoreLimits, Detachment, Recipients, Refused},
     };
 
     /// Goal: after a panic under the lock no caller waits forever or panics as well, and nothing
@@ -100,9 +100,15 @@ mod tests {
             hub.with(|core, now| core.publish(&topic, to, "m".into(), now))
         };
         let attach = |id| {
-            let holder = Holder::default();
             let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
-            hub.attach(None, SessionId::from_bits(id), "/a", &holder, connection, None).key
+            hub.attach(
+                None,
+                SessionId::from_bits(id),
+                &crate::hub::Pass::unchecked("/a"),
+                connection,
+                None,
+            )
+            .key
         };
         let (client, id) = (attach(7), publish().unwrap());
         let panics = async {

@@ -197,7 +197,7 @@ mod tests {
         connection::{Connection, Evidence, Transport},
         hub::Tasks,
         id::{MessageId, NodeId, TopicName},
-        proto::{Close, CloseCode, CoreLimits, Holder, Recipients},
+        proto::{Close, CloseCode, CoreLimits, Recipients},
     };
 
     const SESSION: SessionId = SessionId::from_bits(7);
@@ -239,7 +239,8 @@ mod tests {
         fn new() -> Self {
             let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
             let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
-            let key = hub.attach(None, SESSION, "/a", &Holder::default(), connection, None).key;
+            let key =
+                hub.attach(None, SESSION, &crate::hub::Pass::unchecked("/a"), connection, None).key;
             hub.set_writable(key, Weak::<NoSocket>::new());
             hub.with(|core, now| core.join(SESSION, &TopicName::parse("/a").unwrap(), now))
                 .unwrap();

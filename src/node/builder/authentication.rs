@@ -23,6 +23,11 @@ impl Builder {
     /// the WebSocket or stream when the client's credential expires, so that the client connects again with a new
     /// one.
     ///
+    /// The request has the canonical path of its topic, however the client spelled it. gRPC and Socket.IO name their
+    /// topics after the request. For them, the function is called once more for each topic, with that topic's path.
+    /// A function that panics, or does not answer within 10 s, refuses the client with 503. To decide who may use
+    /// which topic, prefer [`authorize`](Self::authorize).
+    ///
     /// Without this setting, the client's principal is the `Principal` that a layer in front of the node
     /// has put into the request's extensions. If there is none, the client is anonymous. gRPC clients are
     /// authenticated in the same way, except for gRPC's own health and reflection services. A page of
@@ -100,7 +105,7 @@ impl Builder {
             + Send
             + 'static,
     {
-        self.authenticate = Some(Box::new(move |request| Box::pin(authenticate(request))));
+        self.gate.authenticate = Some(Box::new(move |request| Box::pin(authenticate(request))));
         self
     }
 }

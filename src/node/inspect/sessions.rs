@@ -174,6 +174,15 @@ impl Node {
         unanswered.sort();
         unanswered.dedup();
         let left = leaves_at.map(|at| at.saturating_duration_since(clock::now()));
+        let mut sentence = presence_sentence(count, left, &others.items, topic.is_some());
+        if !present && let Identity::Principal(principal) = &identity {
+            let refusals = self.refusals_of(None, Some(principal.clone())).await;
+            let is_here =
+                |named: Option<&str>| topic.is_none_or(|topic| named == Some(topic.as_str()));
+            if let Some(last) = refusals.iter().rfind(|refusal| is_here(refusal.topic.as_deref())) {
+                sentence = format!("{sentence} Recently {}.", last.sentence());
+            }
+        }
         let at_ms = now_ms();
         Ok(PresenceReport {
             at_ms,
@@ -181,7 +190,7 @@ impl Node {
             topic: topic.map(ToString::to_string),
             present,
             until_ms: left.map(|left| at_ms + millis(left)),
-            sentence: presence_sentence(count, left, &others.items, topic.is_some()),
+            sentence,
             counted,
             others: others.items,
             unanswered,

@@ -34,11 +34,19 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
 /// Logs each limit that is near, at most once a minute, until the node ends.
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut logged = Logged::default();
+    let mut evictions = Evictions::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
         for near in hub.with(|core, _| core.near_limits()) {
             if logged.is_due(near.kind, clock::now()) {
                 warn!(kind = near.kind.name(), "{}", sentence(&near));
             }
+        }
+        let evicted = hub.look(|core| core.replica().topics().evicted());
+        if let Some(messages) = evictions.take_due(evicted, clock::now()) {
+            warn!(
+                messages,
+                "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
+            );
         }
     }
 }
@@ -76,7 +84,7 @@ fn sentence(near: &NearLimit) -> String {
              `Limits::sessions` on all nodes, and `Limits::memory_bytes` if it is set"
         ),
         LimitKind::Topics => format!(
-            "there are {used} of at most {limit} topics; no further one is opened: raise \
+            "{used} of at most {limit} topics have sessions; no further one is opened then: raise \
              `Limits::topics` on all nodes"
         ),
         LimitKind::SnapshotIn if near.is_reached() => format!(
@@ -95,6 +103,23 @@ fn sentence(near: &NearLimit) -> String {
             "node {peer} has yet to confirm {used} operations, and from {limit} on needs a snapshot of \
              everything: look at its load and its network"
         ),
+    }
+}
+
+/// How many evicted messages of histories were logged, and when.
+#[derive(Debug, Default)]
+struct Evictions(Option<(u64, Instant)>);
+
+impl Evictions {
+    /// Returns how many were evicted since the last warning, if the next one is due.
+    fn take_due(&mut self, evicted: u64, now: Instant) -> Option<u64> {
+        let is_due = self.0.is_none_or(|(_, at)| now.saturating_duration_since(at) >= WARN_EVERY);
+        let more = evicted.saturating_sub(self.0.map_or(0, |(logged, _)| logged));
+        if !is_due || more == 0 {
+            return None;
+        }
+        self.0 = Some((evicted, now));
+        Some(more)
     }
 }
 
@@ -139,11 +164,17 @@ mod tests {
         let limits = CoreLimits { topics: 5, ..CoreLimits::default() };
         let hub = Arc::new(Hub::new(NodeId::from_bits(1), limits, Tasks::guarded()));
         hub.tasks().spawn(tracing::Span::none(), watch(Arc::clone(&hub)));
+        let swept = Arc::clone(&hub);
+        hub.tasks().spawn(tracing::Span::none(), async move { swept.sweep().await });
+        let session = crate::id::SessionId::from_bits(1);
+        let connection = crate::Connection::new(crate::Transport::WebSocket, crate::Evidence::Pong);
+        hub.attach(None, session, &crate::hub::Pass::unchecked("/a"), connection, None);
+        let idle = TopicName::parse("/idle").unwrap();
+        hub.with(|core, now| core.publish(&idle, Recipients::Everyone, "m".into(), now)).unwrap();
         for name in ["/a", "/b", "/c", "/d"] {
             assert!(current(&hub).is_empty());
             let topic = TopicName::parse(name).unwrap();
-            hub.with(|core, now| core.publish(&topic, Recipients::Everyone, "m".into(), now))
-                .unwrap();
+            hub.with(|core, now| core.join(session, &topic, now)).unwrap();
         }
         let line = log.line_with("4 of at most 5 topics").await;
         assert!(line.contains("WARN") && line.contains(r#"kind="topics""#), "{line}");

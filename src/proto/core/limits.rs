@@ -36,8 +36,8 @@ const MAX_HELD_BYTES: usize = 32 << 20;
 pub struct CoreLimits {
     /// The limits of each topic.
     pub log: LogLimits,
-    /// The most bytes that the messages of all topics may take together. At the limit the largest topics lose
-    /// messages first. Defaults to 256 MiB.
+    /// The most bytes that the messages of all topics may take together. At the limit, histories give way
+    /// before unread messages. Defaults to 256 MiB.
     pub logs_bytes: usize,
     /// The limits of what is kept of each journal for peers.
     pub tail: TailLimits,
@@ -54,8 +54,8 @@ pub struct CoreLimits {
     pub durability: Durability,
     /// The most sessions in the cluster. At the limit this node starts no more. Defaults to 1,000,000.
     pub sessions: usize,
-    /// The most topics, not counting the private topics of sessions. At the limit this node opens no more.
-    /// Defaults to 100,000.
+    /// The most topics, not counting the private topics of sessions. At the limit, the least recently used topic
+    /// without sessions gives way to a new one. Defaults to 100,000.
     pub topics: usize,
     /// The treatment of clients that read more slowly than messages are published. Defaults to a gap.
     pub slow_consumers: SlowConsumers,
@@ -152,7 +152,7 @@ pub enum Refused {
     /// The node is shutting down. Another node may accept the operation.
     #[error("the node is shutting down")]
     Leaving,
-    /// The topic limit is reached, and this topic would be new. Try again later.
+    /// The topic limit is reached, every topic is in use, and this one would be new. Try again later.
     #[error("the topic limit is reached, so no new topic can be opened")]
     NoRoom,
     /// This node does not keep the message: all recipients have it, it is gone, or it was never in that
@@ -223,14 +223,22 @@ impl Core {
         }
     }
 
-    /// Returns an error if a topic is closed, or if it does not exist and there is no room for it.
-    pub(super) fn check_topic(&self, topic: &TopicName) -> Result<(), Refused> {
+    /// Returns an error if a topic is closed, or if it does not exist and no other topic can give way to it.
+    pub(super) fn make_room_for(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
         if self.is_closed(topic) {
             return Err(Refused::TopicClosed);
         }
         let topics = self.replica.topics();
         let is_open = || topics.find(topic).is_some() || topic.private_session().is_some();
-        if topics.named() < self.limits.topics || is_open() { Ok(()) } else { Err(Refused::NoRoom) }
+        if topics.named() < self.limits.topics || is_open() {
+            return Ok(());
+        }
+        self.evict_topics(self.limits.topics.saturating_sub(1), now);
+        if self.replica.topics().named() < self.limits.topics {
+            Ok(())
+        } else {
+            Err(Refused::NoRoom)
+        }
     }
 }
 

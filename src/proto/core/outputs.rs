@@ -10,8 +10,8 @@ use crate::{
     id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, CloseReason, NodeEvent, Posted, SessionRecord, SubscriptionKey,
-        TopicKey, news::EventQueue,
+        AttachmentKey, AudienceKey, CloseReason, Dismissal, NodeEvent, Posted, SessionRecord,
+        SubscriptionKey, TopicKey, news::EventQueue,
     },
 };
 
@@ -104,6 +104,13 @@ pub enum CoreEvent {
         key: AttachmentKey,
         /// The reason.
         why: Ended,
+    },
+    /// The application has taken access away. The runtime must close these connections with its code and reason.
+    Dismissed {
+        /// The decision.
+        dismissal: Dismissal,
+        /// The attachments whose sessions end.
+        attachments: Vec<AttachmentKey>,
     },
     /// A push is open, and this node's handler must receive it after the pushes before it: see
     /// [`Core::begin_push`].

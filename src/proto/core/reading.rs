@@ -298,7 +298,7 @@ impl Core {
         let usable = asked.and_then(|id| self.replica.session_of(id, path, holder));
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
-        let state = known.unwrap_or_else(|| SessionState {
+        let mut state = known.unwrap_or_else(|| SessionState {
             session: SessionRecord {
                 id: fresh,
                 claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
@@ -311,6 +311,10 @@ impl Core {
             departed: Vec::new(),
             attributes: Attributes::default(),
         });
+        if let (Some(known), Some(shown)) = (&mut state.session.holder.principal, &holder.principal)
+        {
+            known.renew(shown);
+        }
         let session = state.session.id;
         let ready_due = !state.session.ready;
         let last_owner = state.session.claim.node;

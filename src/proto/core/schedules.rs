@@ -116,7 +116,7 @@ impl Core {
     ) -> Result<MessageId, Refused> {
         self.check_staying()?;
         check_message(message, &Recipients::Everyone)?;
-        self.check_topic(topic)?;
+        self.make_room_for(topic, now)?;
         if !self.replica.records().have_room(message.len()) {
             return Err(Refused::TooManyWaiting);
         }

@@ -1,12 +1,12 @@
-//! Decisions of an operator for the whole cluster: to withdraw messages, to close and open topics, and to
-//! make clients connect again.
+//! Decisions of an operator for the whole cluster: to withdraw messages, to close and open topics, to
+//! make clients connect again, and to take their access away.
 
 use std::time::Instant;
 
 use super::{Core, CoreEvent, Ended, Refused};
 use crate::{
-    id::{MessageId, TopicName},
-    proto::{Detachment, Op, Recipients, TopicKey},
+    id::{MessageId, NodeId, TopicName},
+    proto::{CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey, dismissal::Consequence},
 };
 
 impl Core {
@@ -73,6 +73,42 @@ impl Core {
         }
         self.commit(Op::Resumed { topic: topic.clone() }, now);
         Ok(())
+    }
+
+    /// Takes access away on all nodes.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused`]: nothing happened.
+    pub fn dismiss(&mut self, dismissal: Dismissal, now: Instant) -> Result<(), Refused> {
+        self.check_staying()?;
+        self.commit(Op::Dismissed(dismissal), now);
+        Ok(())
+    }
+
+    /// Carries a dismissal out for this node's sessions. The node that decided it does so for all that it knows,
+    /// because their owners may be dead, or of an earlier version.
+    pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
+        let mut attachments = Vec::new();
+        let mut ending = Vec::new();
+        for (session, consequence) in dismissal.consequences(&self.replica) {
+            if by != self.id && self.replica.owner(session) != Some(self.id) {
+                continue;
+            }
+            match consequence {
+                Consequence::Ends => {
+                    attachments.extend(self.attachment_of(session));
+                    ending.push(session);
+                }
+                // This fails only if the node is leaving. The deciding node has then done it.
+                Consequence::Leaves(topic) => _ = self.leave(session, topic, now),
+            }
+        }
+        // Before the closes, which would end the attachments with a general reason.
+        self.events.push_back(CoreEvent::Dismissed { dismissal, attachments });
+        for session in ending {
+            self.close(session, CloseReason::Application, now);
+        }
     }
 
     /// Ends the local connections of a topic's sessions.

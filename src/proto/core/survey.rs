@@ -91,7 +91,9 @@ impl Core {
     pub fn near_limits(&self) -> Vec<NearLimit> {
         let applied = self.replica.applied().iter();
         let origins = applied.filter(|&(node, _)| node != self.id).count();
-        let topics = self.replica.topics().named();
+        // A topic without sessions gives way to a new one, so it does not count.
+        let topics = self.replica.topics();
+        let topics = topics.named().saturating_sub(topics.without_sessions());
         let limits = &self.limits;
         let sessions = self.replica.session_count();
         let own = [

@@ -2,7 +2,7 @@
 //! nodes are adopted before those nodes are forgotten.
 
 use std::{
-    collections::{BTreeSet, BinaryHeap},
+    collections::BTreeSet,
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,7 @@ use crate::{
     id::{NodeId, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
-        TopicKey, What,
+        TopicKey, Topics, What, topics::Readers,
     },
 };
 
@@ -240,7 +240,7 @@ impl Core {
             self.replica.topics_mut().settle(key, now);
         }
         self.replica.topics_mut().recount();
-        self.shrink_logs(stable, now);
+        self.keep_limits(stable, now);
     }
 
     /// Ends the memberships of this node's sessions that have left `topic` and have received all they were to
@@ -256,28 +256,32 @@ impl Core {
         }
     }
 
-    /// Shrinks the largest logs until all logs together are within their limit.
-    fn shrink_logs(&mut self, stable: &Position, now: Instant) {
-        let mut left = self.replica.topics().bytes();
-        if left <= self.limits.logs_bytes {
+    /// Brings the number of topics and their memory within the limits. Other nodes may have exceeded both.
+    fn keep_limits(&mut self, stable: &Position, now: Instant) {
+        self.evict_topics(self.limits.topics, now);
+        let limit_bytes = self.limits.logs_bytes;
+        let fit = |topics: &mut Topics, readers: &Readers<'_>| topics.fit(limit_bytes, readers);
+        for key in self.replica.with_readers(&self.subscriptions, stable, fit) {
+            self.wake_readers(key);
+            // An emptied topic must free its place now: nothing else may be left that could give way.
+            self.end_idle_subscriptions(key);
+            self.replica.topics_mut().settle(key, now);
+        }
+    }
+
+    /// Closes topics that nobody reads, least recently used first, until at most `limit` topics are left.
+    pub(super) fn evict_topics(&mut self, limit: usize, now: Instant) {
+        // A snapshot that is being restored, and changes that wait, hold keys of topics.
+        if self.replica.topics().named() <= limit || self.restoring.is_some() || self.is_handling {
             return;
         }
-        let sizes = self.replica.topics().iter().map(|(key, topic)| (topic.log.bytes(), key));
-        let mut largest: BinaryHeap<_> = sizes.collect();
-        while left > self.limits.logs_bytes
-            && let Some((before, key)) = largest.pop()
+        let stable = self.stable();
+        while self.replica.topics().named() > limit
+            && let Some(key) =
+                self.replica.with_readers(&self.subscriptions, &stable, Topics::empty_least_used)
         {
-            let settled = self.had_by_all(key);
-            let wanted = before - before / 8;
-            let topics = self.replica.topics_mut();
-            topics.release(key, (settled.as_ref(), stable), wanted, now);
-            topics.shrink(key, wanted);
-            let bytes = self.replica.topics().get(key).log.bytes();
-            left -= before - bytes;
-            if bytes > 0 {
-                largest.push((bytes, key));
-            }
-            self.wake_readers(key);
+            self.end_idle_subscriptions(key);
+            self.replica.topics_mut().settle(key, now);
         }
     }
 

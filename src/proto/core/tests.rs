@@ -26,6 +26,7 @@ mod partitions;
 mod posts;
 mod pushes;
 mod recovery;
+mod shares;
 mod steering;
 mod takeovers;
 
@@ -581,20 +582,4 @@ fn a_join_that_arrives_before_its_session_takes_effect() {
         replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, now);
     }
     assert_eq!(replica.topics_of(session()).len(), 1);
-}
-
-/// Goal: a busy topic does not keep a session from reading others.
-#[test]
-fn a_message_to_a_session_is_read_although_a_topic_is_busy() {
-    let mut nodes = Nodes::new([1]);
-    let key = nodes.attach(1);
-    let now = nodes.now;
-    nodes.get(1).join(session(), &topic(), now).unwrap();
-    for _ in 0..100 {
-        nodes.publish(1);
-    }
-    nodes.get(1).send(session(), Message::from("for you"), None, now).unwrap();
-    let budget = Budget { messages: 10, bytes: usize::MAX };
-    let mut read = (0..2).flat_map(|_| nodes.get(1).read(key, budget).entries);
-    assert!(read.any(|entry| entry.message().as_text() == Some("for you")));
 }

@@ -7,7 +7,8 @@ use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
-        Presence, Recipients, Record, Records, SessionState, Stamp, TopicKey,
+        Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, TopicKey,
+        dismissal::People,
     },
 };
 
@@ -69,6 +70,9 @@ impl Replica {
             }
             Op::RecordSet { name, number, value } => {
                 self.fold_record(&name, Record { number, by: id, since: now, value });
+            }
+            Op::Dismissed(dismissal) => {
+                self.changes.push_back(Change::Dismissed { dismissal, by: id.origin });
             }
             Op::Resumed { topic } => self.changes.push_back(Change::Resumed(topic)),
             Op::TopicClosure { topic, turn, is_closed } => {
@@ -159,11 +163,20 @@ impl Replica {
 
     /// Adds a session, or merges `state` into the known one.
     pub(super) fn upsert(&mut self, state: SessionState) {
-        let SessionState { session, memberships, departed, attributes } = state;
+        let SessionState { mut session, memberships, departed, attributes } = state;
         let id = session.id;
         let is_new = !self.sessions.contains_key(&id);
+        if is_new {
+            self.people.insert(session.holder.principal.as_ref(), id);
+        }
         let new = || Arc::new(KnownSession::new(session.clone()));
         let known = Arc::make_mut(self.sessions.get_or_insert_with(id, new));
+        if let (Some(here), Some(told)) =
+            (&mut known.session.holder.principal, &mut session.holder.principal)
+        {
+            told.inherit_claims(here);
+            here.inherit_claims(told);
+        }
         let ready = known.session.ready || session.ready;
         let before = known.session.claim;
         if session.claim == before && session.presence != Presence::Attached {
@@ -271,6 +284,7 @@ impl Replica {
         for &key in &topics {
             self.topics.get_mut(key).dismiss(id);
         }
+        self.people.remove(session.holder.principal.as_ref(), id);
         self.change_owner(Some(session.claim.node), None);
         let owner = owner.unwrap_or(session.claim.node);
         self.changes.push_back(Change::Closed { session, owner, reason, topics });
@@ -320,6 +334,16 @@ impl Replica {
     pub fn attributes(&self, session: SessionId) -> Option<&Attributes> {
         let known = self.sessions.get(&session).map(|known| &known.attributes);
         known.or_else(|| self.tombstones.get(&session).map(|tombstone| &tombstone.attributes))
+    }
+
+    /// Returns a session, also if it was closed recently.
+    pub fn session_or_closed(&self, id: SessionId) -> Option<&SessionRecord> {
+        self.session(id).or_else(|| self.tombstones.get(&id)?.session.as_ref())
+    }
+
+    /// Returns the sessions by principal.
+    pub(in crate::proto) fn people(&self) -> &People {
+        &self.people
     }
 
     /// Returns the version number for an attribute that is set now.

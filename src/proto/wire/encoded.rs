@@ -5,9 +5,12 @@ use serde::Serialize;
 
 use super::{Hello, PREFIX_BYTES, SnapshotPart, flag, kind};
 use crate::{
-    id::{MessageId, NodeId, Seq},
+    id::{MessageId, NodeId, Principal, Seq},
     message::Message,
-    proto::{Fleeting, Op, Position, Post, Posted, Released, SessionState, progress::Report},
+    proto::{
+        Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, Released, SessionState,
+        progress::Report,
+    },
 };
 
 /// A frame as it goes over the wire. Cheap to clone: the bytes are shared.
@@ -92,6 +95,16 @@ impl Encoded {
             }
             Op::AttributeSet { session, name, number, value } => {
                 head(kind::ATTRIBUTE_SET).array(&(session, name, number, value)).end()
+            }
+            Op::Dismissed(Dismissal { whom, close }) => {
+                let (session, principal, topic) = match whom {
+                    Dismissed::Session(session) => (Some(session), None, None),
+                    Dismissed::Person { principal, topic } => {
+                        (None, Some(principal), topic.as_ref())
+                    }
+                };
+                let fields = (session, principal, topic, close.code.get(), &close.reason);
+                head(kind::DISMISSED).array(&fields).end()
             }
             Op::Follows { after } => head(kind::FOLLOWS).array(&(after,)).end(),
             Op::Handled { session, key } => head(kind::HANDLED).array(&(session, key)).end(),
@@ -236,10 +249,14 @@ impl Head {
         self
     }
 
-    /// Appends the state of a session, and its attributes if there are any.
+    /// Appends the state of a session, and its attributes and claims if there are any.
     fn session(self, state: &SessionState) -> Self {
         let head = self.array(state);
-        if state.attributes.is_empty() { head } else { head.array(&state.attributes) }
+        match state.session.holder.principal.as_ref().and_then(Principal::claims_json) {
+            Some(claims) => head.array(&state.attributes).array(&(claims,)),
+            None if state.attributes.is_empty() => head,
+            None => head.array(&state.attributes),
+        }
     }
 
     /// Ends a frame that has no payload.

@@ -9,8 +9,9 @@ use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Closed, Closure, Entry, Fleeting, InboxMemory, Mark, Op, OpenPush, Position, Post, Posted,
-        Recipients, Released, SessionState, progress::Report,
+        Close, CloseCode, Closed, Closure, Dismissal, Dismissed, Entry, Fleeting, InboxMemory,
+        Mark, Op, OpenPush, Position, Post, Posted, Recipients, Released, SessionState,
+        progress::Report,
     },
 };
 
@@ -159,6 +160,7 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
             let (session, name, number, value) = header.read()?;
             Op::AttributeSet { session, name, number, value }
         }
+        kind::DISMISSED => read_dismissal(header)?,
         kind::FOLLOWS => Op::Follows { after: header.read::<(_,)>()?.0 },
         kind::HANDLED => {
             let (session, key) = header.read()?;
@@ -205,6 +207,17 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         kind::SESSION_READY => Op::SessionReady { session: header.read::<(_,)>()?.0 },
         _ => Op::Unknown,
     })
+}
+
+fn read_dismissal(header: &mut Header<'_>) -> Result<Op, WireError> {
+    let (session, principal, topic, code, reason) = header.read::<(_, _, _, u16, String)>()?;
+    let whom = match (session, principal, topic) {
+        (Some(session), None, None) => Dismissed::Session(session),
+        (None, Some(principal), topic) => Dismissed::Person { principal, topic },
+        _ => return Err(WireError::Malformed),
+    };
+    let code = CloseCode::from_number(code).unwrap_or(CloseCode::Forbidden);
+    Ok(Op::Dismissed(Dismissal::new(whom, &Close::new(code, reason))))
 }
 
 fn read_part(

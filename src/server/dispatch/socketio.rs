@@ -9,12 +9,12 @@ use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use tracing::debug_span;
 
-use super::{BODY_PATIENCE, Server, request_of};
+use super::{BODY_PATIENCE, Server};
 use crate::{
-    hub::logging::debug,
+    hub::{Applicant, logging::debug},
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
-        Body, Origin, Parameters, Posted,
+        Body, Origin, Parameters, Posted, lasting,
         origin::answer_preflight,
         receive, responses,
         socketio::{ConnRequest, Endpoint},
@@ -92,7 +92,7 @@ impl Server {
     pub(super) async fn answer_socket_io<B>(
         &self,
         endpoint: &Arc<Endpoint>,
-        parts: &Parts,
+        parts: &Arc<Parts>,
         upgrade: Option<OnUpgrade>,
         body: B,
         added: &mut HeaderMap,
@@ -112,34 +112,36 @@ impl Server {
         if sid.is_none() && self.hub.turned_away().is_some() {
             return Err(responses::elsewhere("this node accepts no new clients"));
         }
-        let received = self.reception.receive(parts, added).await;
-        let holder = received.map_err(|answer| answer.map(Body::from))?;
+        let applicant = self.identify(parts, None, added).await?;
+        let holder = applicant.holder();
         let is_new = sid.is_none();
         let named = sid.map(|sid| ConnRequest { sid, principal: holder.principal.clone(), turn });
-        let client = (holder.clone(), request_of(parts));
+        let client = || lasting(&applicant, self.front.has_guards());
         let mut response = match (&parts.method, named) {
             (&Method::GET, named) if is_socket => {
                 let mut response = websocket::accept(parts)?;
                 self.admission.subprotocols.answer(&mut response, &parts.headers);
                 let upgrade = upgrade.ok_or(Fault::BadRequest)?;
                 let slot = parts.extensions.get().cloned();
-                let opening = endpoint.open(named, client, slot).ok_or(Fault::UnknownSession)?;
+                let memory = self.admission.partial.reservation();
+                let opening =
+                    endpoint.open(named, client(), slot, memory).ok_or(Fault::UnknownSession)?;
                 let span = debug_span!(parent: &self.span, "socket.io");
                 upgraded::upgrade(upgrade, opening, &self.tasks, self.span.clone(), span);
                 response
             }
-            (&Method::GET, None) => text(endpoint.begin(client).ok_or_else(responses::no_room)?),
+            (&Method::GET, None) => text(endpoint.begin(client()).ok_or_else(responses::no_room)?),
             (_, None) => return Err(Fault::HandshakeMethod.into()),
             (&Method::GET, Some(named)) => {
                 text(endpoint.poll(named).await.map_err(|_| Fault::UnknownSession)?)
             }
             (&Method::POST, Some(named)) if !is_socket => {
-                self.take_packets(endpoint, named, body).await?
+                self.take_packets(endpoint, named, &applicant, body).await?
             }
             _ => return Err(Fault::BadRequest.into()),
         };
         if is_new {
-            self.reception.offer_cookie(&mut response, parts, &holder);
+            self.reception.offer_cookie(&mut response, parts, holder);
             self.count_client(parts);
         }
         Ok(response)
@@ -150,6 +152,7 @@ impl Server {
         &self,
         endpoint: &Arc<Endpoint>,
         named: ConnRequest,
+        applicant: &Applicant,
         body: B,
     ) -> Result<Response<Body>, Response<Body>>
     where
@@ -157,7 +160,8 @@ impl Server {
     {
         let bodies = &self.admission.bodies;
         let posted = receive(body, MAX_MESSAGE_BYTES, BODY_PATIENCE, bodies).await;
-        let Posted { body, held } = posted.map_err(|err| Response::from(&err))?;
+        let Posted { body, held } =
+            posted.map_err(|error| error.answer(&*self.front, applicant, None))?;
         let body = String::from_utf8(body.into()).map_err(|_| Fault::BadRequest)?;
         let handled = endpoint.post(named, body).await;
         drop(held); // The packets are handled, so the memory is free.

@@ -21,11 +21,11 @@ use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use super::{
-    dispatcher::{self, Caller, Dispatcher},
+    dispatcher::{self, Dispatcher},
     message::{AtmosphereMessage, MessageType},
     subscription::{AskedHistory, GrpcSubscription},
 };
-use crate::hub::{Call, Full, logging::debug};
+use crate::hub::{Applicant, Call, Full, Intent, logging::debug};
 
 /// How many topics one stream may subscribe to. One more is refused; the client can open another
 /// stream.
@@ -34,7 +34,7 @@ const MAX_SUBSCRIPTIONS: usize = 64;
 /// The response stream of a `Stream` call, which also reads the client's messages.
 pub(super) struct Dialogue {
     dispatcher: Arc<Dispatcher>,
-    caller: Caller,
+    caller: Applicant,
     incoming: Streaming<AtmosphereMessage>,
     subscriptions: BTreeMap<String, GrpcSubscription>,
     /// The client's request that is in progress. Reading from the client pauses meanwhile.
@@ -56,7 +56,7 @@ enum Done {
 impl Dialogue {
     pub(super) fn new(
         dispatcher: Arc<Dispatcher>,
-        caller: Caller,
+        caller: Applicant,
         incoming: Streaming<AtmosphereMessage>,
     ) -> Self {
         let subscriptions = BTreeMap::new();
@@ -133,7 +133,7 @@ impl Dialogue {
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
         self.work = Some(Box::pin(async move {
-            match dispatcher.subscribe(&message, caller).await {
+            match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
                 Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
                 Err(status) => Done::Refused(message.topic, status),
             }
@@ -159,14 +159,15 @@ impl Dialogue {
             let dispatcher = Arc::clone(&self.dispatcher);
             let caller = self.caller.clone();
             self.work = Some(Box::pin(async move {
-                match dispatcher.tell(&topic, None, &caller.holder, call).await {
+                match dispatcher.post(&topic, &caller, call).await {
                     Ok(()) => Done::Delivered,
                     Err(status) => Done::Refused(topic, status),
                 }
             }));
             return Ok(());
         };
-        let mailbox = Arc::clone(subscription.feed.mailbox());
+        let mailbox = subscription.feed.mailbox().clone();
+        mailbox.check_write().map_err(|close| dispatcher::status_of(&close))?;
         if let Err(Full(call)) = mailbox.try_post(call) {
             self.work = Some(Box::pin(async move {
                 poll_fn(|cx| mailbox.poll_room(cx)).await;

@@ -9,10 +9,10 @@ use super::{
     subscription::GrpcSubscription,
 };
 use crate::{
-    connection::{ClientRequest, Transport},
-    hub::{Call, Front, Hub, Tasks},
+    connection::Transport,
+    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause, Tasks},
     id::{SessionId, TopicName},
-    proto::{Close, CloseCode, CloseReason, Holder},
+    proto::{Close, CloseCode, CloseReason, SessionRecord},
     server::{Feed, Negotiation, opening},
 };
 
@@ -39,7 +39,7 @@ impl Dispatcher {
     /// # Errors
     ///
     /// No handler serves the topic, the node has no room for the session or is draining, or the
-    /// handler objects.
+    /// gate or the handler refuses.
     ///
     /// # Cancel safety
     ///
@@ -47,7 +47,8 @@ impl Dispatcher {
     pub(super) async fn subscribe(
         &self,
         message: &AtmosphereMessage,
-        Caller { holder, request }: Caller,
+        caller: &Applicant,
+        intent: Intent,
     ) -> Result<GrpcSubscription, Status> {
         if let Some(close) = self.hub.turned_away() {
             return Err(status_of(&close)); // The session stays on its node, or begins on another.
@@ -56,42 +57,39 @@ impl Dispatcher {
         let position = message.read_position()?;
         let grpc = Transport::Grpc;
         let asked = &message.tracking_id;
-        let mut negotiation = Negotiation::of_stream(grpc, asked, position, holder);
+        let mut negotiation = Negotiation::of_stream(grpc, asked, position);
         negotiation.presence = message.viewed();
-        let asked = negotiation.asked.session();
-        let holder = &negotiation.holder;
-        if !self.hub.with(|core, _| core.has_room_for_session(asked, topic.as_str(), holder)) {
-            let why = "the limit of sessions is reached; try again later";
-            return Err(Status::resource_exhausted(why));
-        }
-        let asked = (&negotiation, request);
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, asked, &topic).await;
+        let pass = self.front.admit(caller, &topic, intent).await?;
+        self.hub.check_session(&pass, negotiation.asked.session(), false)?;
+        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, &negotiation, &pass).await;
         match feed.ended() {
             Some(close) => Err(status_of(&close)),
             None => Ok(GrpcSubscription::new(feed, topic)),
         }
     }
 
-    /// Passes a message to the handler of a topic. The sender is a session of that topic, or
-    /// anonymous, as in a post without a session.
+    /// Passes a message to the handler of a topic in which the client has no session, as a post does.
     ///
     /// # Errors
     ///
-    /// No handler serves the topic, or the handler rejects the message.
-    pub(super) async fn tell(
+    /// No handler serves the topic, or the gate or the handler refuses.
+    pub(super) async fn post(
         &self,
         topic: &str,
-        session: Option<SessionId>,
-        holder: &Holder,
+        caller: &Applicant,
         call: Call,
     ) -> Result<(), Status> {
-        let topic = self.topic(topic)?;
-        let principal = holder.principal.as_ref();
-        let mailbox = match session {
-            Some(session) => self.front.mailbox(session, topic.as_str(), principal),
-            None => self.front.visitor(opening::fresh_id(), topic.as_str(), principal),
-        };
-        let mailbox = mailbox.expect("a handler serves the topic");
+        let pass = self.front.admit(caller, &self.topic(topic)?, Intent::Post).await?;
+        self.tell(&pass, None, call).await
+    }
+
+    async fn tell(
+        &self,
+        pass: &Pass,
+        session: Option<SessionId>,
+        call: Call,
+    ) -> Result<(), Status> {
+        let mailbox = self.front.mailbox(pass, session).expect("a handler serves the topic");
         mailbox.ask(call).await.map_err(|close| status_of(&close))
     }
 
@@ -99,58 +97,67 @@ impl Dispatcher {
     ///
     /// # Errors
     ///
-    /// The session is unknown, or [`tell`](Self::tell) fails.
+    /// The session is unknown, or the gate or the handler refuses.
     pub(super) async fn send(
         &self,
         message: AtmosphereMessage,
-        holder: &Holder,
+        caller: &Applicant,
     ) -> Result<AtmosphereMessage, Status> {
         let kind = message.kind()?;
-        let (session, path) = self.session(&message.tracking_id, holder).await?;
+        let session = self.session(&message.tracking_id).await?;
         let topic = match &*message.topic {
-            "" => path.clone(),
+            "" => session.path.to_string(),
             named => named.to_owned(),
         };
-        let named = (topic == path).then_some(session);
-        match kind {
-            MessageType::Message => {
-                let call = Call::Message(message.into_message()?);
-                self.tell(&topic, named, holder, call).await?;
-            }
-            MessageType::Heartbeat => self.tell(&topic, named, holder, Call::Heartbeat).await?,
-            MessageType::Unsubscribe if named.is_some() => {
-                self.hub.with(|core, now| core.close(session, CloseReason::Client, now));
+        let is_own = topic == *session.path;
+        let is_write = is_own && kind == MessageType::Message;
+        let pass = self
+            .pass_for(&session, caller, if is_write { Intent::Write } else { Intent::Read })
+            .await?;
+        let call = match kind {
+            MessageType::Message => Call::Message(message.into_message()?),
+            MessageType::Heartbeat => Call::Heartbeat,
+            MessageType::Unsubscribe if is_own => {
+                self.hub.with(|core, now| core.close(session.id, CloseReason::Client, now));
+                return Ok(AtmosphereMessage::ack(&topic, session.id));
             }
             MessageType::Unsubscribe => return Err(not_subscribed()),
             MessageType::Subscribe | MessageType::Ack | MessageType::Error => {
                 let why = "the message must be of type MESSAGE, HEARTBEAT or UNSUBSCRIBE";
                 return Err(Status::invalid_argument(why));
             }
+        };
+        if is_own {
+            self.tell(&pass, Some(session.id), call).await?;
+        } else {
+            self.post(&topic, caller, call).await?;
         }
-        Ok(AtmosphereMessage::ack(&topic, session))
+        Ok(AtmosphereMessage::ack(&topic, session.id))
     }
 
-    /// Returns the session with a tracking id, and its path.
-    async fn session(
-        &self,
-        tracking_id: &str,
-        holder: &Holder,
-    ) -> Result<(SessionId, String), Status> {
-        let unknown = || Status::not_found("there is no session with this tracking id");
-        let session: SessionId = tracking_id.parse().map_err(|_| unknown())?;
-        let mut path = self.path_of(session, holder);
-        if path.is_none() {
+    /// Returns the session with a tracking id, whoever it belongs to.
+    async fn session(&self, tracking_id: &str) -> Result<SessionRecord, Status> {
+        let session: SessionId = tracking_id.parse().map_err(|_| unknown_session())?;
+        let find = || self.hub.look(|core| core.replica().session(session).cloned());
+        if find().is_none() {
             opening::catch_up(&self.hub, &self.tasks, session).await;
-            path = self.path_of(session, holder);
         }
-        Ok((session, path.ok_or_else(unknown)?))
+        find().ok_or_else(unknown_session)
     }
 
-    fn path_of(&self, session: SessionId, holder: &Holder) -> Option<String> {
-        self.hub.with(|core, _| {
-            let known = core.replica().session(session);
-            known.filter(|known| known.holder.admits(holder)).map(|known| known.path.to_string())
-        })
+    /// Admits the caller to the path of a session that belongs to it.
+    async fn pass_for(
+        &self,
+        session: &SessionRecord,
+        caller: &Applicant,
+        intent: Intent,
+    ) -> Result<Pass, Status> {
+        // The path may yet give an anonymous caller a principal.
+        if caller.holder().principal.is_some() && !session.holder.admits(caller.holder()) {
+            return Err(unknown_session());
+        }
+        let pass = self.front.admit(caller, &self.topic(&session.path)?, intent).await?;
+        if session.holder.admits(pass.holder()) { Ok(pass) } else { Err(unknown_session()) }
     }
 
     /// Returns the topic with a name, if a handler serves it.
@@ -180,7 +187,9 @@ pub(super) fn not_subscribed() -> Status {
 pub(super) fn status_of(close: &Close) -> Status {
     let code = match close.code {
         CloseCode::Forbidden => Code::PermissionDenied,
-        CloseCode::GoingAway | CloseCode::SlowConsumer => Code::Unavailable,
+        CloseCode::GoingAway | CloseCode::SlowConsumer | CloseCode::TryAgainLater => {
+            Code::Unavailable
+        }
         CloseCode::Normal => Code::FailedPrecondition,
         CloseCode::NotText | CloseCode::Policy | CloseCode::Protocol => Code::InvalidArgument,
         CloseCode::TooLarge => Code::ResourceExhausted,
@@ -190,9 +199,19 @@ pub(super) fn status_of(close: &Close) -> Status {
     Status::new(code, &*close.reason)
 }
 
-/// The client that makes a gRPC call, and its request. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(super) struct Caller {
-    pub(super) holder: Holder,
-    pub(super) request: ClientRequest,
+fn unknown_session() -> Status {
+    Status::not_found("there is no session with this tracking id")
+}
+
+impl From<Denial> for Status {
+    fn from(denial: Denial) -> Self {
+        let reason = &*denial.close().reason;
+        match denial.cause() {
+            RefusalCause::Expired => Self::unauthenticated(reason),
+            cause if cause.is_rate() || cause == RefusalCause::Sessions => {
+                Self::resource_exhausted(reason)
+            }
+            _ => status_of(denial.close()),
+        }
+    }
 }

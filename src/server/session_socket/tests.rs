@@ -101,15 +101,15 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
             client.shutdown().await.unwrap();
         };
         tokio::join!(attachment.run(), answers);
-        let (holder, connection) = (
-            Default::default(),
-            crate::Connection {
-                transport: crate::Transport::WebSocket,
-                evidence: crate::Evidence::Pong,
-            },
-        );
+        let connection = crate::Connection::new(crate::Transport::WebSocket, crate::Evidence::Pong);
         let fresh = SessionId::from_bits(8);
-        let back = hub.attach(Some(SESSION), fresh, "/chat", &holder, connection, None);
+        let back = hub.attach(
+            Some(SESSION),
+            fresh,
+            &crate::hub::Pass::unchecked("/chat"),
+            connection,
+            None,
+        );
         let batch = hub.with(|core, _| core.read(back.key, BUDGET));
         assert_eq!(batch.entries.len(), repeated, "{made_up:?}");
     }
@@ -123,9 +123,15 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
     let mut clients = Vec::new();
     let mut tasks = Vec::new();
     for session in (100..120).map(SessionId::from_bits) {
-        let attached = hub.attach(None, session, "/chat", &asked.holder, asked.connection(), None);
+        let attached = hub.attach(
+            None,
+            session,
+            &crate::hub::Pass::unchecked("/chat"),
+            asked.connection(),
+            None,
+        );
         hub.with(|core, now| core.join(session, &path(), now)).unwrap();
-        let feed = Feed::new(Arc::clone(hub), Arc::clone(first.mailbox()), attached);
+        let feed = Feed::new(Arc::clone(hub), first.mailbox().clone(), attached);
         let (client, server) = tokio::io::duplex(64);
         let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
         let mut task = Box::pin(SessionSocket::new(socket, feed, &asked, &path()).run());
@@ -171,9 +177,15 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
         let sessions: Vec<_> = sessions.map(SessionId::from_bits).collect();
         let (has_read, fastest) = tokio::sync::watch::channel(0);
         for &session in &sessions {
-            let attached = hub.attach(None, session, "/a", &asked.holder, asked.connection(), None);
+            let attached = hub.attach(
+                None,
+                session,
+                &crate::hub::Pass::unchecked("/a"),
+                asked.connection(),
+                None,
+            );
             hub.with(|core, now| core.join(session, &room, now)).unwrap();
-            let feed = Feed::new(Arc::clone(hub), Arc::clone(first.mailbox()), attached);
+            let feed = Feed::new(Arc::clone(hub), first.mailbox().clone(), attached);
             let (client, server) = tokio::io::duplex(64);
             let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
             let serving = SessionSocket::new(socket, feed, &asked, &room).run();

@@ -56,6 +56,8 @@ pub(super) struct Channel {
     direct_bytes: usize,
     /// The events that the client may send again.
     pub(super) retried: Retried,
+    /// The client's `auth`, while the connection may still move to a node that must ask the guards again.
+    pub(super) auth: Option<Box<str>>,
 }
 
 /// A packet that bypasses the topic logs: an acknowledgement, or an event that requests one.
@@ -95,6 +97,7 @@ impl Channel {
             direct: VecDeque::new(),
             direct_bytes: 0,
             retried: Retried::default(),
+            auth: None,
         }
     }
 

@@ -38,18 +38,18 @@ use super::{
     polling::LastAnswer,
 };
 use crate::{
-    connection::ClientRequest,
-    hub::{Acknowledge, Call, Emitted, FanOutTarget, Full, Payload, clock, logging::debug},
+    hub::{
+        Acknowledge, Applicant, Call, Emitted, FanOutTarget, Full, Payload, clock, logging::debug,
+    },
     id::{NodeId, SessionId},
-    proto::{AttachmentKey, Close, CloseCode, Detachment, Holder, Mark},
+    proto::{AttachmentKey, Close, CloseCode, Detachment, Mark},
 };
 
 /// A connection of Engine.IO.
 pub(super) struct Conn {
     /// The secret by which the client's requests find the connection.
     pub(super) sid: String,
-    pub(super) holder: Holder,
-    pub(super) request: ClientRequest,
+    pub(super) client: Applicant,
     pub(super) endpoint: Arc<Endpoint>,
     /// The parser state for POST bodies. Its lock serializes concurrent POSTs.
     pub(super) parser: tokio::sync::Mutex<ParserState>,
@@ -148,7 +148,7 @@ impl Conn {
     pub(super) fn new(
         sid: String,
         carrier: ConnTransport,
-        (holder, request): (Holder, ClientRequest),
+        client: Applicant,
         endpoint: Arc<Endpoint>,
     ) -> Arc<Self> {
         let now = clock::now();
@@ -169,7 +169,7 @@ impl Conn {
             answered: None,
         };
         let parser = tokio::sync::Mutex::default();
-        Arc::new(Self { sid, holder, request, endpoint, parser, state: Mutex::new(state) })
+        Arc::new(Self { sid, client, endpoint, parser, state: Mutex::new(state) })
     }
 
     /// Handles a packet from the client. The caller must await the returned work before the next packet.
@@ -246,9 +246,10 @@ impl Conn {
     ) -> Option<Work> {
         let mut state = self.state.lock();
         let channel = state.channel_in(&namespace)?;
-        let mailbox = Arc::clone(channel.feed.mailbox());
+        let mailbox = channel.feed.mailbox().clone();
         let session = channel.feed.session();
         drop(state);
+        mailbox.check_write().ok()?; // Socket.IO cannot tell a client that an event is refused.
         if let Some(push) = self.endpoint.front.to_push(path_of(&namespace).ok()?.as_str(), &event)
         {
             let conn = Arc::clone(self);
@@ -400,8 +401,8 @@ impl Conn {
 
 /// Returns whether this close of a session must end the whole connection, so that the client reconnects.
 fn ends_connection(close: &Close) -> bool {
-    use CloseCode::{GoingAway, Internal, SlowConsumer, Superseded};
-    matches!(close.code, GoingAway | Internal | SlowConsumer | Superseded)
+    use CloseCode::{GoingAway, Internal, SlowConsumer, Superseded, TryAgainLater};
+    matches!(close.code, GoingAway | Internal | SlowConsumer | Superseded | TryAgainLater)
 }
 
 impl State {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     connection::Transport,
-    hub::{Call, Handshake, Rejection},
+    hub::{Call, Denial, Intent, Pass, Rejection},
     id::{InvalidTopicName, SessionId, TopicName},
     proto::{Attached, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, opening},
@@ -66,6 +66,19 @@ enum Denied {
 impl From<Rejection> for Denied {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(rejection)
+    }
+}
+
+impl From<Denial> for Denied {
+    fn from(mut denial: Denial) -> Self {
+        if denial.is_final() {
+            Self::Rejected(Rejection {
+                message: denial.reason().to_string(),
+                data: denial.take_data(),
+            })
+        } else {
+            Self::Elsewhere
+        }
     }
 }
 
@@ -126,27 +139,29 @@ impl Conn {
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let principal = self.holder.principal.clone();
-        let request = self.request.clone();
-        let handshake = Handshake { path: path.clone(), auth: auth.clone(), principal, request };
-        endpoint.front.admit(handshake).await?;
+        let pass =
+            endpoint.front.admit(&self.client.with_auth(&auth), &path, Intent::Connect).await?;
         if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
         let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
-            Some(session) => self.resume(session, had.offset(), &path).await,
+            Some(session) => self.resume(session, had.offset(), &pass).await,
             None => None,
         };
         let recovered = resumed.is_some();
         let (feed, offsets) = match resumed {
             Some(resumed) => resumed,
-            None => (self.begin(&path).await?, Offsets::new(Position::new())),
+            None => (self.begin(&pass).await?, Offsets::new(Position::new())),
         };
         let session = feed.session();
         let greeted = feed.mailbox().ask(Call::Connected { auth, recovered });
         let greeted = tokio::time::timeout(GREETING_PATIENCE, greeted).await;
-        let is_sent_away =
-            |close: Close| matches!(close.code, CloseCode::GoingAway | CloseCode::Superseded);
+        let is_sent_away = |close: Close| {
+            matches!(
+                close.code,
+                CloseCode::GoingAway | CloseCode::Superseded | CloseCode::TryAgainLater
+            )
+        };
         if feed.ended().is_some_and(is_sent_away) {
             if !recovered {
                 feed.close(); // The client has not learnt the id of its new session.
@@ -168,7 +183,11 @@ impl Conn {
         }
         let greeting = Some(greeting.to_string());
         let knows_events = endpoint.front.knows_events(path.as_str());
-        self.add(Channel::new(namespace.to_owned(), feed, knows_events, offsets, greeting));
+        let mut channel = Channel::new(namespace.to_owned(), feed, knows_events, offsets, greeting);
+        if endpoint.front.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
+            channel.auth = Some(pass.applicant().auth().into());
+        }
+        self.add(channel);
         Ok(())
     }
 
@@ -186,14 +205,13 @@ impl Conn {
     }
 
     /// Attaches a new session.
-    async fn begin(&self, path: &TopicName) -> Result<Feed, Denied> {
+    async fn begin(&self, pass: &Pass) -> Result<Feed, Denied> {
         let hub = &self.endpoint.hub;
-        let holder = &self.holder;
-        let has_room = |core: &Core| core.has_room_for_session(None, path.as_str(), holder);
-        if hub.turned_away().is_some() || !hub.with(|core, _| has_room(core)) {
+        if hub.turned_away().is_some() {
             return Err(Denied::Elsewhere);
         }
-        Ok(self.open(None, None, path).await)
+        hub.check_session(pass, None, false)?;
+        Ok(self.open(None, None, pass).await)
     }
 
     /// Resumes the client's previous session. Returns `None` if the session has ended, or if messages for
@@ -202,16 +220,16 @@ impl Conn {
         &self,
         session: SessionId,
         offset: Option<Position>,
-        path: &TopicName,
+        pass: &Pass,
     ) -> Option<(Feed, Offsets)> {
         let endpoint = &self.endpoint;
         opening::catch_up(&endpoint.hub, &endpoint.tasks, session).await;
         let is_known =
-            |core: &Core| core.replica().session_of(session, path.as_str(), &self.holder).is_some();
+            |core: &Core| core.replica().session_of(session, pass.topic(), pass.holder()).is_some();
         if endpoint.hub.turned_away().is_some() || !endpoint.hub.with(|core, _| is_known(core)) {
             return None;
         }
-        let feed = self.open(Some(session), offset.clone(), path).await;
+        let feed = self.open(Some(session), offset.clone(), pass).await;
         let Attached { resumed, ready_due, .. } = *feed.attached();
         if !resumed || ready_due {
             // The previous node died before it had replicated the client's rooms.
@@ -241,7 +259,7 @@ impl Conn {
         &self,
         session: Option<SessionId>,
         offset: Option<Position>,
-        path: &TopicName,
+        pass: &Pass,
     ) -> Feed {
         let endpoint = &self.endpoint;
         let transport = match self.state.lock().carrier {
@@ -249,11 +267,9 @@ impl Conn {
             _ => Transport::SocketIoPolling,
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
-        let mut negotiation =
-            Negotiation::of_stream(transport, &asked, offset, self.holder.clone());
+        let mut negotiation = Negotiation::of_stream(transport, &asked, offset);
         negotiation.fresh = endpoint.peers.get().and_then(|peers| peers.seeded_session());
-        let asked = (&negotiation, self.request.clone());
-        Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, asked, path).await
+        Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, &negotiation, pass).await
     }
 }
 

@@ -111,6 +111,9 @@ pub(crate) struct MovedChannel {
     /// The keyed events that the client may retry, with their acknowledgement ids.
     #[serde(default)]
     pub(super) retried: Vec<(PushKey, i64)>,
+    /// The client's `auth`, for the guards of the new node.
+    #[serde(default)]
+    pub(super) auth: Option<String>,
 }
 
 /// A packet or an answer between nodes.
@@ -336,7 +339,7 @@ impl Conn {
 
     /// Forwards an acknowledgement to the connection's original node, unless that is this node.
     pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
-        let principal = self.holder.principal.clone();
+        let principal = self.client.holder().principal.clone();
         let request = ConnRequest { sid: self.sid.clone(), principal, turn: None };
         let first = self.endpoint.remote_owner(&request)?;
         let question = PeerQuestion::Acknowledged { request, id, answer: answer.into() };
@@ -356,6 +359,7 @@ impl Conn {
             greeting: channel.greeting.take(),
             asides: channel.take_direct().into_iter().map(PeerPacket::from).collect(),
             retried: channel.retried.expected(),
+            auth: channel.auth.take().map(String::from),
         });
         let channels = channels.collect();
         Handover { next: self.endpoint.next_operation(), out, channels }

@@ -261,7 +261,7 @@ impl Conn {
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
             match carrier {
-                ConnTransport::Socket => channel.set_upgraded(&self.holder),
+                ConnTransport::Socket => channel.set_upgraded(self.client.holder()),
                 _ => channel.set_away(true),
             }
         }

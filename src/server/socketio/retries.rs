@@ -20,7 +20,7 @@ use crate::{
     hub::{Payload, logging::debug},
     id::{Answer, PushKey, SessionId},
     message::Message,
-    proto::{Core, Entry, Push, StoredPush},
+    proto::{Core, Entry, Push, Refused, StoredPush},
 };
 
 /// The keyed events whose acknowledgement a client awaits, and their handlers' answers.
@@ -134,12 +134,11 @@ impl Conn {
 impl Channel {
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
         let session = self.feed.session();
-        let attachment = self.feed.key();
         let key = self.feed.hub().with(|core, now| push_key(core, session, key, now));
         if let Some(id) = id {
             self.retried.expect(&key, id, false);
         }
-        self.feed.hub().with(|core, now| core.push(attachment, &key, event, now))
+        self.feed.push(&key, event).unwrap_or(Push::Refused(Refused::NoSession))
     }
 
     /// Returns the unacknowledged events whose handlers have returned. Their answers are among this node's

@@ -26,12 +26,11 @@ use super::{
     polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
-    connection::ClientRequest,
-    hub::{FanOutTarget, clock, logging::debug},
+    hub::{Applicant, FanOutTarget, Intent, clock, logging::debug},
     id::NodeId,
-    proto::{AttachmentKey, CloseCode, Holder, Mark, Position, wire::MAX_MESSAGE_BYTES},
+    proto::{AttachmentKey, CloseCode, Mark, Position, wire::MAX_MESSAGE_BYTES},
     server::{
-        FrameReader, Incoming, Slot, Socket, frame,
+        FrameReader, Incoming, Reservation, Slot, Socket, frame,
         http::Io,
         marking::Marking,
         session_socket::CLOSE_PATIENCE,
@@ -51,14 +50,16 @@ pub(in crate::server) struct Opening {
     pub(super) endpoint: Arc<Endpoint>,
     /// The connection that the client upgrades. `None` if the WebSocket starts a new connection.
     pub(super) upgraded: Option<ConnRequest>,
-    pub(super) client: (Holder, ClientRequest),
+    pub(super) client: Applicant,
     pub(super) slot: Option<Slot>,
+    pub(super) memory: Reservation,
 }
 
 impl Upgrade for Opening {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { endpoint, upgraded, client, slot } = self;
-        let mut socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES));
+        let Self { endpoint, upgraded, client, slot, memory } = self;
+        let mut socket =
+            Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
         async move {
             let conn = match upgraded {
                 None => Some(endpoint.greet(&mut socket, client)),
@@ -79,12 +80,9 @@ impl Upgrade for Opening {
 impl Endpoint {
     /// Serves a new client on a WebSocket of the simulator, which needs no HTTP.
     #[cfg(feature = "sim")]
-    pub(crate) async fn accept(
-        self: Arc<Self>,
-        io: tokio::io::DuplexStream,
-        client: (Holder, ClientRequest),
-    ) {
-        Opening { endpoint: self, upgraded: None, client, slot: None }
+    pub(crate) async fn accept(self: Arc<Self>, io: tokio::io::DuplexStream, client: Applicant) {
+        let memory = crate::server::Pool::new(usize::MAX / 2).reservation();
+        Opening { endpoint: self, upgraded: None, client, slot: None, memory }
             .serve(io, Bytes::new())
             .await;
     }
@@ -93,7 +91,7 @@ impl Endpoint {
     fn greet<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
-        client: (Holder, ClientRequest),
+        client: Applicant,
     ) -> Arc<Conn> {
         let sid = self.fresh_sid();
         socket.text(&[&self.settings.greeting(&sid, false)]);
@@ -105,7 +103,7 @@ impl Endpoint {
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
         request: &ConnRequest,
-        client: (Holder, ClientRequest),
+        client: Applicant,
     ) -> Option<Arc<Conn>> {
         let owner = self.remote_owner(request);
         if owner.is_none() && self.find(request).ok()?.state.lock().carrier != ConnTransport::Polled
@@ -154,7 +152,7 @@ impl Endpoint {
         self: &Arc<Self>,
         owner: NodeId,
         request: &ConnRequest,
-        client: (Holder, ClientRequest),
+        client: Applicant,
     ) -> Result<Arc<Conn>, Refused> {
         let to = self.hub.id();
         let upgrade = PeerQuestion::Upgrade { request: request.clone(), to };
@@ -166,10 +164,16 @@ impl Endpoint {
         let conn = Conn::new(request.sid.clone(), ConnTransport::Socket, client, Arc::clone(self));
 
         out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
-        for MovedChannel { namespace, session, offset, greeting, asides, retried } in channels {
+        for MovedChannel { namespace, session, offset, greeting, asides, retried, auth } in channels
+        {
             let offset = offset.and_then(|it| Position::parse_token(&it).ok());
             let path = super::path_of(&namespace).map_err(|_| Refused)?;
-            let Some((feed, offsets)) = conn.resume(session, offset.clone(), &path).await else {
+            let client = conn.client.with_auth(auth.as_deref().unwrap_or("{}"));
+            let resumed = match self.front.admit(&client, &path, Intent::Move).await {
+                Ok(pass) => conn.resume(session, offset.clone(), &pass).await,
+                Err(_) => None,
+            };
+            let Some((feed, offsets)) = resumed else {
                 conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };

@@ -91,6 +91,16 @@ impl FrameReader {
         }
     }
 
+    /// Returns how much memory the incomplete message takes, in bytes.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.message.as_ref().map_or(0, |message| message.bytes.capacity())
+    }
+
+    /// Frees the incomplete message. The reader must not be used again.
+    pub(crate) fn give_up(&mut self) {
+        self.message = None;
+    }
+
     /// Returns true if a frame or a message has begun and not ended.
     #[cfg(test)]
     pub(crate) fn is_within_message(&self) -> bool {

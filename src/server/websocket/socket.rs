@@ -37,7 +37,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{FrameReader, Violation};
 use crate::{
     message::Message,
-    server::{WriteQueue, frame},
+    proto::CloseCode,
+    server::{NoRoom, Reservation, WriteQueue, frame},
 };
 
 /// A WebSocket to one client.
@@ -46,6 +47,8 @@ pub(crate) struct Socket<IO> {
     io: IO,
     state: State,
     reader: FrameReader,
+    /// The memory of the message that is incomplete, if it is limited.
+    memory: Option<Reservation>,
     /// Bytes that came with the last read and are not decoded yet.
     unread: Bytes,
     queue: WriteQueue,
@@ -59,7 +62,22 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     pub(crate) fn new(io: IO, unread: Bytes, reader: FrameReader) -> Self {
         // An empty slice would keep the read buffer of the HTTP server alive.
         let unread = if unread.is_empty() { Bytes::new() } else { unread };
-        Self { io, state: State::Open, reader, unread, queue: WriteQueue::default(), pong: None }
+        Self {
+            io,
+            state: State::Open,
+            reader,
+            memory: None,
+            unread,
+            queue: WriteQueue::default(),
+            pong: None,
+        }
+    }
+
+    /// Limits the memory of incomplete messages. The socket is closed if one has no room.
+    #[must_use]
+    pub(crate) fn within(mut self, memory: Reservation) -> Self {
+        self.memory = Some(memory);
+        self
     }
 
     /// Appends frames to the queue. [`poll_flush`](Self::poll_flush) writes them.
@@ -95,7 +113,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
         while matches!(self.state, State::Open | State::Closing) {
             let frame = if self.unread.is_empty() {
-                ready!(self.poll_read(cx))
+                match self.poll_read(cx) {
+                    Poll::Ready(frame) => frame,
+                    Poll::Pending if self.reserve(cx).is_ok() => return Poll::Pending,
+                    Poll::Pending => Err(SocketError::NoRoom),
+                }
             } else {
                 self.read_unread()
             };
@@ -200,9 +222,24 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         Ok(frame)
     }
 
+    /// Reserves the memory that stays in use while the socket waits for the client.
+    fn reserve(&mut self, cx: &Context<'_>) -> Result<(), NoRoom> {
+        match (&mut self.memory, self.reader.buffered_bytes()) {
+            (Some(memory), bytes @ 1..) => memory.set_incomplete(bytes, cx.waker()),
+            _ => Ok(()),
+        }
+    }
+
+    fn release(&mut self) {
+        if let Some(memory) = &mut self.memory {
+            memory.release();
+        }
+    }
+
     /// Answers a ping or a close frame.
     fn handle_frame(&mut self, frame: Incoming) -> Incoming {
         match &frame {
+            Incoming::Message(_) | Incoming::Piece { .. } => self.release(),
             Incoming::Ping(payload) if self.has_room() => self.push(frame::pong(payload)),
             Incoming::Ping(payload) => self.pong = self.is_open().then(|| frame::pong(payload)),
             Incoming::Closed { code, .. } => {
@@ -219,6 +256,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
             SocketError::Violation(violation) => {
                 self.start_close(violation.code(), &violation.to_string());
             }
+            SocketError::NoRoom => {
+                self.start_close(CloseCode::TryAgainLater.get(), &error.to_string())
+            }
             // The client cannot receive anything any more.
             SocketError::Ended | SocketError::Io(_) => self.queue.clear(),
         }
@@ -228,6 +268,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
 
     fn stop_reading(&mut self) {
         self.state = State::Over;
+        self.reader.give_up();
+        self.release();
         self.unread = Bytes::new();
         self.pong = None;
     }
@@ -258,6 +300,9 @@ pub(crate) enum SocketError {
     /// The client violated the protocol. The node's close frame carries the reason.
     #[error("the client violated the WebSocket protocol")]
     Violation(#[from] Violation),
+    /// The node has no memory for the client's incomplete message.
+    #[error("the node's memory limit for incomplete messages is reached; try again later")]
+    NoRoom,
     /// The connection ended without a close, as when a browser is killed.
     #[error("the connection ended without a WebSocket close frame")]
     Ended,

@@ -1,0 +1,397 @@
+//! Handlers that are bound to one client. They call the application, within the client's rate limits.
+//!
+//! A rate limit delays the next call. The client's mailbox then fills, and its transport stops reading, as it does
+//! for a slow handler. So one wait here slows every transport, and drops nothing.
+
+use std::{
+    collections::BTreeMap,
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response};
+use parking_lot::Mutex;
+
+use super::{Directory, Params, Route, internal_error, table::SessionRoute};
+use crate::{
+    app::{
+        session::Session,
+        websocket::{AnyWebSocketHandler, WebSocket},
+    },
+    hub::{
+        Call, Callee, Denial, Fault, Happening, Line, Pass, RefusalCause, Share, Subject, Visit,
+        Word, because, clock, counting_topics,
+        logging::{debug, error, warn},
+        message_of,
+    },
+    id::{Principal, SessionId, TopicName},
+    proto::{Close, CloseCode, CloseReason, Dismissal, Dismissed},
+};
+
+/// A route's handler, bound to the session whose events it receives.
+pub(super) struct BoundSession {
+    pub(super) session: Session,
+    pub(super) route: Arc<SessionRoute>,
+    share: Share,
+    /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
+    /// to check.
+    was_ready: AtomicBool,
+    /// The visit of a client without a session. It must not end before the handler has returned.
+    _visit: Option<Visit>,
+}
+
+impl BoundSession {
+    pub(super) fn new(
+        directory: &Arc<Directory>,
+        id: SessionId,
+        path: &str,
+        principal: Option<&Principal>,
+    ) -> Option<Self> {
+        let found = directory.table.at(path)?;
+        let Route::Sessions(route) = found.value else { return None };
+        let name = TopicName::parse(path).ok()?;
+        let params = Params::new(&found.params);
+        Some(Self {
+            session: Session::new(id, name, params, principal.cloned(), Arc::clone(directory)),
+            route: Arc::clone(route),
+            share: directory.hub.gate().limiter().share_of(path, id, principal),
+            was_ready: false.into(),
+            _visit: None,
+        })
+    }
+
+    /// Binds the handler to a client without a session, for one request.
+    pub(super) fn of_visitor(directory: &Arc<Directory>, pass: &Pass) -> Option<Self> {
+        let id = pass.visitor().map_or_else(SessionId::random, |(id, _)| *id);
+        let mut bound = Self::new(directory, id, pass.topic(), pass.principal())?;
+        bound.share = directory.hub.gate().limiter().share_of_visitor(pass);
+        bound.was_ready = true.into(); // The gate has called `ready`, or a guard has decided instead.
+        bound._visit = pass.visitor().map(|(_, visit)| Arc::clone(visit));
+        Some(bound)
+    }
+
+    pub(super) fn id(&self) -> SessionId {
+        self.session.id()
+    }
+
+    /// Returns the handler's answer to a request. One that the handler answers counts as a message, unless it only
+    /// reads.
+    pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
+        let written = Some(request.body().len()).filter(|_| !request.method().is_safe());
+        if written.is_some() {
+            self.wait_for_rate().await;
+        }
+        let handler = self.route.handler();
+        let answer = self.metered(async { handler.request(&self.session, request).await });
+        let answer = AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
+            let route = &*self.route.template;
+            let panic = message_of(&*panic);
+            error!(route, panic, "handler panicked, request answered with 500");
+            Some(internal_error("the handler failed"))
+        });
+        if let (Some(bytes), Some(_)) = (written, &answer) {
+            self.charge(bytes);
+        }
+        answer
+    }
+
+    async fn dispatch(&self, call: Call) -> Result<(), Close> {
+        let hub = self.session.hub();
+        match call {
+            Call::Ready => self.ready().await,
+            Call::Push => self.push().await,
+            // The client may have reconnected or left since this was queued. Report its current state.
+            Call::Detached(_) => match hub.absence(self.id()) {
+                Some(why) => self.route.handler().call(&self.session, Call::Detached(why)).await,
+                None => Ok(()),
+            },
+            Call::Resumed if hub.absence(self.id()).is_some() => Ok(()),
+            _ if call.is_message() => {
+                hub.counters().received();
+                self.charge(call.bytes());
+                self.ready_for_message().await?;
+                self.route.handler().call(&self.session, call).await
+            }
+            _ => self.route.handler().call(&self.session, call).await,
+        }
+    }
+
+    /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
+    async fn ready_for_message(&self) -> Result<(), Close> {
+        if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { self.ready().await }
+    }
+
+    /// Calls the handler's `ready` for the session, unless that was done before.
+    async fn ready(&self) -> Result<(), Close> {
+        let id = self.id();
+        let hub = self.session.hub();
+        let (is_open, known) = hub.look(|core| {
+            let replica = core.replica();
+            (replica.session(id).is_some(), replica.session_or_closed(id).map(|known| known.ready))
+        });
+        if known == Some(false) && !is_open {
+            // `ready` may have refused the client on another node.
+            return Err(Close::of_message(
+                CloseCode::Normal,
+                "the session is over",
+                "the session ended before it was ready",
+            ));
+        }
+        if known == Some(false) {
+            let ready = self.route.handler().call(&self.session, Call::Ready).await;
+            ready.map_err(|close| self.refuse(close))?;
+            let has_topics = hub.with(|core, now| {
+                core.set_ready(id, now);
+                let topics = core.replica().topics();
+                let mut joined = core.replica().topics_of(id).iter();
+                joined.any(|&topic| topics.get(topic).name.private_session().is_none())
+            });
+            if !has_topics {
+                self.route.log_no_topics();
+            }
+        }
+        // If this node does not know the session yet, it may be replicated here later and still need `ready`.
+        self.was_ready.store(known.is_some(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records an error of `ready`. Any such error ends the session, because a session that has not joined its
+    /// topics is useless.
+    fn refuse(&self, close: Close) -> Close {
+        let cause =
+            if close.is_for_want_of_topics() { RefusalCause::Topics } else { RefusalCause::Ready };
+        let refusals = self.session.hub().gate().refusals();
+        refusals.refuse(&self.subject(), Denial::of_close(cause, close)).close().clone()
+    }
+
+    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node handles
+    /// the session's pushes.
+    async fn push(&self) -> Result<(), Close> {
+        let id = self.id();
+        let hub = self.session.hub();
+        self.ready_for_message().await?;
+        let Some((key, message)) = hub.with(|core, now| core.begin_push(id, now)) else {
+            return Ok(());
+        };
+        self.charge(message.len());
+        if key.answered().is_some() {
+            // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
+            hub.with(|core, now| core.finish_push(id, &key, now));
+            return Ok(());
+        }
+        hub.counters().received();
+        let handler = self.route.handler();
+        let handling = async {
+            let result = handler.call(&self.session, Call::Message(message)).await;
+            self.session.conclude(&result);
+            result
+        };
+        let result = because(id, key.clone(), handling).await;
+        hub.with(|core, now| core.finish_push(id, &key, now));
+        result
+    }
+
+    /// Waits until the client's rate limits allow its next message. Returns false if the application has ended the
+    /// session, so that the backlog of a flood ends with it.
+    async fn wait_for_rate(&self) -> bool {
+        let directory = self.session.directory();
+        if directory.hub.gate().limiter().wait(self.share, clock::now()).is_none() {
+            return true;
+        }
+        let is_dismissed = || {
+            let closed = directory.hub.look(|core| core.replica().closed(self.id()));
+            closed.is_some_and(|closed| closed.reason == CloseReason::Application)
+        };
+        if !is_dismissed() {
+            Box::pin(directory.slow_down(self.share, &self.subject())).await;
+        }
+        !is_dismissed()
+    }
+
+    fn charge(&self, bytes: usize) {
+        self.session.hub().gate().limiter().charge_message(self.share, bytes, clock::now());
+    }
+
+    fn metered<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.session.directory().metered(self.share, call)
+    }
+
+    fn subject(&self) -> Subject {
+        Subject {
+            route: Some(Arc::clone(&self.route.template)),
+            topic: Some(self.session.path().clone()),
+            principal: self.session.principal().cloned(),
+            session: Some(self.id()),
+        }
+    }
+}
+
+impl Drop for BoundSession {
+    fn drop(&mut self) {
+        self.session.directory().applicants.release(self.id());
+    }
+}
+
+impl Callee for BoundSession {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
+        Box::pin(async move {
+            let is_written = call.is_message() || matches!(call, Call::Push);
+            if is_written && !self.wait_for_rate().await {
+                return Ok(());
+            }
+            let counters = self.session.hub().counters();
+            let began = counters.begin_call();
+            let result = self.metered(self.dispatch(call)).await;
+            counters.end_call(began);
+            if let Err(close) = &result
+                && close.is_for_want_of_topics()
+            {
+                let _ = self.refuse(close.clone());
+            }
+            result
+        })
+    }
+
+    fn end(&self, close: Close) {
+        self.session.close(close);
+    }
+
+    fn log(&self, fault: Fault<'_>) {
+        let route = &*self.route.template;
+        let session = self.session.id().to_string();
+        let session = &session[..8];
+        match fault {
+            Fault::Error(Close { code, reason, .. }) => {
+                if let Some(sessions) = self.route.ended.count(clock::now()) {
+                    warn!(route, session, ?code, %reason, sessions, "handler ended the session");
+                }
+            }
+            Fault::Message(cause) => {
+                if let Some(messages) = self.route.failed.count(clock::now()) {
+                    warn!(route, session, cause, messages, "handler failed, session goes on");
+                }
+            }
+            Fault::Refusal(cause) => debug!(route, session, cause, "message refused"),
+            Fault::Panic(panic) => {
+                error!(route, session, panic, "handler panicked, session closed (1011)");
+            }
+        }
+    }
+}
+
+impl Directory {
+    /// Waits until a client's rate limits allow its next message, or the node shuts down.
+    async fn slow_down(&self, share: Share, subject: &Subject) {
+        let gate = self.hub.gate();
+        while let Some((wait, cause)) = gate.limiter().wait(share, clock::now()) {
+            gate.refusals().slow(subject, cause);
+            if self.clients.until_cancelled(tokio::time::sleep(wait)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Runs a handler, and charges the topics that it opens to its client.
+    async fn metered<T>(&self, share: Share, call: impl Future<Output = T>) -> T {
+        let (result, topics) = counting_topics(call).await;
+        if topics > 0 {
+            self.hub.gate().limiter().charge_topics(share, topics, clock::now());
+        }
+        result
+    }
+}
+
+/// A handler of bare WebSockets, bound to the socket whose events it receives.
+pub(super) struct BoundSocket {
+    socket: WebSocket,
+    handler: Arc<dyn AnyWebSocketHandler>,
+    line: Arc<Line>,
+    directory: Arc<Directory>,
+    /// Stands for the session that a bare WebSocket does not have.
+    id: SessionId,
+    share: Share,
+    subject: Subject,
+}
+
+impl BoundSocket {
+    pub(super) fn new(
+        directory: &Arc<Directory>,
+        socket: WebSocket,
+        handler: &Arc<dyn AnyWebSocketHandler>,
+        line: &Arc<Line>,
+        pass: &Pass,
+    ) -> Self {
+        let id = SessionId::random();
+        if let Some(principal) = pass.principal() {
+            let socket = (pass.topic().clone(), Arc::clone(line));
+            directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
+        }
+        Self {
+            socket,
+            handler: Arc::clone(handler),
+            line: Arc::clone(line),
+            directory: Arc::clone(directory),
+            id,
+            share: directory.hub.gate().limiter().share_of(pass.topic(), id, pass.principal()),
+            subject: pass.subject(None),
+        }
+    }
+}
+
+impl Drop for BoundSocket {
+    fn drop(&mut self) {
+        if let Some(principal) = self.subject.principal.take() {
+            self.directory.bare_sockets.0.lock().remove(&(principal, self.id));
+        }
+    }
+}
+
+impl Callee<Happening> for BoundSocket {
+    fn call(&self, happening: Happening) -> BoxFuture<'_, Result<(), Close>> {
+        Box::pin(async move {
+            if happening.is_message() {
+                self.directory.slow_down(self.share, &self.subject).await;
+                let limiter = self.directory.hub.gate().limiter();
+                limiter.charge_message(self.share, happening.bytes(), clock::now());
+            }
+            self.directory.metered(self.share, self.handler.call(&self.socket, happening)).await
+        })
+    }
+
+    fn end(&self, close: Close) {
+        self.line.close(close.code.get(), close.reason);
+    }
+
+    fn log(&self, fault: Fault<'_>) {
+        if let Fault::Panic(panic) = fault {
+            let path = self.socket.path().as_str();
+            error!(path, panic, "handler panicked, WebSocket closed (1011)");
+        }
+    }
+}
+
+/// The bare WebSockets of this node whose clients have a principal.
+#[derive(Default)]
+pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), PathAndLine>>);
+
+type PathAndLine = (TopicName, Arc<Line>);
+
+impl BareSockets {
+    /// Closes the WebSockets that a dismissal concerns.
+    pub(super) fn dismiss(&self, dismissal: &Dismissal) {
+        let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
+        let [first, last] = [0, u128::MAX].map(|id| (principal.clone(), SessionId::from_bits(id)));
+        let sockets: Vec<_> =
+            self.0.lock().range(first..=last).map(|(_, socket)| socket.clone()).collect();
+        for (path, line) in sockets {
+            if topic.as_ref().is_none_or(|topic| *topic == path) {
+                line.close(dismissal.close.code.get(), dismissal.close.reason.clone());
+            }
+        }
+    }
+}

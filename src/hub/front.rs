@@ -1,0 +1,84 @@
+//! [`Front`]: how transports reach the application. Whatever concerns a topic takes a [`Pass`] of the gate.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+
+use super::{Applicant, CountedSocket, Denial, GatedMailbox, Happening, Intent, Line, Pass};
+use crate::id::{SessionId, TopicName};
+
+/// The gate and the handlers of a node.
+pub(crate) trait Front: Send + Sync {
+    /// Returns whether there is a handler of sessions for `path`.
+    fn has_route(&self, path: &str) -> bool;
+
+    /// Returns whether there is a handler of bare WebSockets for `path`.
+    fn is_bare(&self, path: &str) -> bool;
+
+    /// Returns whether any guard may ask for the request of a client that is connected already.
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    fn has_guards(&self) -> bool;
+
+    /// See [`Gate::identify`](super::Gate::identify).
+    fn identify<'a>(
+        &'a self,
+        applicant: Applicant,
+        topic: Option<&'a TopicName>,
+        added: &'a mut HeaderMap,
+    ) -> BoxFuture<'a, Result<Applicant, Denial>>;
+
+    /// See [`Gate::admit`](super::Gate::admit).
+    fn admit<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+        intent: Intent,
+    ) -> BoxFuture<'a, Result<Pass, Denial>>;
+
+    /// Records that a limit of the node has refused a client, and returns the refusal.
+    fn refuse(&self, applicant: &Applicant, topic: Option<&TopicName>, denial: Denial) -> Denial;
+
+    /// Returns the mailbox of a session, which is the same while the session is known here. Without a session,
+    /// returns one for a single message. Returns `None` if the path has no handler of sessions.
+    fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox>;
+
+    /// Returns the handler's answer to a request that does not connect a client. `None` if it does not answer.
+    fn request<'a>(
+        &'a self,
+        pass: &'a Pass,
+        session: Option<SessionId>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'a, Option<Response<Bytes>>>;
+
+    /// Returns which attributes of people the client may see, or `None` if it may not see who is present.
+    fn shared_presence(&self, pass: &Pass) -> Option<Arc<[String]>>;
+
+    /// Returns the parts of a bare WebSocket. `None` if the path has no handler of bare WebSockets.
+    fn bare(&self, pass: &Pass) -> Option<Bare>;
+
+    /// Returns whether the handler of `path` handles Socket.IO events.
+    #[cfg(feature = "socketio")]
+    fn knows_events(&self, path: &str) -> bool;
+
+    /// Returns the client's key for an event at `path`, and the event as a message. `None` if it has no key, so that the
+    /// handler gets the event each time that it is sent.
+    #[cfg(feature = "socketio")]
+    fn to_push(
+        &self,
+        path: &str,
+        event: &super::Emitted,
+    ) -> Option<(String, crate::message::Message)>;
+}
+
+/// The parts of a bare WebSocket: the mailbox for what comes in, and the line for what goes out.
+#[derive(Debug)]
+pub(crate) struct Bare {
+    pub(crate) mailbox: GatedMailbox<Happening>,
+    pub(crate) line: Arc<Line>,
+    /// The longest message, in bytes, that the handler receives as a whole.
+    pub(crate) whole_bytes: usize,
+    /// Counts the WebSocket as open until it is dropped.
+    pub(crate) counted: CountedSocket,
+}

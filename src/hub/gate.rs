@@ -1,0 +1,415 @@
+//! The gate: the one place that decides whether a client may read or write a topic.
+//!
+//! ```text
+//!             identify                 admit
+//!   request ----------> Applicant -------------> Pass ---> Hub::attach, Front::mailbox, Front::request, ...
+//!                |                       |
+//!                +-------> Denial <------+
+//! ```
+//!
+//! Everything that attaches a client or hands its message to a handler takes a [`Pass`], and only
+//! [`Gate::admit`] makes one. So a transport cannot skip the gate. It asks these guards, in this order:
+//!
+//! 1. `authenticate`, again, if the transport has named the topic after its request.
+//! 2. The route's own guard, `Namespace::authorize`.
+//! 3. Each `Builder::authorize` whose pattern matches.
+//! 4. The handler's `ready`, in a [`Trial`], for a client without a session where no pattern matches.
+//!
+//! A guard that panics or takes too long refuses.
+
+mod access;
+mod applicant;
+mod denial;
+mod mailbox;
+mod rates;
+mod refusals;
+mod template;
+mod trial;
+
+use std::{fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{HeaderMap, Response, request::Parts};
+
+pub use self::{
+    access::Access,
+    rates::{Rate, Rates},
+};
+pub(crate) use self::{
+    applicant::Applicant,
+    denial::{Cause, Denial},
+    mailbox::GatedMailbox,
+    rates::{Share, counting_topics, note_opened},
+    refusals::{Refusals, Subject},
+    trial::Trial,
+};
+use self::{rates::RateLimiter, template::Template};
+use super::{EXPIRED, Hub, Refusal, clock, message_of};
+use crate::{
+    id::{Principal, SessionId, TopicName},
+    path,
+    proto::{Close, Holder},
+};
+
+/// How long a guard may take.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The guards and the rate limits of a node.
+#[derive(Default)]
+pub(crate) struct Gate {
+    pub(crate) authenticate: Option<Authenticate>,
+    guards: Vec<(Template, Guard)>,
+    limiter: RateLimiter,
+    refusals: Refusals,
+}
+
+/// The application's function that authenticates a request.
+pub(crate) type Authenticate =
+    Box<dyn Fn(Parts) -> BoxFuture<'static, Authenticated> + Send + Sync>;
+
+/// The principal, if any, with headers for the response, or the response that refuses the client.
+type Authenticated = Result<(Option<Principal>, HeaderMap), Response<Bytes>>;
+
+type Guard = Box<dyn Fn(Access) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
+
+/// What a client wants of a topic.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Intent {
+    /// To read, in a request or on a connection that carries no messages of the client.
+    Read,
+    /// To write, in a request of its session.
+    Write,
+    /// To read, and to write if it may, on one connection.
+    Connect,
+    /// The same, for a connection that has passed the route's own guard on another node.
+    #[cfg(feature = "socketio")]
+    Move,
+    /// To post without a session.
+    Post,
+    /// To write without a session, with a method that only `Handler::request` serves.
+    Request,
+    /// To read or write a further topic, whose name the handler of its session may have taken from it.
+    Further { is_write: bool },
+}
+
+/// The guards that belong to routes.
+pub(crate) trait RouteGuards: Sync {
+    /// Returns the route of a topic, if it has one.
+    fn route_of(&self, topic: &TopicName) -> Option<GuardedRoute>;
+
+    /// Returns whether a topic is internal to a handler, which alone lets clients in.
+    fn is_internal(&self, topic: &TopicName) -> bool;
+
+    /// Asks the route's own guard.
+    fn ask_guard<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<(), Denial>>;
+
+    /// Calls the handler's `ready` in a trial. The handler's `disconnect` follows when the result is dropped.
+    fn try_ready<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+        topic: &'a TopicName,
+        session: SessionId,
+    ) -> BoxFuture<'a, Result<Option<Visit>, Close>>;
+}
+
+/// What the gate must know about a route.
+#[derive(Clone, Debug)]
+pub(crate) struct GuardedRoute {
+    pub(crate) template: Arc<str>,
+    /// True if the route has a guard of its own.
+    pub(crate) has_guard: bool,
+}
+
+/// The visit of a client without a session. It ends when the last clone is dropped.
+pub(crate) type Visit = Arc<dyn Send + Sync>;
+
+impl Gate {
+    /// Adds a guard for the topics of a pattern.
+    ///
+    /// # Errors
+    ///
+    /// Returns why the pattern is invalid.
+    pub(crate) fn add_guard<F, Fut>(&mut self, pattern: &str, guard: F) -> Result<(), String>
+    where
+        F: Fn(Access) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        let guard: Guard = Box::new(move |access| Box::pin(guard(access)));
+        self.guards.push((Template::parse(pattern)?, guard));
+        Ok(())
+    }
+
+    /// Sets the rate limits for the paths of a pattern.
+    ///
+    /// # Errors
+    ///
+    /// Returns why the pattern or a rate is invalid.
+    pub(crate) fn add_rates(&mut self, pattern: &str, rates: Rates) -> Result<(), String> {
+        self.limiter.add(Template::parse(pattern)?, rates)
+    }
+
+    /// Returns whether the application has set a guard here. A route may have one of its own.
+    pub(crate) fn has_guards(&self) -> bool {
+        self.authenticate.is_some() || !self.guards.is_empty()
+    }
+
+    pub(crate) fn limiter(&self) -> &RateLimiter {
+        &self.limiter
+    }
+
+    pub(crate) fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    /// Finds out who makes a request. `topic` is the topic of its path, if it has one. Puts the application's headers
+    /// for the response into `added`.
+    ///
+    /// # Errors
+    ///
+    /// The application refuses the client, or the client's credential has expired.
+    pub(crate) async fn identify(
+        &self,
+        routes: &dyn RouteGuards,
+        mut applicant: Applicant,
+        topic: Option<&TopicName>,
+        added: &mut HeaderMap,
+    ) -> Result<Applicant, Denial> {
+        match self.authenticate(&applicant, topic).await {
+            Ok((principal, headers)) => {
+                *added = headers;
+                let asked = topic.cloned().or_else(|| path::read(applicant.head().uri.path()).ok());
+                applicant.set_identity(principal, asked);
+                Ok(applicant)
+            }
+            Err(denial) => {
+                let route = topic.and_then(|topic| routes.route_of(topic));
+                let route = route.map(|route| route.template);
+                let subject = Subject { route, topic: topic.cloned(), ..Subject::default() };
+                Err(self.refusals.refuse(&subject, denial))
+            }
+        }
+    }
+
+    /// Admits a client to a topic.
+    ///
+    /// # Errors
+    ///
+    /// A guard or a rate limit refuses the client. That is counted and logged.
+    pub(crate) async fn admit(
+        &self,
+        hub: &Hub,
+        routes: &dyn RouteGuards,
+        applicant: &Applicant,
+        topic: &TopicName,
+        intent: Intent,
+    ) -> Result<Pass, Denial> {
+        let route = routes.route_of(topic);
+        let has_guard = route.as_ref().is_some_and(|route| route.has_guard);
+        let mut pass = Pass {
+            applicant: applicant.clone(),
+            topic: topic.clone(),
+            route: route.map(|route| route.template),
+            writing: Writing::NotAsked,
+            visitor: None,
+        };
+        match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
+            Ok(()) => Ok(pass),
+            Err(denial) => Err(self.refusals.refuse(&pass.subject(None), denial)),
+        }
+    }
+
+    async fn ask_guards(
+        &self,
+        hub: &Hub,
+        routes: &dyn RouteGuards,
+        pass: &mut Pass,
+        has_guard: bool,
+        intent: Intent,
+    ) -> Result<(), Denial> {
+        let topic = pass.topic.clone();
+        if routes.is_internal(&topic) {
+            return Err(Denial::new(Cause::Guard, "this topic belongs to a room: join the room"));
+        }
+        // The credential for a route's own guard comes later than the request.
+        if self.authenticate.is_some() && !has_guard && !pass.applicant.is_identified_for(&topic) {
+            let (principal, _) = self.authenticate(&pass.applicant, Some(&topic)).await?;
+            let principal = pass.principal().cloned().or(principal);
+            pass.applicant.set_identity(principal, Some(topic.clone()));
+        }
+        if has_guard && intent.asks_route() {
+            in_time(routes.ask_guard(&pass.applicant, &topic)).await??;
+        }
+        if intent.reads() {
+            self.authorize(&pass.applicant, &topic, false).await?;
+        }
+        if intent.writes() {
+            pass.writing = match self.authorize(&pass.applicant, &topic, true).await {
+                Ok(()) => Writing::Allowed,
+                Err(denial) if intent.reads() && denial.is_final() => {
+                    Writing::Refused(denial.reason())
+                }
+                Err(denial) => return Err(denial),
+            };
+        }
+        if !matches!(intent, Intent::Write | Intent::Further { .. }) {
+            self.limiter.check_request(hub, pass, intent)?;
+        }
+        let is_authorized = || self.guards.iter().any(|(template, _)| template.matches(&topic));
+        if matches!(intent, Intent::Post | Intent::Further { .. }) && !is_authorized() {
+            let session = SessionId::random();
+            let tried = in_time(routes.try_ready(&pass.applicant, &topic, session)).await?;
+            pass.visitor = tried.map_err(Denial::of_trial)?.map(|visit| (session, visit));
+        }
+        Ok(())
+    }
+
+    /// Asks `authenticate`, with the canonical path of `topic` in place of the request's own.
+    async fn authenticate(
+        &self,
+        applicant: &Applicant,
+        topic: Option<&TopicName>,
+    ) -> Result<(Option<Principal>, HeaderMap), Denial> {
+        let (principal, headers) = match &self.authenticate {
+            Some(authenticate) => {
+                let mut request = applicant.head().clone();
+                if let Some(topic) = topic {
+                    path::replace(&mut request.uri, topic);
+                }
+                in_time(async { authenticate(request).await })
+                    .await?
+                    .map_err(Denial::of_response)?
+            }
+            // The server that the node is mounted in may have authenticated the request.
+            None => (applicant.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
+        };
+        let left = principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
+        if left.is_some_and(|left| left.is_zero()) {
+            return Err(Denial::new(Cause::Expired, EXPIRED));
+        }
+        Ok((principal, headers))
+    }
+
+    /// Asks every guard whose pattern matches.
+    async fn authorize(
+        &self,
+        applicant: &Applicant,
+        topic: &TopicName,
+        is_write: bool,
+    ) -> Result<(), Denial> {
+        for (template, guard) in &self.guards {
+            let Some(params) = template.params(topic) else { continue };
+            let access = Access::new(applicant.clone(), topic.clone(), params, is_write);
+            in_time(async { guard(access).await }).await?.map_err(Denial::from)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").field("guards", &self.guards.len()).finish_non_exhaustive()
+    }
+}
+
+/// Waits for a guard's answer. The timer is boxed, so that requests without a guard reserve no memory for it.
+fn in_time<'a, T>(guard: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, Result<T, Denial>> {
+    Box::pin(async {
+        match tokio::time::timeout(GUARD_TIMEOUT, AssertUnwindSafe(guard).catch_unwind()).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(panic)) => Err(Denial::failed(format!("it panicked: {}", message_of(&*panic)))),
+            Err(_) => Err(Denial::failed(format!("it did not answer within {GUARD_TIMEOUT:?}"))),
+        }
+    })
+}
+
+impl Intent {
+    fn reads(self) -> bool {
+        !matches!(self, Self::Write | Self::Post | Self::Request | Self::Further { is_write: true })
+    }
+
+    fn writes(self) -> bool {
+        !matches!(self, Self::Read | Self::Further { is_write: false })
+    }
+
+    fn asks_route(self) -> bool {
+        #[cfg(feature = "socketio")]
+        if self == Self::Move {
+            return false;
+        }
+        true
+    }
+}
+
+/// The proof that a client has passed the gate of a topic.
+#[derive(Clone)]
+pub(crate) struct Pass {
+    applicant: Applicant,
+    topic: TopicName,
+    /// The template of the topic's route, for statistics.
+    route: Option<Arc<str>>,
+    writing: Writing,
+    /// The id under which a client without a session has passed `ready`, and its visit.
+    visitor: Option<(SessionId, Visit)>,
+}
+
+/// Whether the holder of a pass may write.
+#[derive(Clone, Debug)]
+enum Writing {
+    Allowed,
+    /// The client has asked only to read.
+    NotAsked,
+    /// The client may only read, for this reason.
+    Refused(Arc<str>),
+}
+
+impl Pass {
+    /// Returns a pass that no guard has seen, for tests of what lies behind the gate.
+    #[cfg(test)]
+    pub(crate) fn unchecked(path: &str) -> Self {
+        let applicant = Applicant::without_request(None);
+        let topic = TopicName::parse(path).unwrap();
+        Self { applicant, topic, route: None, writing: Writing::Allowed, visitor: None }
+    }
+
+    pub(crate) fn applicant(&self) -> &Applicant {
+        &self.applicant
+    }
+
+    pub(crate) fn topic(&self) -> &TopicName {
+        &self.topic
+    }
+
+    pub(crate) fn holder(&self) -> &Holder {
+        self.applicant.holder()
+    }
+
+    pub(crate) fn principal(&self) -> Option<&Principal> {
+        self.holder().principal.as_ref()
+    }
+
+    /// Returns the id and the visit of a client without a session, if its handler's `ready` has seen it.
+    pub(crate) fn visitor(&self) -> Option<&(SessionId, Visit)> {
+        self.visitor.as_ref()
+    }
+
+    /// Returns what statistics and logs say about the holder of this pass.
+    pub(crate) fn subject(&self, session: Option<SessionId>) -> Subject {
+        Subject {
+            route: self.route.clone(),
+            topic: Some(self.topic.clone()),
+            principal: self.principal().cloned(),
+            session,
+        }
+    }
+}
+
+impl fmt::Debug for Pass {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pass").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,88 @@
+//! [`Access`]: what a guard is asked.
+
+use std::fmt;
+
+use http::request::Parts;
+use serde::de::DeserializeOwned;
+
+use super::Applicant;
+use crate::{
+    hub::Refusal,
+    id::{Principal, TopicName},
+};
+
+/// A client's wish to read or to write a topic: see [`Builder::authorize`](crate::Builder::authorize).
+#[derive(Clone)]
+pub struct Access {
+    applicant: Applicant,
+    topic: TopicName,
+    params: Vec<(String, String)>,
+    is_write: bool,
+}
+
+impl Access {
+    pub(super) fn new(
+        applicant: Applicant,
+        topic: TopicName,
+        params: Vec<(String, String)>,
+        is_write: bool,
+    ) -> Self {
+        Self { applicant, topic, params, is_write }
+    }
+
+    /// Returns the topic. Its name is decoded, and the same on every transport.
+    pub fn topic(&self) -> &TopicName {
+        &self.topic
+    }
+
+    /// Returns true if the client wants to write: to send messages and questions to the topic's handler. Returns
+    /// false if it wants to read: live messages, the history, and who is present.
+    pub fn is_write(&self) -> bool {
+        self.is_write
+    }
+
+    /// Returns the part of the topic's name that stands for `{name}` in the guard's pattern.
+    pub fn param(&self, name: &str) -> Option<&str> {
+        self.params.iter().find(|(param, _)| param == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns who the client is, if the application has [authenticated](crate::Builder::authenticate) it.
+    pub fn principal(&self) -> Option<&Principal> {
+        self.applicant.holder().principal.as_ref()
+    }
+
+    /// Returns the [claims](Principal::with_claims) of the client's principal.
+    ///
+    /// # Errors
+    ///
+    /// A refusal for `?`, if the client is anonymous, has no claims, or has claims of another type.
+    pub fn claims<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
+        let principal = self.principal().ok_or_else(|| Refusal::new("sign in first"))?;
+        let claims = principal.claims_json().unwrap_or("null");
+        serde_json::from_str(claims).map_err(|_| Refusal::new("the user lacks the needed claims"))
+    }
+
+    /// Returns the `auth` object of a Socket.IO client. It is empty for all other clients.
+    ///
+    /// # Errors
+    ///
+    /// A refusal for `?`, if the object is not of this type.
+    pub fn auth<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
+        let invalid = |error| Refusal::new(format!("`auth` is invalid: {error}"));
+        serde_json::from_str(self.applicant.auth()).map_err(invalid)
+    }
+
+    /// Returns the client's request as it arrived, with its credentials. Its path is the transport's own, so decide
+    /// by [`topic`](Self::topic).
+    pub fn request(&self) -> &Parts {
+        self.applicant.head()
+    }
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Access");
+        fields.field("topic", &self.topic).field("is_write", &self.is_write);
+        fields.field("principal", &self.principal()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,130 @@
+//! [`Applicant`]: a client before the gate, with everything that a guard may ask about it.
+
+use std::{
+    fmt,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+};
+
+use http::{HeaderValue, Request, request::Parts};
+
+use crate::{
+    connection::ClientRequest,
+    hub::clock,
+    id::{BrowserId, Principal, TopicName},
+    proto::Holder,
+};
+
+/// The head of an applicant whose request is not kept.
+static NO_REQUEST: LazyLock<Arc<Parts>> =
+    LazyLock::new(|| Arc::new(Request::new(()).into_parts().0));
+
+/// A client and its request. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Applicant {
+    holder: Holder,
+    /// The request, with its credentials.
+    head: Arc<Parts>,
+    /// The request without its credentials, if it was made already.
+    redacted: Option<ClientRequest>,
+    /// The other end of the client's connection, if the node's own server has accepted it.
+    address: Option<SocketAddr>,
+    /// The `auth` object of a Socket.IO client.
+    auth: Option<Arc<str>>,
+    /// The topic with whose path `authenticate` was asked.
+    identified_for: Option<TopicName>,
+}
+
+impl Applicant {
+    /// Creates an applicant who is yet to be identified.
+    pub(crate) fn new(
+        head: Arc<Parts>,
+        address: Option<SocketAddr>,
+        browser: Option<BrowserId>,
+    ) -> Self {
+        let holder = Holder::new(None, browser);
+        Self { holder, head, redacted: None, address, auth: None, identified_for: None }
+    }
+
+    /// Creates an applicant of whom only the principal is known. Guards see an empty request.
+    pub(crate) fn without_request(principal: Option<Principal>) -> Self {
+        let mut applicant = Self::new(Arc::clone(&NO_REQUEST), None, None);
+        applicant.holder.principal = principal;
+        applicant
+    }
+
+    /// Creates the applicant of a simulated client, which nobody authenticates.
+    #[cfg(all(feature = "sim", feature = "socketio"))]
+    pub(crate) fn simulated(head: Parts, principal: Option<Principal>) -> Self {
+        Self { head: Arc::new(head), ..Self::without_request(principal) }
+    }
+
+    /// Returns a copy to keep for as long as a connection lasts. It has the request's credentials only if
+    /// `is_guarded`, and then only what `keep` leaves of the extensions.
+    pub(crate) fn lasting(
+        &self,
+        is_guarded: bool,
+        keep: impl FnOnce(&mut http::Extensions),
+    ) -> Self {
+        if self.redacted.is_some() {
+            return self.clone(); // It is such a copy already.
+        }
+        let mut head = Arc::clone(&NO_REQUEST);
+        if is_guarded {
+            let mut copy = Parts::clone(&self.head);
+            keep(&mut copy.extensions);
+            // The originals are slices of the server's read buffer, and would keep all of it alive.
+            for value in copy.headers.values_mut() {
+                *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a valid value");
+            }
+            copy.uri = copy.uri.to_string().parse().unwrap_or(copy.uri);
+            head = Arc::new(copy);
+        }
+        Self { head, redacted: Some(self.redacted()), ..self.clone() }
+    }
+
+    /// Returns a copy that has sent this `auth` object.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn with_auth(&self, auth: &str) -> Self {
+        Self { auth: Some(auth).filter(|auth| *auth != "{}").map(Arc::from), ..self.clone() }
+    }
+
+    pub(super) fn set_identity(&mut self, principal: Option<Principal>, topic: Option<TopicName>) {
+        self.holder.principal = principal;
+        self.identified_for = topic;
+    }
+
+    pub(super) fn is_identified_for(&self, topic: &TopicName) -> bool {
+        self.identified_for.as_ref() == Some(topic)
+    }
+
+    pub(crate) fn holder(&self) -> &Holder {
+        &self.holder
+    }
+
+    pub(crate) fn head(&self) -> &Parts {
+        &self.head
+    }
+
+    /// Returns the request as handlers and operators may see it.
+    pub(crate) fn redacted(&self) -> ClientRequest {
+        let Parts { uri, headers, .. } = self.head();
+        let redact = || ClientRequest::new(uri, headers, self.address, clock::calendar());
+        self.redacted.clone().unwrap_or_else(redact)
+    }
+
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Returns the client's `auth`, a JSON object.
+    pub(crate) fn auth(&self) -> &str {
+        self.auth.as_deref().unwrap_or("{}")
+    }
+}
+
+impl fmt::Debug for Applicant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Applicant").field("holder", &self.holder).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,220 @@
+//! [`Denial`]: why a client is refused, in a form that each transport turns into its own answer.
+
+use std::{borrow::Cow, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+
+use crate::{
+    hub::Refusal,
+    proto::{Close, CloseCode},
+};
+
+/// How long a client should wait after a refusal that may pass, unless a rate limit says how long.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// Why a client is refused.
+#[derive(Debug)]
+pub(crate) struct Denial(Box<Details>);
+
+#[derive(Debug)]
+struct Details {
+    cause: Cause,
+    close: Close,
+    /// When another try may help. `None` if the refusal is final.
+    retry_after: Option<Duration>,
+    /// What went wrong in the application, which only the log may say.
+    fault: Option<String>,
+    /// The answer that `authenticate` has made.
+    response: Option<Response<Bytes>>,
+    /// What a Socket.IO client finds in `error.data`.
+    #[cfg(feature = "socketio")]
+    data: Option<serde_json::Value>,
+}
+
+/// The kind of a refusal or a delay, as operators see it.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Cause {
+    Authentication,
+    Expired,
+    Guard,
+    GuardFailed,
+    ReadOnly,
+    Ready,
+    ReadyWithoutSession,
+    MessageRate,
+    ByteRate,
+    SessionRate,
+    TopicRate,
+    Sessions,
+    Topics,
+    Memory,
+}
+
+impl Denial {
+    /// Creates a final refusal.
+    pub(crate) fn new(cause: Cause, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::of_close(cause, Close::new(CloseCode::Forbidden, reason))
+    }
+
+    /// Creates a refusal that may pass.
+    pub(crate) fn for_now(cause: Cause, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::of_close(cause, Close::new(CloseCode::TryAgainLater, reason))
+    }
+
+    /// Creates the refusal of a handler's `ready`, or of a limit that it has met.
+    pub(crate) fn of_close(cause: Cause, close: Close) -> Self {
+        use CloseCode::{GoingAway, Internal, SlowConsumer, TryAgainLater};
+        let may_pass = matches!(close.code, GoingAway | Internal | SlowConsumer | TryAgainLater);
+        Self(Box::new(Details {
+            cause,
+            close: Close::new(close.code, close.reason),
+            retry_after: may_pass.then_some(RETRY_AFTER),
+            fault: None,
+            response: None,
+            #[cfg(feature = "socketio")]
+            data: None,
+        }))
+    }
+
+    pub(super) fn of_trial(close: Close) -> Self {
+        Self::of_close(Cause::ReadyWithoutSession, close)
+    }
+
+    pub(super) fn of_rate(cause: Cause, wait: Duration) -> Self {
+        let mut denial = Self::for_now(cause, cause.excess());
+        denial.0.retry_after = Some(wait);
+        denial
+    }
+
+    /// Creates the refusal of a guard that has panicked or hangs.
+    pub(super) fn failed(fault: String) -> Self {
+        let mut denial =
+            Self::for_now(Cause::GuardFailed, "access could not be checked; try again later");
+        denial.0.fault = Some(fault);
+        denial
+    }
+
+    /// Creates the refusal of `authenticate`. A transport without responses gets the status as the reason.
+    pub(super) fn of_response(response: Response<Bytes>) -> Self {
+        let status = response.status();
+        let mut denial = if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            Self::for_now(Cause::Authentication, status.to_string())
+        } else {
+            Self::new(Cause::Authentication, status.to_string())
+        };
+        denial.0.response = Some(response);
+        denial
+    }
+
+    /// Adds what a Socket.IO client finds in `error.data`.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn with_data(mut self, data: Option<serde_json::Value>) -> Self {
+        self.0.data = data;
+        self
+    }
+
+    /// Takes the answer that `authenticate` has made, if that has refused.
+    pub(crate) fn take_response(&mut self) -> Option<Response<Bytes>> {
+        self.0.response.take()
+    }
+
+    #[cfg(feature = "socketio")]
+    pub(crate) fn take_data(&mut self) -> Option<serde_json::Value> {
+        self.0.data.take()
+    }
+
+    pub(crate) fn cause(&self) -> Cause {
+        self.0.cause
+    }
+
+    /// Returns the code and the reason for the client.
+    pub(crate) fn close(&self) -> &Close {
+        &self.0.close
+    }
+
+    pub(crate) fn reason(&self) -> Arc<str> {
+        Arc::from(&*self.0.close.reason)
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.0.retry_after
+    }
+
+    pub(crate) fn is_final(&self) -> bool {
+        self.0.retry_after.is_none()
+    }
+
+    /// Returns the reason for operators.
+    pub(super) fn explanation(&self) -> &str {
+        self.0.fault.as_deref().unwrap_or(&self.0.close.reason)
+    }
+}
+
+impl From<Refusal> for Denial {
+    fn from(refusal: Refusal) -> Self {
+        let reason = refusal.reason().to_owned();
+        if refusal.is_temporary() {
+            Self::for_now(Cause::Guard, reason)
+        } else {
+            Self::new(Cause::Guard, reason)
+        }
+    }
+}
+
+impl Cause {
+    /// Returns the name in metrics and reports.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Authentication => "authentication",
+            Self::Expired => "expired",
+            Self::Guard => "guard",
+            Self::GuardFailed => "guard_failed",
+            Self::ReadOnly => "read_only",
+            Self::Ready => "ready",
+            Self::ReadyWithoutSession => "ready_without_session",
+            Self::MessageRate => "message_rate",
+            Self::ByteRate => "byte_rate",
+            Self::SessionRate => "session_rate",
+            Self::TopicRate => "topic_rate",
+            Self::Sessions => "sessions",
+            Self::Topics => "topics",
+            Self::Memory => "memory",
+        }
+    }
+
+    /// Returns whether the client has exceeded a rate limit.
+    pub(crate) fn is_rate(self) -> bool {
+        matches!(self, Self::MessageRate | Self::ByteRate | Self::SessionRate | Self::TopicRate)
+    }
+
+    /// Returns what a client has done that exceeds this rate limit.
+    pub(super) fn excess(self) -> &'static str {
+        match self {
+            Self::ByteRate => "too many bytes in a short time",
+            Self::SessionRate => "too many new sessions in a short time",
+            Self::TopicRate => "too many new topics in a short time",
+            _ => "too many messages in a short time",
+        }
+    }
+
+    /// Returns what an operator can do. `None` for what an application does on purpose.
+    pub(super) fn advice(self) -> Option<&'static str> {
+        match self {
+            Self::Authentication | Self::Expired | Self::Guard | Self::ReadOnly | Self::Ready => {
+                None
+            }
+            Self::GuardFailed => Some("fix the guard: it must answer within 10 s"),
+            Self::ReadyWithoutSession => Some(
+                "a client without a session must pass the handler's `ready`; to let a backend post, \
+                 add `Builder::authorize` for this route, which then decides instead",
+            ),
+            Self::MessageRate | Self::ByteRate | Self::SessionRate | Self::TopicRate => Some(
+                "if the client behaves as intended, raise `Builder::rate_limit` for this route",
+            ),
+            Self::Sessions => Some("raise `Limits::sessions` on all nodes"),
+            Self::Topics => Some("raise `Limits::topics` on all nodes"),
+            Self::Memory => Some("raise `Limits::posted_bytes` or `Limits::partial_bytes`"),
+        }
+    }
+}

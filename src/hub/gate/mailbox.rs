@@ -1,0 +1,119 @@
+//! [`GatedMailbox`]: the only way in which a transport reaches a handler.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use super::{Cause, Denial, Pass, Subject, Writing};
+use crate::{
+    hub::{Call, Full, Hub, Mailbox, mailbox::Word},
+    id::SessionId,
+    proto::Close,
+};
+
+/// A mailbox for one client. It takes the client's messages only if its [`Pass`] allows writing, and drops the
+/// others. A transport that can tell its client so asks [`check_write`](Self::check_write) first.
+#[derive(Debug)]
+pub(crate) struct GatedMailbox<W = Call> {
+    mailbox: Arc<Mailbox<W>>,
+    permission: Permission,
+}
+
+#[derive(Clone, Debug)]
+enum Permission {
+    Write,
+    /// The connection carries no messages of the client.
+    ReadByTransport,
+    ReadOnly(Arc<ReadOnly>),
+}
+
+#[derive(Debug)]
+struct ReadOnly {
+    hub: Arc<Hub>,
+    subject: Subject,
+    reason: Arc<str>,
+}
+
+impl<W: Word> GatedMailbox<W> {
+    pub(crate) fn new(
+        mailbox: Arc<Mailbox<W>>,
+        pass: &Pass,
+        session: Option<SessionId>,
+        hub: &Arc<Hub>,
+    ) -> Self {
+        let permission = match &pass.writing {
+            Writing::Allowed => Permission::Write,
+            Writing::NotAsked => Permission::ReadByTransport,
+            Writing::Refused(reason) => Permission::ReadOnly(Arc::new(ReadOnly {
+                hub: Arc::clone(hub),
+                subject: pass.subject(session),
+                reason: Arc::clone(reason),
+            })),
+        };
+        Self { mailbox, permission }
+    }
+
+    /// Returns a mailbox that no guard has seen, for tests of what lies behind the gate.
+    #[cfg(test)]
+    pub(crate) fn unchecked(mailbox: Arc<Mailbox<W>>) -> Self {
+        Self { mailbox, permission: Permission::Write }
+    }
+
+    /// Checks a message of the client.
+    ///
+    /// # Errors
+    ///
+    /// The client may only read. That is counted and logged.
+    pub(crate) fn check_write(&self) -> Result<(), Close> {
+        let denial = match &self.permission {
+            Permission::Write => return Ok(()),
+            Permission::ReadByTransport => {
+                Denial::new(Cause::ReadOnly, "this request may only read")
+            }
+            Permission::ReadOnly(only) => {
+                let denial = Denial::new(Cause::ReadOnly, only.reason.to_string());
+                only.hub.gate().refusals().refuse(&only.subject, denial)
+            }
+        };
+        Err(denial.close().clone())
+    }
+
+    /// See [`Mailbox::post`].
+    pub(crate) fn post(&self, call: W) {
+        if self.check(&call).is_ok() {
+            self.mailbox.post(call);
+        }
+    }
+
+    /// See [`Mailbox::try_post`].
+    pub(crate) fn try_post(&self, call: W) -> Result<(), Full<W>> {
+        if self.check(&call).is_ok() { self.mailbox.try_post(call) } else { Ok(()) }
+    }
+
+    /// See [`Mailbox::try_call`].
+    pub(crate) fn try_call(&self, call: W) -> Result<(), Full<W>> {
+        if self.check(&call).is_ok() { self.mailbox.try_call(call) } else { Ok(()) }
+    }
+
+    /// See [`Mailbox::ask`].
+    pub(crate) async fn ask(&self, call: W) -> Result<(), Close> {
+        self.check(&call)?;
+        self.mailbox.ask(call).await
+    }
+
+    /// See [`Mailbox::poll_room`].
+    pub(crate) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
+        self.mailbox.poll_room(cx)
+    }
+
+    fn check(&self, call: &W) -> Result<(), Close> {
+        if call.is_message() { self.check_write() } else { Ok(()) }
+    }
+}
+
+impl<W> Clone for GatedMailbox<W> {
+    fn clone(&self) -> Self {
+        Self { mailbox: Arc::clone(&self.mailbox), permission: self.permission.clone() }
+    }
+}

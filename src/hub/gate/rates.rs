@@ -1,0 +1,391 @@
+//! Rate limits: how fast a session may send, and a person may begin sessions and open topics.
+//!
+//! Each limit is a token bucket, kept as the time at which it will be full again (the generic cell rate algorithm).
+//! A full bucket needs no entry, so an idle client costs nothing, and reconnecting refills nothing. A client may
+//! go on while its bucket has a token, and pays afterwards. So a message is never too large for its limit.
+
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use super::{Cause, Denial, Intent, Pass, template::Template};
+use crate::{
+    hub::{Hub, clock},
+    id::{Principal, SessionId},
+};
+
+/// The rate limits of the clients of some paths: see [`Builder::rate_limit`](crate::Builder::rate_limit).
+///
+/// The defaults lie above what real clients do. They bound a flood, and are no protection for a small application.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Rates {
+    /// The messages of a session, fleeting ones included. Defaults to 100,000 in 10 s.
+    pub messages: Rate,
+    /// The bytes of those messages. Defaults to 640 MiB in 10 s.
+    pub bytes: Rate,
+    /// The new sessions of a principal. Anonymous clients have no such limit. Defaults to 10,000 in 10 s.
+    pub sessions: Rate,
+    /// The topics that are opened for a principal, or for an anonymous session. Defaults to 10,000 in 10 s.
+    pub topics: Rate,
+}
+
+impl Rates {
+    /// No limits at all.
+    pub const UNLIMITED: Self = Self {
+        messages: Rate::UNLIMITED,
+        bytes: Rate::UNLIMITED,
+        sessions: Rate::UNLIMITED,
+        topics: Rate::UNLIMITED,
+    };
+
+    /// Returns these limits with another one for [`messages`](Self::messages).
+    #[must_use]
+    pub fn messages(self, messages: Rate) -> Self {
+        Self { messages, ..self }
+    }
+
+    /// Returns these limits with another one for [`bytes`](Self::bytes).
+    #[must_use]
+    pub fn bytes(self, bytes: Rate) -> Self {
+        Self { bytes, ..self }
+    }
+
+    /// Returns these limits with another one for [`sessions`](Self::sessions).
+    #[must_use]
+    pub fn sessions(self, sessions: Rate) -> Self {
+        Self { sessions, ..self }
+    }
+
+    /// Returns these limits with another one for [`topics`](Self::topics).
+    #[must_use]
+    pub fn topics(self, topics: Rate) -> Self {
+        Self { topics, ..self }
+    }
+}
+
+impl Default for Rates {
+    fn default() -> Self {
+        let of = |count| Rate::new(count, Duration::from_secs(10));
+        Self {
+            messages: of(100_000),
+            bytes: of(640 << 20),
+            sessions: of(10_000),
+            topics: of(10_000),
+        }
+    }
+}
+
+/// How much a client may do in a period. It may do all of that at once, and then goes on at the average rate.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Rate {
+    count: u64,
+    period: Duration,
+}
+
+impl Rate {
+    /// No limit.
+    pub const UNLIMITED: Self = Self::per_second(u64::MAX);
+
+    /// The longest period, and the longest time for which a client can be in debt.
+    const MAX_PERIOD: Duration = Duration::from_hours(24);
+
+    /// Creates the rate of `count` in each `period`. The count must be at least 1, and the period at most a day.
+    pub const fn new(count: u64, period: Duration) -> Self {
+        Self { count, period }
+    }
+
+    /// Creates the rate of `count` in each second.
+    pub const fn per_second(count: u64) -> Self {
+        Self::new(count, Duration::from_secs(1))
+    }
+
+    /// Creates the rate of `count` in each minute.
+    pub const fn per_minute(count: u64) -> Self {
+        Self::new(count, Duration::from_secs(60))
+    }
+
+    /// Returns how long the bucket takes to regain `amount`.
+    fn cost(self, amount: u64) -> Duration {
+        let nanos = self.period.as_nanos() * u128::from(amount) / u128::from(self.count);
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(Self::MAX_PERIOD)
+    }
+}
+
+/// Whose buckets a client draws from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share {
+    /// The index of the pattern whose limits apply. It is beyond the patterns for the defaults.
+    rule: usize,
+    /// The keys of the buckets for messages and bytes, and for sessions and topics.
+    sender: u64,
+    owner: u64,
+}
+
+#[derive(Clone, Copy, Hash)]
+enum Who<'a> {
+    Session(SessionId),
+    Principal(&'a Principal),
+    /// A connection. Its address alone identifies nobody behind a proxy.
+    Connection(SocketAddr),
+}
+
+/// The rate limits of a node, and the buckets that are not full.
+#[derive(Debug, Default)]
+pub(crate) struct RateLimiter {
+    /// The first match wins.
+    rules: Vec<(Template, Rates)>,
+    hasher: RandomState,
+    buckets: Mutex<Buckets>,
+}
+
+#[derive(Debug, Default)]
+struct Buckets {
+    /// When each bucket is full again.
+    full_at: HashMap<(u64, Cause), Instant>,
+    /// The size at which the entries of full buckets are removed.
+    sweep_at: usize,
+}
+
+impl RateLimiter {
+    pub(super) fn add(&mut self, template: Template, rates: Rates) -> Result<(), String> {
+        let is_valid = |rate: Rate| {
+            rate.count > 0 && (Duration::from_millis(1)..=Rate::MAX_PERIOD).contains(&rate.period)
+        };
+        if ![rates.messages, rates.bytes, rates.sessions, rates.topics].into_iter().all(is_valid) {
+            return Err(
+                "a rate must allow at least 1, in a period between 1 ms and a day".to_owned()
+            );
+        }
+        self.rules.push((template, rates));
+        Ok(())
+    }
+
+    /// Returns the share of a session, or of a bare WebSocket.
+    pub(crate) fn share_of(
+        &self,
+        path: &str,
+        session: SessionId,
+        principal: Option<&Principal>,
+    ) -> Share {
+        let session = Who::Session(session);
+        self.share(path, session, principal.map_or(session, Who::Principal))
+    }
+
+    /// Returns the share of a client without a session: that of its principal, or else of its connection.
+    pub(crate) fn share_of_visitor(&self, pass: &Pass) -> Share {
+        let who = match (pass.principal(), pass.applicant().address()) {
+            (Some(principal), _) => Who::Principal(principal),
+            (None, Some(address)) => Who::Connection(address),
+            (None, None) => Who::Session(SessionId::random()),
+        };
+        self.share(pass.topic(), who, who)
+    }
+
+    /// Returns how long a client must wait before its next message, and why. `None` if it need not wait.
+    pub(crate) fn wait(&self, share: Share, now: Instant) -> Option<(Duration, Cause)> {
+        let buckets = self.buckets.lock();
+        let causes = [Cause::MessageRate, Cause::ByteRate, Cause::TopicRate];
+        causes
+            .into_iter()
+            .filter_map(|cause| Some((self.wait_for(&buckets, share, cause, now)?, cause)))
+            .max()
+    }
+
+    /// Charges a message.
+    pub(crate) fn charge_message(&self, share: Share, bytes: usize, now: Instant) {
+        let mut buckets = self.buckets.lock();
+        self.charge(&mut buckets, share, Cause::MessageRate, 1, now);
+        self.charge(&mut buckets, share, Cause::ByteRate, bytes as u64, now);
+    }
+
+    /// Charges topics that were opened for a client.
+    pub(crate) fn charge_topics(&self, share: Share, topics: u64, now: Instant) {
+        self.charge(&mut self.buckets.lock(), share, Cause::TopicRate, topics, now);
+    }
+
+    /// Charges a new session.
+    ///
+    /// # Errors
+    ///
+    /// The client's principal has begun too many. Nothing is charged then.
+    pub(crate) fn take_session(&self, pass: &Pass, now: Instant) -> Result<(), Denial> {
+        if pass.principal().is_none() {
+            return Ok(());
+        }
+        let share = self.share_of_visitor(pass);
+        let mut buckets = self.buckets.lock();
+        if let Some(wait) = self.wait_for(&buckets, share, Cause::SessionRate, now) {
+            return Err(Denial::of_rate(Cause::SessionRate, wait));
+        }
+        self.charge(&mut buckets, share, Cause::SessionRate, 1, now);
+        Ok(())
+    }
+
+    /// Refuses what cannot be slowed: a message without a session, and a request for a new topic.
+    pub(super) fn check_request(
+        &self,
+        hub: &Hub,
+        pass: &Pass,
+        intent: Intent,
+    ) -> Result<(), Denial> {
+        let is_message = !intent.reads();
+        if !is_message && pass.principal().is_none() {
+            return Ok(()); // It will have a new session, or one whose messages are slowed.
+        }
+        let share = self.share_of_visitor(pass);
+        let now = clock::now();
+        let wait = |cause| self.wait_for(&self.buckets.lock(), share, cause, now);
+        for cause in [Cause::MessageRate, Cause::ByteRate] {
+            if is_message && let Some(wait) = wait(cause) {
+                return Err(Denial::of_rate(cause, wait));
+            }
+        }
+        match wait(Cause::TopicRate) {
+            Some(wait) if hub.look(|core| core.replica().topics().find(pass.topic()).is_none()) => {
+                Err(Denial::of_rate(Cause::TopicRate, wait))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn share(&self, path: &str, sender: Who<'_>, owner: Who<'_>) -> Share {
+        let rule = self.rules.iter().position(|(template, _)| template.matches(path));
+        let rule = rule.unwrap_or(self.rules.len());
+        let key = |who: Who<'_>| self.hasher.hash_one((rule, who));
+        Share { rule, sender: key(sender), owner: key(owner) }
+    }
+
+    /// Returns the key and the rate of one bucket.
+    fn bucket(&self, share: Share, cause: Cause) -> ((u64, Cause), Rate) {
+        let rates = self.rules.get(share.rule).map_or_else(Rates::default, |(_, rates)| *rates);
+        let (key, rate) = match cause {
+            Cause::ByteRate => (share.sender, rates.bytes),
+            Cause::SessionRate => (share.owner, rates.sessions),
+            Cause::TopicRate => (share.owner, rates.topics),
+            _ => (share.sender, rates.messages),
+        };
+        ((key, cause), rate)
+    }
+
+    fn wait_for(
+        &self,
+        buckets: &Buckets,
+        share: Share,
+        cause: Cause,
+        now: Instant,
+    ) -> Option<Duration> {
+        let (key, rate) = self.bucket(share, cause);
+        let debt = buckets.full_at.get(&key)?.checked_duration_since(now)?;
+        (debt + rate.cost(1)).checked_sub(rate.period).filter(|wait| !wait.is_zero())
+    }
+
+    fn charge(&self, buckets: &mut Buckets, share: Share, cause: Cause, amount: u64, now: Instant) {
+        if buckets.full_at.len() >= buckets.sweep_at {
+            buckets.full_at.retain(|_, full_at| *full_at > now);
+            buckets.sweep_at = 64 + 2 * buckets.full_at.len();
+            buckets.full_at.shrink_to(buckets.sweep_at);
+        }
+        let (key, rate) = self.bucket(share, cause);
+        let full_at = buckets.full_at.entry(key).or_insert(now);
+        *full_at = now.max(*full_at) + rate.cost(amount);
+    }
+}
+
+tokio::task_local! {
+    /// How many topics the handler in this task has opened.
+    static OPENED: Cell<u64>;
+}
+
+/// Runs a handler, and returns how many topics it has opened.
+pub(crate) async fn counting_topics<T>(handler: impl Future<Output = T>) -> (T, u64) {
+    OPENED.scope(Cell::new(0), async { (handler.await, OPENED.with(Cell::get)) }).await
+}
+
+/// Counts topics for the handler in this task, if there is one.
+pub(crate) fn note_opened(topics: u64) {
+    let _ = OPENED.try_with(|opened| opened.set(opened.get() + topics));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn limiter(rates: Rates) -> RateLimiter {
+        let mut limiter = RateLimiter::default();
+        limiter.add(Template::parse("/tight").unwrap(), rates).unwrap();
+        limiter
+    }
+
+    fn share(limiter: &RateLimiter, path: &str, session: u128) -> Share {
+        let ana = Principal::new("ana").unwrap();
+        limiter.share_of(path, SessionId::from_bits(session), Some(&ana))
+    }
+
+    #[test]
+    fn a_burst_passes_and_then_the_average_rate() {
+        let limiter = limiter(Rates::default().messages(Rate::per_second(4)));
+        let tight = share(&limiter, "/tight", 1);
+        let now = clock::now();
+        for _ in 0..4 {
+            assert_eq!(limiter.wait(tight, now), None);
+            limiter.charge_message(tight, 1, now);
+        }
+        assert_eq!(limiter.wait(tight, now), Some((SECOND / 4, Cause::MessageRate)));
+        assert_eq!(limiter.wait(tight, now + SECOND / 4), None);
+        for other in [share(&limiter, "/tight", 2), share(&limiter, "/other", 1)] {
+            assert_eq!(limiter.wait(other, now), None);
+        }
+    }
+
+    #[test]
+    fn a_message_beyond_the_limit_of_bytes_passes_and_delays_the_next() {
+        let limiter = limiter(Rates::default().bytes(Rate::per_second(1_000)));
+        let tight = share(&limiter, "/tight", 1);
+        let now = clock::now();
+        limiter.charge_message(tight, 3_000, now);
+        let wait = 2 * SECOND + SECOND / 1_000;
+        assert_eq!(limiter.wait(tight, now), Some((wait, Cause::ByteRate)));
+    }
+
+    #[test]
+    fn the_sessions_of_a_principal_share_their_limit_of_topics() {
+        let limiter = limiter(Rates::default().topics(Rate::per_second(2)));
+        let now = clock::now();
+        limiter.charge_topics(share(&limiter, "/tight", 1), 2, now);
+        let wait = limiter.wait(share(&limiter, "/tight", 2), now);
+        assert_eq!(wait, Some((SECOND / 2, Cause::TopicRate)));
+    }
+
+    #[test]
+    fn full_buckets_take_no_memory() {
+        let limiter = limiter(Rates::UNLIMITED);
+        let start = clock::now();
+        for session in 0..10_000 {
+            let path = ["/tight", "/other"][session as usize % 2];
+            limiter.charge_message(
+                share(&limiter, path, session.into()),
+                1 << 20,
+                start + SECOND * session,
+            );
+        }
+        assert!(limiter.buckets.lock().full_at.len() < 100);
+    }
+
+    #[test]
+    fn a_rate_that_allows_nothing_is_invalid() {
+        for rate in [Rate::per_second(0), Rate::new(1, Duration::ZERO), Rate::new(1, Duration::MAX)]
+        {
+            let template = Template::parse("*").unwrap();
+            assert!(RateLimiter::default().add(template, Rates::default().sessions(rate)).is_err());
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The record of refused and slowed clients, for metrics, the console, explanations and the log.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use parking_lot::Mutex;
+
+use super::{Cause, Denial};
+use crate::{
+    hub::{
+        clock,
+        logging::{info, warn},
+    },
+    id::{NodeId, Principal, SessionId, TopicName},
+    report::{RefusalCount, RefusalReport},
+};
+
+/// How many of the latest refusals are remembered.
+const MAX_RECENT: usize = 256;
+
+/// How many of those are searched for an equal one. Repetitions take one place, so a flood hides nobody else.
+const MAX_MERGED: usize = 16;
+
+/// The most bytes of a reason that are remembered.
+const MAX_REASON_BYTES: usize = 256;
+
+/// The shortest time between two log lines with the same route and cause.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// The name of the route in statistics, if a refusal concerns none or it is not known.
+const NO_ROUTE: &str = "none";
+
+/// Who was refused or slowed, and where, as far as that is known.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Subject {
+    /// The template of the route.
+    pub(crate) route: Option<Arc<str>>,
+    pub(crate) topic: Option<TopicName>,
+    pub(crate) principal: Option<Principal>,
+    pub(crate) session: Option<SessionId>,
+}
+
+/// The record of refused and slowed clients.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Mutex<Record>);
+
+#[derive(Debug, Default)]
+struct Record {
+    /// Bounded, because the application has a fixed number of routes.
+    counts: BTreeMap<(Option<Arc<str>>, Action, Cause), Count>,
+    /// The latest last.
+    recent: VecDeque<Recent>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Action {
+    Refused,
+    Slowed,
+}
+
+#[derive(Debug, Default)]
+struct Count {
+    total: u64,
+    /// When the last line was logged, and the total at that time.
+    logged: Option<(Instant, u64)>,
+}
+
+#[derive(Debug)]
+struct Recent {
+    subject: Subject,
+    action: Action,
+    cause: Cause,
+    reason: String,
+    times: u64,
+    last_ms: u64,
+}
+
+impl Refusals {
+    /// Records a refusal, and returns it.
+    pub(crate) fn refuse(&self, subject: &Subject, denial: Denial) -> Denial {
+        self.record(subject, Action::Refused, denial.cause(), denial.explanation());
+        denial
+    }
+
+    /// Records that a rate limit delays a message.
+    pub(crate) fn slow(&self, subject: &Subject, cause: Cause) {
+        self.record(subject, Action::Slowed, cause, cause.excess());
+    }
+
+    /// Returns the counts by route and cause.
+    pub(crate) fn counts(&self) -> Vec<RefusalCount> {
+        let record = self.0.lock();
+        let counts = record.counts.iter().map(|((route, action, cause), count)| RefusalCount {
+            route: route.as_deref().unwrap_or(NO_ROUTE).to_owned(),
+            action: action.name().to_owned(),
+            cause: cause.name().to_owned(),
+            total: count.total,
+        });
+        counts.collect()
+    }
+
+    /// Returns the remembered refusals of the wanted subjects, the latest first.
+    pub(crate) fn recent(
+        &self,
+        node: NodeId,
+        at_most: usize,
+        is_wanted: impl Fn(&Subject) -> bool,
+    ) -> Vec<RefusalReport> {
+        let record = self.0.lock();
+        let wanted = record.recent.iter().rev().filter(|recent| is_wanted(&recent.subject));
+        let reports = wanted.take(at_most).map(|recent| RefusalReport {
+            at_ms: recent.last_ms,
+            node: node.to_string(),
+            action: recent.action.name().to_owned(),
+            cause: recent.cause.name().to_owned(),
+            reason: recent.reason.clone(),
+            times: recent.times,
+            topic: recent.subject.topic.as_ref().map(TopicName::to_string),
+            principal: recent.subject.principal.as_ref().map(Principal::to_string),
+            session: recent.subject.session.as_ref().map(SessionId::to_string),
+        });
+        reports.collect()
+    }
+
+    fn record(&self, subject: &Subject, action: Action, cause: Cause, reason: &str) {
+        let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
+        let mut record = self.0.lock();
+        record.remember(subject, action, cause, reason);
+        let count = record.counts.entry((subject.route.clone(), action, cause)).or_default();
+        let Some(times) = count.add(clock::now()) else { return };
+        drop(record);
+        let route = subject.route.as_deref().unwrap_or(NO_ROUTE);
+        let topic = subject.topic.as_ref().map(TopicName::as_str);
+        let principal = subject.principal.as_ref().map(Principal::as_str);
+        let what = action.name();
+        match (cause.name(), cause.advice()) {
+            (cause, Some(advice)) => {
+                warn!(route, cause, topic, principal, reason, times, "client {what}: {advice}");
+            }
+            (cause, None) => info!(route, cause, topic, principal, reason, times, "client {what}"),
+        }
+    }
+}
+
+impl Record {
+    fn remember(&mut self, subject: &Subject, action: Action, cause: Cause, reason: &str) {
+        let is_same = |recent: &Recent| {
+            let Subject { route, principal, session, .. } = &recent.subject;
+            (recent.action, recent.cause) == (action, cause)
+                && (route, principal, session)
+                    == (&subject.route, &subject.principal, &subject.session)
+        };
+        let from_end = self.recent.iter().rev().take(MAX_MERGED).position(is_same);
+        let earlier = from_end.and_then(|at| self.recent.remove(self.recent.len() - 1 - at));
+        if self.recent.len() == MAX_RECENT {
+            self.recent.pop_front();
+        }
+        let since = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.recent.push_back(Recent {
+            subject: subject.clone(),
+            action,
+            cause,
+            reason: reason.to_owned(),
+            times: earlier.map_or(0, |earlier| earlier.times) + 1,
+            last_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
+        });
+    }
+}
+
+impl Count {
+    /// Counts one more. If a log line is due, returns how many there were since the last one.
+    fn add(&mut self, now: Instant) -> Option<u64> {
+        self.total += 1;
+        if self.logged.is_some_and(|(at, _)| now.saturating_duration_since(at) < LOG_EVERY) {
+            return None;
+        }
+        let before = self.logged.replace((now, self.total)).map_or(0, |(_, total)| total);
+        Some(self.total - before)
+    }
+}
+
+impl Action {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::Slowed => "slowed",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_refusal_is_logged_and_then_one_line_in_ten_seconds() {
+        let start = clock::now();
+        let mut count = Count::default();
+        let logged =
+            [0, 1, 9, 10, 11].map(|seconds| count.add(start + Duration::from_secs(seconds)));
+        assert_eq!(logged, [Some(1), None, None, Some(3), None]);
+    }
+
+    #[test]
+    fn a_flood_of_one_client_does_not_push_out_the_refusal_of_another() {
+        let refusals = Refusals::default();
+        let of = |name| Subject { principal: Principal::new(name).ok(), ..Subject::default() };
+        refusals.refuse(&of("ana"), Denial::new(Cause::Guard, "members only"));
+        for _ in 0..2 * MAX_RECENT {
+            refusals.slow(&of("mallory"), Cause::MessageRate);
+        }
+        let recent = refusals.recent(NodeId::from_bits(1), usize::MAX, |_| true);
+        let seen: Vec<_> = recent.iter().map(|report| (&*report.action, report.times)).collect();
+        assert_eq!(seen, [("slowed", 512), ("refused", 1)]);
+    }
+}

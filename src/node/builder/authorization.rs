@@ -1,0 +1,89 @@
+//! The settings for who may read and write a topic, and how fast.
+
+use super::Builder;
+use crate::{
+    hub::{Access, Rates, Refusal},
+    node::StartError,
+};
+
+impl Builder {
+    /// Adds a guard that decides who may read and who may write the topics of a pattern, on every transport.
+    ///
+    /// The pattern is written as a [route](Self::route) is, and may end with `*` for any further text. If several
+    /// patterns match, all their guards must agree. Topics without a guard are open to every client that
+    /// [`authenticate`](Self::authenticate) and the handler's [`ready`](crate::Handler::ready) let in.
+    ///
+    /// The guard is asked when a client connects or comes back, and for each poll and POST. For a connection in both
+    /// directions it is asked twice: for reading, and for writing. A client that may only read stays connected, and
+    /// its messages are refused. An answer holds for the connection: see
+    /// [`Topic::remove_person`](crate::Topic::remove_person). What the application does itself is not checked.
+    ///
+    /// A refused client gets 403 with the reason. A guard that panics, or does not answer within 10 s, refuses as
+    /// [`Refusal::temporary`] does: with 503, after which clients try again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::{Access, Node, Refusal};
+    ///
+    /// #[derive(serde::Deserialize)]
+    /// struct User {
+    ///     projects: Vec<String>,
+    ///     is_guest: bool,
+    /// }
+    ///
+    /// async fn members_only(access: Access) -> Result<(), Refusal> {
+    ///     let user: User = access.claims()?;
+    ///     if !user.projects.iter().any(|id| access.param("id") == Some(id)) {
+    ///         return Err(Refusal::new("members only"));
+    ///     }
+    ///     if access.is_write() && user.is_guest {
+    ///         return Err(Refusal::new("guests may only read"));
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// let builder = Node::builder("app").authorize("/project/{id}", members_only);
+    /// # drop(builder);
+    /// ```
+    #[doc(alias = "guard", alias = "permission")]
+    pub fn authorize<F, Fut>(mut self, pattern: &str, guard: F) -> Self
+    where
+        F: Fn(Access) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        if let Err(why) = self.gate.add_guard(pattern, guard) {
+            self.mistake.get_or_insert_with(|| StartError::InvalidGuard {
+                pattern: pattern.to_owned(),
+                why,
+            });
+        }
+        self
+    }
+
+    /// Sets the rate limits for the clients whose paths match a pattern, which is written as for
+    /// [`authorize`](Self::authorize). The first matching pattern counts. Other paths have [`Rates::default`].
+    ///
+    /// A client with a session is slowed, and loses only fleeting messages. A post without a session, a new session
+    /// and a request for a new topic get 429 with `Retry-After`. Each node counts for itself.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::{Node, Rate, Rates};
+    ///
+    /// let rates = Rates::default().messages(Rate::per_second(10)).topics(Rate::per_minute(20));
+    /// let builder = Node::builder("chat").rate_limit("/chat/{room}", rates);
+    /// # drop(builder);
+    /// ```
+    #[doc(alias = "throttle")]
+    pub fn rate_limit(mut self, pattern: &str, rates: Rates) -> Self {
+        if let Err(why) = self.gate.add_rates(pattern, rates) {
+            self.mistake.get_or_insert_with(|| StartError::InvalidRates {
+                pattern: pattern.to_owned(),
+                why,
+            });
+        }
+        self
+    }
+}

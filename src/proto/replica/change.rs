@@ -1,0 +1,79 @@
+//! The changes of the replica that the core acts on.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{MessageId, NodeId, PushKey, SessionId, TopicName},
+    proto::{CloseReason, Dismissal, Position, SessionRecord, TopicKey},
+};
+
+/// A change of the replica, for the core to act on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Change {
+    /// The application has changed attributes of a session.
+    AttributesChanged(SessionId),
+    /// A session was claimed.
+    Claimed {
+        /// The session.
+        session: SessionId,
+        /// The node that owned it before, if there was one.
+        lost: Option<NodeId>,
+    },
+    /// A session has ended.
+    Closed {
+        /// The session.
+        session: SessionRecord,
+        /// The node that notifies the session's handler.
+        owner: NodeId,
+        /// The reason.
+        reason: CloseReason,
+        /// The topics in which it was.
+        topics: Vec<TopicKey>,
+    },
+    /// A session has lost its attachment.
+    Detached(SessionId),
+    /// The application has taken access away.
+    Dismissed {
+        /// The decision.
+        dismissal: Dismissal,
+        /// The node on which the application made it.
+        by: NodeId,
+    },
+    /// A topic has a new message to read.
+    Grew(TopicKey),
+    /// A session joined a topic or left it.
+    MembershipChanged {
+        /// The session.
+        session: SessionId,
+        /// The topic.
+        topic: TopicKey,
+    },
+    /// Other nodes have dropped messages of a topic that is not open here, before this node had them.
+    Missing {
+        /// The topic.
+        topic: TopicName,
+        /// These messages lie before this position.
+        before: Position,
+    },
+    /// A push was accepted that the handler must receive.
+    Pushed {
+        /// The session that sent it.
+        session: SessionId,
+        /// The client's key for it.
+        key: PushKey,
+    },
+    /// A record was set or removed.
+    RecordSet(Arc<str>),
+    /// The clients of a topic's sessions must connect again.
+    Resumed(TopicName),
+    /// A topic was closed.
+    TopicClosed,
+    /// A message has fewer recipients than before, or none.
+    Withdrawn {
+        /// The message's topic.
+        topic: TopicKey,
+        /// The message.
+        id: MessageId,
+    },
+}

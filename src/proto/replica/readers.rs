@@ -1,0 +1,63 @@
+//! Who reads a topic, and how far: what decides which messages may be dropped.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::{KnownSession, Replica};
+use crate::{
+    id::{MessageId, SessionId},
+    proto::{
+        Position, SharedMap, TopicKey, TopicState, Topics, audience::Identity,
+        subscriptions::Subscriptions, topics::Readers,
+    },
+};
+
+/// The most sessions of one person with which a topic still counts as that person's alone.
+const MAX_OWN_SESSIONS: usize = 8;
+
+impl Replica {
+    /// Returns the position up to which every recipient has the messages of `topic`. Returns `None`
+    /// if no session is in it.
+    pub fn settled(&self, topic: TopicKey) -> Option<Position> {
+        settled(self.topics.get(topic), &self.early)
+    }
+
+    /// Lets `act` drop messages, with what it must know about their readers.
+    pub(in crate::proto) fn with_readers<T>(
+        &mut self,
+        subscriptions: &Subscriptions,
+        stable: &Position,
+        act: impl FnOnce(&mut Topics, &Readers<'_>) -> T,
+    ) -> T {
+        let Self { topics, sessions, early, .. } = self;
+        let readers = Readers {
+            stable,
+            settled: &|key, topic| subscriptions.hold(key, &topic.name, settled(topic, early)),
+            only_reader: &|topic| only_reader(topic, sessions),
+        };
+        act(topics, &readers)
+    }
+}
+
+/// `early` are the sessions that got a message before this node knew them.
+fn settled(topic: &TopicState, early: &VecDeque<(SessionId, MessageId)>) -> Option<Position> {
+    match topic.name.private_session() {
+        Some(session) if early.iter().any(|&(early, _)| early == session) => Some(Position::new()),
+        _ => topic.settled(),
+    }
+}
+
+fn only_reader(
+    topic: &TopicState,
+    sessions: &SharedMap<SessionId, Arc<KnownSession>>,
+) -> Option<Identity> {
+    if topic.members.len() > MAX_OWN_SESSIONS {
+        return None;
+    }
+    let mut readers = topic.members.keys().map(|session| {
+        let principal =
+            sessions.get(session).and_then(|known| known.session.holder.principal.clone());
+        principal.map_or(Identity::Session(*session), Identity::Principal)
+    });
+    let first = readers.next()?;
+    readers.all(|other| other == first).then_some(first)
+}

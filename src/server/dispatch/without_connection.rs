@@ -1,0 +1,150 @@
+//! Answers the requests that attach no session: posts, history, closes, and those for `Handler::request`.
+
+use std::error::Error as StdError;
+
+use bytes::Bytes;
+use http::{Method, Request};
+use http_body::Body as HttpBody;
+
+use super::{Answer, BODY_PATIENCE, Server};
+use crate::{
+    hub::{Applicant, Call, Intent, Pass},
+    id::{SessionId, TopicName},
+    proto::{CloseReason, wire::MAX_MESSAGE_BYTES},
+    server::{
+        Body, ClientVersion, Framing, Negotiation, Posted, ReceiveError, content,
+        dialect::LEGACY_ACK, history, receive, received::answer_posts, responses,
+    },
+};
+
+impl Server {
+    /// Answers a request that attaches no session, either at once or when its handler has returned.
+    pub(super) async fn take<B>(
+        &self,
+        negotiation: &Negotiation,
+        applicant: &Applicant,
+        path: &TopicName,
+        body: B,
+    ) -> Answer
+    where
+        B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
+    {
+        let parts = applicant.head();
+        if parts.method == Method::GET
+            && let Some(at_most) = history::asked(parts)?
+        {
+            let pass = self.front.admit(applicant, path, Intent::Read).await?;
+            let session = self.find_session(negotiation, path).await;
+            let before = negotiation.position.as_ref();
+            return Ok(
+                history::answer(&self.hub, &self.tasks, session, &pass, before, at_most).await
+            );
+        }
+        let refuse = |error: ReceiveError| error.answer(&*self.front, applicant, Some(path));
+        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_PATIENCE, &self.admission.bodies).await;
+        let Posted { body, mut held } = posted.map_err(refuse)?;
+        if content::is_compressed(&parts.headers) {
+            held.set_complete(body.len() + MAX_MESSAGE_BYTES)
+                .map_err(|full| refuse(full.into()))?;
+        }
+        let answer = if negotiation.postman && parts.method == Method::POST {
+            let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
+            let session = self.find_session(negotiation, path).await;
+            answer_posts(&self.hub, &*self.front, session, negotiation, applicant, path, &body)
+                .await
+        } else {
+            self.request(negotiation, applicant, path, body).await
+        };
+        drop(held); // The handler has returned, so the memory is free.
+        answer
+    }
+
+    /// Closes the session of a client that leaves. A plain client gets a success even if there is no such
+    /// session.
+    pub(super) async fn close(
+        &self,
+        negotiation: &Negotiation,
+        applicant: &Applicant,
+        path: &TopicName,
+    ) -> Answer {
+        let session = self.find_session(negotiation, path).await;
+        if negotiation.postman {
+            let body = Bytes::new();
+            return answer_posts(
+                &self.hub,
+                &*self.front,
+                session,
+                negotiation,
+                applicant,
+                path,
+                &body,
+            )
+            .await;
+        }
+        if let Some(session) = session {
+            self.hub.with(|core, now| core.close(session, CloseReason::Client, now));
+        }
+        Ok(responses::done())
+    }
+
+    /// Passes a request to the handler, which may override the default response.
+    async fn request(
+        &self,
+        negotiation: &Negotiation,
+        applicant: &Applicant,
+        path: &TopicName,
+        body: Bytes,
+    ) -> Answer {
+        let parts = applicant.head();
+        let session = self.find_session(negotiation, path).await;
+        // An old Atmosphere client omits the `protocol` parameter when it posts. If it names a session, it has
+        // had a handshake, and so speaks the protocol.
+        let is_greeted = session.is_some() && negotiation.client == ClientVersion::Legacy;
+        let protocol = negotiation.protocol || is_greeted;
+        let is_signal =
+            protocol && [LEGACY_ACK, Framing::PADDING].iter().any(|signal| body == signal);
+        let intent = match session {
+            _ if parts.method.is_safe() => Intent::Read,
+            Some(_) if is_signal && parts.method == Method::POST => Intent::Read,
+            Some(_) => Intent::Write,
+            None if parts.method == Method::POST => Intent::Post,
+            None => Intent::Request,
+        };
+        let pass = self.front.admit(applicant, path, intent).await?;
+        if parts.method.is_safe() || intent != Intent::Read {
+            let request = Request::from_parts(parts.clone(), body.clone());
+            if let Some(response) = self.front.request(&pass, session, request).await {
+                return Ok(response.map(Body::from));
+            }
+        }
+        match parts.method {
+            Method::GET | Method::HEAD => Ok(responses::done()),
+            Method::POST => self.post(&pass, session, protocol, body).await,
+            _ => Err(responses::method_not_allowed()),
+        }
+    }
+
+    /// Passes a posted message to the handler of the path, in the name of the session if the client
+    /// has one. The answer is the handler's result.
+    async fn post(
+        &self,
+        pass: &Pass,
+        session: Option<SessionId>,
+        protocol: bool,
+        body: Bytes,
+    ) -> Answer {
+        let mailbox = self.front.mailbox(pass, session).ok_or_else(responses::not_found)?;
+        let message = content::read(&pass.applicant().head().headers, body, MAX_MESSAGE_BYTES)?;
+        let call = match message.as_text() {
+            Some(LEGACY_ACK) if protocol => return Ok(responses::done()),
+            Some(Framing::PADDING) if protocol => Call::Heartbeat,
+            _ => Call::Message(message),
+        };
+        mailbox.ask(call).await.map_err(responses::ended)?;
+        let mut response = responses::done();
+        if let Some(session) = session {
+            responses::name_session(&mut response, session);
+        }
+        Ok(response)
+    }
+}
