@@ -3,6 +3,7 @@
 
 import argparse
 import dataclasses
+import functools
 import json
 import os
 import pathlib
@@ -11,8 +12,10 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 
-from systems import BUILT, CHAT, HERE, INSTALLED, Server, systems
+import crowds
+from systems import CHAT, HERE, INSTALLED, Server, systems
 
 ONE_NODE = "bare exosphere uws axum ws socketioxide socketio centrifugo"
 SOCKET_IO = "exosphere-socketio socketioxide socketio"
@@ -22,6 +25,13 @@ LATENCY = [("p50_ms", "p50", "ms"), ("p99_ms", "p99", "ms")]
 WORTH = ("per_cpu_second", "deliveries for each second of processor time", "")
 MEMORY = ("kib_each", "memory of an idle client", "KiB")
 LOSSES = [("lost", "lost", ""), ("repeated", "repeated", ""), ("disordered", "out of order", "")]
+DEATHS = ("false_deaths", "false deaths", "")
+PEAK = ("peak_mib", "most memory", "MiB")
+CLUSTERS = "exosphere centrifugo"
+CROWD = [
+    ("cpu_us", "processor time for each delivery", "us"), ("growth", "relative to a tenth of the clients", ""),
+    ("delivered_s", "all delivered after", "s"), ("idle_s", "then idle after", "s"), LOSSES[0], DEATHS, PEAK,
+]
 
 
 def cpu(what):
@@ -42,6 +52,8 @@ class Scenario:
     is_fresh: bool = False
     # Whether clients get what they missed, where a system can do that.
     recovers: bool = False
+    # A function of crowds.py that starts the servers and measures, instead of one load generator.
+    drive: Callable[[crowds.Serve, str], crowds.Result] | None = None
 
 
 SCENARIOS = {
@@ -94,28 +106,43 @@ SCENARIOS = {
         "interrupted --seconds 10 --cut-every 2000", LOSSES,
         INTERRUPTED, nodes=2, rounds=1, is_fresh=True, recovers=True,
     ),
+    "spread": Scenario(
+        "500 rooms of two on four nodes, 2,000 messages a second in all", "",
+        [cpu("message"), ("each", "load of each node, relative to one alone", ""), ("datagrams", "UDP datagrams", ""), *LATENCY],
+        CLUSTERS, nodes=4, drive=crowds.spread,
+    ),
+    "crowd": Scenario(
+        "54,000 clients of three nodes, in rooms of six, speak at once and leave", "", CROWD,
+        CLUSTERS, nodes=3, rounds=1, drive=crowds.crowd_of(3, 54_000),
+    ),
+    "large-crowd": Scenario(
+        "90,000 clients of five nodes, in rooms of six, speak at once and leave", "", CROWD,
+        CLUSTERS, nodes=5, rounds=1, drive=crowds.crowd_of(5, 90_000),
+    ),
+    "killed": Scenario(
+        "One of three nodes with 12,000 clients each is killed, at 1,000 messages a second", "",
+        [("max_ms", "longest delay", "ms"), *LOSSES[:2], DEATHS],
+        CLUSTERS, nodes=3, rounds=1, recovers=True, drive=crowds.killed,
+    ),
+    "overload": Scenario(
+        "For 60 s, 3,000 clients offer three times what three nodes carry", "",
+        [("per_second", "messages a second", ""), ("normal_s", "latency is normal after", "s"), LOSSES[0], DEATHS, PEAK],
+        CLUSTERS, nodes=3, rounds=1, drive=crowds.overload,
+    ),
 }
 
 
 def measure(scenario, server, load_cpus):
     """Runs a scenario once, and returns what it measured."""
-    command, arguments = [str(BUILT / "load")], scenario.arguments.split()
-    protocol = server.system.protocol
+    arguments = scenario.arguments.split()
     if arguments[0] == "interrupted":
-        command = ["node", str(HERE / "node/interrupted.mjs")]
+        protocol = server.system.protocol
+        command = ["taskset", "-c", load_cpus] * bool(load_cpus) + ["node", str(HERE / "node/interrupted.mjs")]
         command += ["exosphere" if protocol == "bare" else protocol, *map(str, server.ports), *arguments[1:]]
         if arguments[-1] == "--kill":
             command.append(str(server.pids[-scenario.nodes]))
     else:
-        # By the protocol of Atmosphere, clients resume a session.
-        if scenario.recovers and protocol == "bare":
-            protocol = "exosphere"
-        command += ["--protocol", protocol]
-        command += [part for port in server.ports for part in ("--at", f"127.0.0.1:{port}")]
-        command += [part for pid in server.pids for part in ("--pid", str(pid))]
-        command += arguments
-    if load_cpus:
-        command = ["taskset", "-c", load_cpus, *command]
+        command = [*crowds.load(server, load_cpus), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     if done.returncode != 0:
         raise RuntimeError((done.stderr.strip().splitlines() or ["it printed no error"])[-1])
@@ -127,8 +154,8 @@ def run(name, found, options, log):
     scenario, servers = SCENARIOS[name], {}
     results = {system: [] for system in found}
 
-    def serve(system):
-        return Server(found[system], scenario.nodes, scenario.recovers, options.server_cpus)
+    def serve(system, nodes=scenario.nodes):
+        return Server(found[system], nodes, scenario.recovers, options.server_cpus)
 
     try:
         for turn in range(options.rounds or scenario.rounds):
@@ -136,9 +163,12 @@ def run(name, found, options, log):
                 result = {"scenario": name, "system": system, "round": turn, "load_average": os.getloadavg()[0]}
                 print(f"{name}, round {turn + 1}: {system}", file=sys.stderr)
                 try:
-                    server = servers.get(system) or serve(system)
-                    servers[system] = server
-                    result |= measure(scenario, server, options.load_cpus)
+                    if scenario.drive:
+                        result |= scenario.drive(functools.partial(serve, system), options.load_cpus)
+                    else:
+                        server = servers.get(system) or serve(system)
+                        servers[system] = server
+                        result |= measure(scenario, server, options.load_cpus)
                 except (OSError, RuntimeError, ValueError, subprocess.TimeoutExpired) as error:
                     result["error"] = str(error)
                     print(f"*** {system} failed: {error}", file=sys.stderr)

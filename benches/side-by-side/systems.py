@@ -113,6 +113,7 @@ class Server:
 
     def __init__(self, system, nodes, recovers, cpus):
         self.system, self.cpus, self.processes = system, cpus, []
+        self.recovers = recovers
         self.folder = tempfile.TemporaryDirectory(prefix="side-by-side-")
         command, env = list(system.command), {}
         words = {"CLUSTER": f"bench-{secrets.token_hex(4)}"}

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, ErrorKind, Read, Write},
-    net::{SocketAddr, TcpStream},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
     os::fd::OwnedFd,
     time::Duration,
 };
@@ -10,7 +10,7 @@ use std::{
 use rustix::{
     event::epoll::{self, CreateFlags, EventData, EventFlags},
     io::Errno,
-    net::{AddressFamily, SocketFlags, SocketType, connect, socket_with},
+    net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with},
     time::Timespec,
 };
 
@@ -69,6 +69,9 @@ pub(crate) struct Crowd {
     events: Vec<epoll::Event>,
     buffer: Vec<u8>,
     joining: usize,
+    /// The addresses of all nodes, and the clients that have lost their connections.
+    nodes: Vec<SocketAddr>,
+    cut_off: Vec<usize>,
     /// How many clients are in their rooms.
     pub(crate) joined: usize,
     /// How many connections failed, or were closed by the server.
@@ -86,6 +89,8 @@ impl Crowd {
             events: Vec::with_capacity(EVENTS),
             buffer: vec![0; READ_BYTES],
             joining: 0,
+            nodes: target.at.clone(),
+            cut_off: Vec::new(),
             joined: 0,
             lost: 0,
         })
@@ -130,6 +135,26 @@ impl Crowd {
             }
         }
         Ok(())
+    }
+
+    /// Connects some clients that have lost their connections, each to another node.
+    pub(crate) fn move_on(&mut self) -> io::Result<()> {
+        while self.joining < self.max_joining
+            && let Some(number) = self.cut_off.pop()
+        {
+            let client = &mut self.clients[number];
+            if client.state == State::Disconnected {
+                let last = self.nodes.iter().position(|&node| node == client.at).unwrap_or(0);
+                let step = 1 + number % (self.nodes.len() - 1).max(1);
+                client.at = self.nodes[(last + step) % self.nodes.len()];
+                self.connect(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_joined(&self, client: usize) -> bool {
+        self.clients[client].session.is_joined
     }
 
     /// Cuts the connections of all clients without closing the WebSockets.
@@ -206,6 +231,11 @@ impl Crowd {
         let client = &mut self.clients[number];
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+        if self.nodes.len() > 1 && client.at.ip().is_loopback() {
+            // With one address, the kernel's search for free ports takes most of the time of a large crowd.
+            let own = Ipv4Addr::new(127, 0, 1, 1 + (number % 64) as u8);
+            bind(&socket, &SocketAddr::from((own, 0)))?;
+        }
         match connect(&socket, &client.at) {
             Ok(()) | Err(Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
@@ -279,6 +309,7 @@ impl Crowd {
             false => self.joining -= 1,
         }
         client.reset();
+        self.cut_off.push(number);
     }
 
     /// Disconnects all clients that are joining. Some servers miss what a client sends too early.

@@ -5,6 +5,7 @@
 //! processes named by `--pid` used. `compare.py` runs it for one system after the other.
 
 mod crowd;
+mod driven;
 mod frame;
 mod meter;
 mod protocol;
@@ -98,6 +99,16 @@ enum Scenario {
         /// Seconds until they reconnect.
         #[arg(long, default_value_t = 1.0)]
         away: f64,
+    },
+    /// Clients of small rooms do what standard input says.
+    Driven {
+        /// The number of the first room.
+        #[arg(long, default_value_t = 0)]
+        first: usize,
+        #[arg(long, default_value_t = 500)]
+        rooms: usize,
+        #[arg(long, default_value_t = 6)]
+        members: usize,
     },
 }
 

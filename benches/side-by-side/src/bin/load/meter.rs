@@ -56,12 +56,20 @@ fn scheduled(pids: &[u32]) -> (Duration, u64) {
     each.fold(<_>::default(), |(time, times), (more, again)| (time + more, times + again))
 }
 
+/// Returns how many UDP datagrams the whole machine has sent.
+fn datagrams() -> u64 {
+    let counters = fs::read_to_string("/proc/net/snmp").unwrap_or_default();
+    let values = counters.lines().filter(|line| line.starts_with("Udp:")).nth(1);
+    values.and_then(|line| line.split_whitespace().nth(4)?.parse().ok()).unwrap_or(0)
+}
+
 /// Measures processes from its start to its end.
 pub(crate) struct Meter {
     pids: Vec<u32>,
     started: Duration,
     own: Duration,
     scheduled: (Duration, u64),
+    datagrams: u64,
     /// Empty where the machine does not count instructions.
     instructions: Vec<Counter>,
 }
@@ -76,6 +84,7 @@ pub(crate) struct Cost {
     /// How often a thread was scheduled.
     pub(crate) switches: u64,
     pub(crate) instructions: u64,
+    pub(crate) datagrams: u64,
 }
 
 impl Meter {
@@ -91,6 +100,7 @@ impl Meter {
             pids: pids.to_owned(),
             instructions: threads(pids).into_iter().filter_map(count).collect(),
             scheduled: scheduled(pids),
+            datagrams: datagrams(),
             own: read(ClockId::ProcessCPUTime),
             started: now(),
         }
@@ -104,6 +114,7 @@ impl Meter {
             wall,
             clients,
             cpu: time.saturating_sub(self.scheduled.0),
+            datagrams: datagrams() - self.datagrams,
             switches: times.saturating_sub(self.scheduled.1),
             instructions: counters.filter_map(|counter| counter.read().ok()).sum(),
         }

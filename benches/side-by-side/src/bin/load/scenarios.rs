@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     Scenario, Target,
     crowd::{Crowd, PATIENCE, Received},
+    driven,
     meter::{self, Cost, Meter, now},
 };
 
@@ -32,6 +33,7 @@ pub(crate) fn run(target: &Target, scenario: &Scenario) -> io::Result<Value> {
         Scenario::Comeback { clients, missed, away } => {
             comeback(target, clients, missed, duration(away))
         }
+        Scenario::Driven { first, rooms, members } => driven::run(target, first, rooms, members),
     }
 }
 
@@ -279,6 +281,7 @@ fn per_message(cost: Cost, count: u64) -> Value {
         "cpu_us": each(cost.cpu.as_secs_f64() * 1e6),
         "instructions": each(cost.instructions as f64),
         "switches": each(cost.switches as f64),
+        "datagrams": each(cost.datagrams as f64),
         "server_load": share(cost.cpu, cost.wall),
         "clients_load": share(cost.clients, cost.wall),
     })

@@ -1,0 +1,189 @@
+"""Scenarios that need several load generators, or several clusters: crowds, a killed node, and overload."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import pathlib
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+
+from systems import BUILT, Server
+
+# Starts so many nodes of the system that is measured.
+Serve = Callable[[int], Server]
+Result = dict[str, float]
+
+MEMBERS = 6
+# A process may not open many more files.
+ROOMS_EACH = 2_500
+# Nodes are idle if each uses less than this share of a core. Heartbeats of clients go on.
+IDLE_LOAD = 0.05
+
+
+class Crowd:
+    """Clients in rooms of six, spread over all nodes, in as many processes as they need."""
+
+    def __init__(self, server: Server, clients: int, load_cpus: str) -> None:
+        rooms = clients // MEMBERS
+        each = math.ceil(rooms / math.ceil(rooms / ROOMS_EACH))
+        self.processes = [
+            subprocess.Popen(
+                [*load(server, load_cpus), "driven", f"--first={first}", f"--rooms={min(each, rooms - first)}"],
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            )
+            for first in range(0, rooms, each)
+        ]
+
+    def do(self, command: str) -> dict[str, float]:
+        self.begin(command)
+        return self.end()[0]
+
+    def begin(self, command: str) -> None:
+        for process in self.processes:
+            print(command, file=process.stdin, flush=True)
+
+    def begin_sending(self, skipped_nodes: int, *phases: tuple[float, float]) -> None:
+        """Starts to send. Each phase has its messages a second, and its seconds."""
+        shares = " ".join(f"{rate / len(self.processes)}:{seconds}" for rate, seconds in phases)
+        self.begin(f"send {skipped_nodes} {shares}")
+
+    def end(self) -> tuple[dict[str, float], list[float]]:
+        """Waits for the command. Returns its counts, and the longest latency of each second."""
+        lines = [process.stdout.readline() if process.stdout else "" for process in self.processes]
+        if not all(lines):
+            raise RuntimeError("a load generator has failed")
+        answers = [json.loads(line) for line in lines]
+        slowest = [answer.pop("slowest_ms") for answer in answers]
+        seconds = range(max(map(len, slowest)))
+        counts = {key: sum(answer[key] for answer in answers) for key in answers[0]}
+        return counts, [max(times[second] for times in slowest if second < len(times)) for second in seconds]
+
+    def stop(self) -> None:
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+
+def load(server: Server, cpus: str) -> list[str]:
+    """Returns the command of the load generator, without its scenario."""
+    protocol = server.system.protocol
+    # By the protocol of Atmosphere, clients resume a session.
+    if server.recovers and protocol == "bare":
+        protocol = "exosphere"
+    command = ["taskset", "-c", cpus] * bool(cpus) + [str(BUILT / "load"), "--protocol", protocol]
+    command += [f"--at=127.0.0.1:{port}" for port in server.ports]
+    return command + [f"--pid={pid}" for pid in server.pids]
+
+
+@contextlib.contextmanager
+def joined(serve: Serve, nodes: int, clients: int, load_cpus: str) -> Iterator[tuple[Server, Crowd]]:
+    with contextlib.ExitStack() as stack:
+        server = serve(nodes)
+        stack.callback(server.stop)
+        crowd = Crowd(server, clients, load_cpus)
+        stack.callback(crowd.stop)
+        crowd.do("join")
+        time.sleep(2)  # Until all nodes know all clients.
+        yield server, crowd
+
+
+def cpu_seconds(server: Server) -> float:
+    stats = (stat for pid in server.pids for stat in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat"))
+    nanoseconds = 0
+    for stat in stats:
+        with contextlib.suppress(OSError):  # The thread has ended.
+            nanoseconds += int(stat.read_text().split()[0])
+    return nanoseconds / 1e9
+
+
+def peak_mib(server: Server) -> float:
+    lines = (line for pid in server.pids for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) / 1024
+
+
+def wait_until_idle(server: Server) -> float:
+    """Returns after how many seconds the first idle second began."""
+    began = time.monotonic()
+    while (waited := time.monotonic() - began) < 60:
+        before = cpu_seconds(server)
+        time.sleep(1)
+        if cpu_seconds(server) - before < IDLE_LOAD * len(server.ports):
+            break
+    return waited
+
+
+def deaths(server: Server) -> int:
+    """Returns how often a node has logged the death of another one."""
+    logs = pathlib.Path(server.folder.name).glob("*.log")
+    return sum(line.endswith(" died") for log in logs for line in log.read_text(errors="replace").splitlines())
+
+
+def all_speak(serve: Serve, nodes: int, clients: int, load_cpus: str) -> Result:
+    with joined(serve, nodes, clients, load_cpus) as (server, crowd):
+        began, before = time.monotonic(), cpu_seconds(server)
+        spoken = crowd.do("speak")
+        took = time.monotonic() - began
+        crowd.do("leave")
+        left = time.monotonic() - began - took
+        idle = left + wait_until_idle(server)
+        return {
+            "cpu_us": (cpu_seconds(server) - before) * 1e6 / max(spoken["deliveries"], 1),
+            "delivered_s": took, "idle_s": idle, "lost": spoken["lost"],
+            "false_deaths": deaths(server), "peak_mib": peak_mib(server),
+        }
+
+
+def crowd_of(nodes: int, clients: int) -> Callable[[Serve, str], Result]:
+    """All connect, speak at once, and leave. Processor time counts from the first message until the nodes are idle."""
+
+    def measure(serve: Serve, load_cpus: str) -> Result:
+        tenth = all_speak(serve, nodes, clients // 10, load_cpus)
+        whole = all_speak(serve, nodes, clients, load_cpus)
+        return whole | {"growth": whole["cpu_us"] / tenth["cpu_us"]}
+
+    return measure
+
+
+def killed(serve: Serve, load_cpus: str) -> Result:
+    """The clients of the killed node only read: nobody could tell which of their last messages it had accepted."""
+    with joined(serve, 3, 36_000, load_cpus) as (server, crowd):
+        crowd.begin_sending(1, (1_000, 20))
+        time.sleep(5)
+        server.processes[-3].kill()
+        counts, slowest = crowd.end()
+        true_deaths = 2 if server.system.protocol == "bare" else 0
+        return counts | {"max_ms": max(slowest), "false_deaths": deaths(server) - true_deaths}
+
+
+def overload(serve: Serve, load_cpus: str) -> Result:
+    """Finds out what the cluster carries, offers three times that for a minute, and then 1,000 messages a second."""
+    with joined(serve, 3, 3_000, load_cpus) as (server, crowd):
+        began = time.monotonic()
+        crowd.begin_sending(0, (1_000_000, 5))
+        capacity = crowd.end()[0]["messages"] / (time.monotonic() - began)
+        wait_until_idle(server)
+        crowd.begin_sending(0, (1_000, 5), (3 * capacity, 60), (1_000, 15))
+        counts, slowest = crowd.end()
+        normal = max(100, 2 * max(slowest[:4]))
+        slow = [second + 1 for second, latency in enumerate(slowest[65:]) if latency > normal]
+        return counts | {
+            "per_second": (counts["messages"] - 20_000) / 60, "offered": 3 * capacity, "normal_s": max(slow, default=0),
+            "false_deaths": deaths(server), "peak_mib": peak_mib(server),
+        }
+
+
+def spread(serve: Serve, load_cpus: str) -> Result:
+    """The same small rooms on one node, and on four."""
+    measured = []
+    for nodes in (1, 4):
+        server = serve(nodes)
+        try:
+            command = [*load(server, load_cpus), "rooms", "--rate=2000", "--seconds=5"]
+            measured.append(json.loads(subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=False).stdout))
+        finally:
+            server.stop()
+    one, four = measured
+    return four | {"each": four["server_load"] / 4 / one["server_load"], "alone_cpu_us": one["cpu_us"]}
