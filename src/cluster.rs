@@ -10,6 +10,7 @@
 //!   `address` finds the address that a node advertises.
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
 //!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
+//!   All of this runs on a `thread` of its own.
 //! - Members: [`gossip`] knows which ones are alive. `warden` enforces the licensed node limit, and
 //!   `warnings` counts what other nodes do wrong.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
@@ -18,6 +19,7 @@
 mod address;
 pub(crate) mod backplane;
 pub(crate) mod beacon;
+mod congestion;
 mod discovery;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
@@ -32,6 +34,7 @@ mod questions;
 pub(crate) mod secret;
 pub(crate) mod security;
 pub(crate) mod seeds;
+mod thread;
 #[cfg(test)]
 mod vectors;
 mod warden;

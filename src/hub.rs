@@ -17,6 +17,8 @@ mod gate;
 #[cfg(feature = "node")]
 mod line;
 #[cfg(feature = "node")]
+mod load;
+#[cfg(feature = "node")]
 mod locked;
 #[cfg(feature = "node")]
 pub(crate) mod logging;
@@ -43,6 +45,7 @@ pub(crate) use self::{
         RouteGuards, Share, Subject, Trial, Visit, counting_topics,
     },
     line::{Happening, Line, Over, Saying, Subprotocol},
+    load::{Load, LoadFigures},
     locked::{
         CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
         WantedMark, Watching,

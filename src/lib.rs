@@ -85,6 +85,7 @@ mod docs {
     #[doc = include_str!("../docs/migrating-from-atmosphere.md")]
     #[doc = include_str!("../docs/outbox.md")]
     #[doc = include_str!("../docs/presence.md")]
+    #[doc = include_str!("../docs/scaling.md")]
     #[doc = include_str!("../docs/security.md")]
     #[doc = include_str!("../docs/subscriptions.md")]
     #[doc = include_str!("../docs/topics.md")]

@@ -31,6 +31,7 @@ mod announcement;
 mod attachment;
 mod attributes;
 mod audience;
+mod batching;
 mod closure;
 mod core;
 #[cfg(any(feature = "client", feature = "sim"))]
@@ -42,6 +43,7 @@ mod explanation;
 mod fleeting;
 mod flight;
 mod forgotten_topics;
+mod held_reports;
 mod history;
 mod idle_topics;
 mod inbox;
@@ -53,6 +55,7 @@ mod news;
 #[cfg(feature = "socketio")]
 mod offsets;
 mod op;
+mod orphans;
 mod pace;
 mod pattern;
 mod peer;
@@ -76,6 +79,7 @@ mod topic_log;
 mod topics;
 pub mod wire;
 mod withdrawals;
+mod work;
 
 pub use accounting::{Accounting, DropCause, Dropped, Ending, Tally};
 pub use announcement::{Announcement, InvalidAnnouncement, MemberState};

@@ -60,6 +60,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.peer }} is {{ $value }} operations behind {{ $labels.instance }}"
+      - alert: ExosphereOverloaded
+        expr: exosphere_warnings{kind="overload"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} slows its clients, because it or a peer is behind: see its log"
       - alert: ExosphereDeliverySlow
         expr: histogram_quantile(0.99, sum by (le) (rate(exosphere_delivery_seconds_bucket[5m]))) > 1
         for: 5m

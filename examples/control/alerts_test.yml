@@ -72,6 +72,7 @@ tests:
       - { series: 'exosphere_members{job="exosphere", instance="a", state="active"}', values: "3x20" }
       - { series: 'exosphere_links{job="exosphere", instance="a"}', values: "1x20" }
       - { series: 'exosphere_link_lag_operations{job="exosphere", instance="a", peer="2"}', values: "20000x20" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="overload"}', values: "1x20" }
       - { series: 'exosphere_messages_unaccounted{job="exosphere", instance="a"}', values: "1x20" }
       - { series: 'exosphere_log_bytes{job="exosphere", instance="a"}', values: "90x20" }
       - { series: 'exosphere_log_limit_bytes{job="exosphere", instance="a"}', values: "100x20" }
@@ -87,6 +88,11 @@ tests:
         exp_alerts:
           - exp_labels: { job: exosphere, instance: a, severity: warning }
             exp_annotations: { summary: "a has no link to some nodes that it knows of" }
+      - alertname: ExosphereOverloaded
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: a, kind: overload, severity: warning }
+            exp_annotations: { summary: "a slows its clients, because it or a peer is behind: see its log" }
       - alertname: ExospherePeerLags
         eval_time: 5m
         exp_alerts:

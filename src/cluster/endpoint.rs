@@ -16,7 +16,7 @@ use std::{
 
 use quinn::{
     AsyncTimer, AsyncUdpSocket, ClientConfig, ConnectionError, Endpoint, EndpointConfig, Incoming,
-    Runtime, ServerConfig, TokioRuntime, TransportConfig, VarInt, congestion::CubicConfig,
+    Runtime, ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
 use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -24,9 +24,11 @@ use tracing::{Dispatch, debug, instrument::WithSubscriber};
 
 use crate::cluster::{
     address::Address,
+    congestion,
     identity::{Identity, IdentityError},
     keys::Keys,
     network::{Network, OwnSocket, QuicSocket},
+    thread::PeerRuntime,
 };
 use crate::hub::logging;
 
@@ -42,11 +44,16 @@ pub(crate) struct Binder {
     network: Option<Arc<dyn Network>>,
     /// The application's own socket, if it has opened one.
     pub(super) socket: Option<OwnSocket>,
+    /// The runtime that drives the endpoint.
+    pub(super) runtime: PeerRuntime,
 }
 
 /// The `tokio` runtime, guarded so that a panic in the application's `tracing` subscriber ends no task.
 #[derive(Debug)]
-struct GuardedRuntime(Option<Dispatch>);
+struct GuardedRuntime {
+    runtime: PeerRuntime,
+    log: Option<Dispatch>,
+}
 
 impl Runtime for GuardedRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -54,10 +61,11 @@ impl Runtime for GuardedRuntime {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        match &self.0 {
-            Some(log) => TokioRuntime.spawn(Box::pin(task.with_subscriber(log.clone()))),
-            None => TokioRuntime.spawn(task),
-        }
+        let PeerRuntime { handle, quic } = &self.runtime;
+        match &self.log {
+            Some(log) => quic.spawn_on(task.with_subscriber(log.clone()), handle),
+            None => quic.spawn_on(task, handle),
+        };
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -78,7 +86,8 @@ impl Binder {
     ) -> Result<Self, IdentityError> {
         let (server, client) = configs(identity, network.as_deref())?;
         let address = Address::default();
-        Ok(Self { server, client, keys: keys.clone(), address, network, socket: None })
+        let runtime = PeerRuntime::current();
+        Ok(Self { server, client, keys: keys.clone(), address, network, socket: None, runtime })
     }
 
     /// Presents a new certificate from now on: to the nodes that dial `endpoint`, and to those that it dials.
@@ -99,6 +108,7 @@ impl Binder {
 
     /// Opens the endpoint at `addr`. Port 0 means any free port.
     pub(crate) fn bind(&self, addr: SocketAddr) -> io::Result<Endpoint> {
+        let _runtime = self.runtime.handle.enter();
         let bound = self.socket(addr).and_then(|socket| self.endpoint(socket));
         bound.map_err(|error| match error.kind() {
             AddrInUse => {
@@ -122,7 +132,8 @@ impl Binder {
     fn endpoint(&self, socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Endpoint> {
         let config = self.endpoint_config(socket.local_addr()?);
         let server = Some(self.server.clone());
-        let runtime = Arc::new(GuardedRuntime(logging::guarded()));
+        let runtime =
+            Arc::new(GuardedRuntime { runtime: self.runtime.clone(), log: logging::guarded() });
         let mut endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         endpoint.set_default_client_config(self.client.clone());
         Ok(endpoint)
@@ -231,15 +242,9 @@ fn transport_config(longest: Option<u16>) -> TransportConfig {
         .max_concurrent_bidi_streams(VarInt::from_u32(MAX_BIDI_STREAMS))
         .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BYTES);
+    congestion::configure(&mut config);
     if let Some(longest) = longest {
-        // The default window is smaller than one such datagram, which then would never be sent.
-        let mut congestion = CubicConfig::default();
-        congestion.initial_window(u64::from(longest) * 10);
-        config
-            .initial_mtu(longest)
-            .min_mtu(longest)
-            .mtu_discovery_config(None)
-            .congestion_controller_factory(Arc::new(congestion));
+        config.initial_mtu(longest).min_mtu(longest).mtu_discovery_config(None);
     }
     config
 }

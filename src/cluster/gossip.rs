@@ -21,10 +21,8 @@ mod roster;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     net::SocketAddr,
     sync::Arc,
-    thread,
     time::Duration,
 };
 
@@ -35,10 +33,10 @@ use chitchat::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     time::timeout,
 };
-use tracing::{Dispatch, debug, debug_span, dispatcher};
+use tracing::{debug, debug_span};
 
 use self::{
     carrier::{Activity, GossipTransport, Incoming},
@@ -74,12 +72,8 @@ impl Gossip {
     /// Starts to gossip as `node` of `cluster`, which peers reach at `addr`.
     ///
     /// The node announces `announcement` about itself. Messages leave through `outgoing`, each with the
-    /// address that a member advertises. If that channel is full, they are dropped. If there is a `log`,
-    /// gossip logs to it, in a thread of its own.
-    ///
-    /// # Errors
-    ///
-    /// The system has no thread left.
+    /// address that a member advertises. If that channel is full, they are dropped. Gossip runs on the
+    /// runtime of the caller.
     pub(crate) async fn start(
         node: NodeId,
         cluster: &str,
@@ -87,23 +81,15 @@ impl Gossip {
         announcement: &Announcement,
         outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
         tasks: &Tasks,
-        log: Option<Dispatch>,
-    ) -> io::Result<Self> {
+    ) -> Self {
         let own = (node, addr);
         let (incoming, arriving) = mpsc::channel(MAX_WAITING);
         let activity = Arc::<Activity>::default();
         let carrier = GossipTransport::new(arriving, outgoing, activity.clone());
         let entries = announcement.entries().into_iter();
         let entries = entries.map(|(key, value)| (key.to_owned(), value)).collect();
-        let config = config(own, cluster);
-        let starting = async move {
-            let started = spawn_chitchat(config, entries, &carrier).await;
-            started.expect("a carrier always opens, and there are no seeds to resolve")
-        };
-        let chitchat = match log {
-            Some(log) => start_in_thread(starting, log).await?,
-            None => starting.await,
-        };
+        let started = spawn_chitchat(config(own, cluster), entries, &carrier).await;
+        let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
         let chitchat = Arc::new(chitchat);
         let (shown, members) = watch::channel(BTreeMap::from([own]));
         let (news_out, news) = watch::channel(News::default());
@@ -120,17 +106,7 @@ impl Gossip {
         let span = debug_span!("gossip", node = %node.short());
         tasks.spawn_essential("gossip", span, watcher.run(activity.clone(), tasks.clone()));
         let precheck = Precheck::new(own, cluster.to_owned());
-        Ok(Self {
-            own,
-            chitchat,
-            incoming,
-            link_timeouts,
-            precheck,
-            known,
-            activity,
-            members,
-            news,
-        })
+        Self { own, chitchat, incoming, link_timeouts, precheck, known, activity, members, news }
     }
 
     /// Stops sending and receiving.
@@ -251,35 +227,6 @@ pub(crate) struct News {
     pub(crate) papers: BTreeMap<NodeId, Papers>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
-}
-
-/// Starts chitchat in a thread of its own, whose subscriber is `log`.
-///
-/// chitchat logs in a task that it spawns itself, to the subscriber of the thread. A panic in the
-/// application's subscriber would kill that task, and so stop the node.
-async fn start_in_thread(
-    starting: impl Future<Output = ChitchatHandle> + Send + 'static,
-    log: Dispatch,
-) -> io::Result<ChitchatHandle> {
-    let (started, starts) = oneshot::channel();
-    let run = move || {
-        let _log = dispatcher::set_default(&log);
-        // Build the runtime in the thread: if spawning failed, dropping it in the caller's runtime panics.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime = match runtime {
-            Ok(runtime) => runtime,
-            Err(error) => return drop(started.send(Err(error))),
-        };
-        runtime.block_on(async {
-            let chitchat = starting.await;
-            let ended = chitchat.termination_watcher();
-            // If the caller no longer waits, chitchat ends at once.
-            let _ = started.send(Ok(chitchat));
-            let _ = ended.await;
-        });
-    };
-    thread::Builder::new().name("exosphere-gossip".to_owned()).spawn(run)?;
-    starts.await.map_err(io::Error::other)?
 }
 
 /// The task that publishes what chitchat believes about the members.

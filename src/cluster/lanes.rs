@@ -37,6 +37,9 @@ const READ_BYTES: usize = 256 << 10;
 /// How many frames are passed to the core at once.
 const BATCH_FRAMES: usize = 256;
 
+/// After how many frames a lane lets the other tasks of its thread run.
+const YIELD_AFTER_FRAMES: usize = 512;
+
 /// Returns the first byte of a lane's streams.
 pub(super) fn code(lane: Lane) -> u8 {
     match lane {
@@ -77,7 +80,7 @@ pub(super) async fn send(
     let lanes = hub.lanes(peer);
     loop {
         let due = lanes.due(lane);
-        let (frames, later) = hub.with(|core, now| {
+        let taking = hub.with_when_free(|core, now| {
             // The core resends from the start for a new connection. If the old connection took the first of
             // those frames, later frames would overtake them, and the peer would drop the later ones.
             if *sending.borrow() != connection.stable_id() {
@@ -86,6 +89,7 @@ pub(super) async fn send(
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
             (frames, core.poll_reports(peer).filter(|_| lane == Lane::Progress))
         });
+        let (frames, later) = taking.await;
         if frames.is_empty() {
             if lane == Lane::Snapshot
                 && let Some(mut stream) = stream.take()
@@ -98,6 +102,7 @@ pub(super) async fn send(
             }
             continue;
         }
+        let is_full = frames.iter().map(Encoded::len).sum::<usize>() >= BATCH_BYTES;
         let frames = speak(frames, protocol);
         trace!(?lane, frames = frames.len(), "sending frames to a peer");
         let open_stream = match stream.take() {
@@ -106,7 +111,7 @@ pub(super) async fn send(
         };
         let stream = stream.insert(open_stream);
         stream.write_all_chunks(&mut gather(frames)).await?;
-        if lane == Lane::Snapshot {
+        if is_full {
             tokio::task::yield_now().await; // The stream accepts megabytes before a write has to wait.
         }
     }
@@ -149,16 +154,23 @@ pub(super) async fn receive(
     peer: NodeId,
     mut frames: Frames,
 ) -> Result<(), LinkError> {
+    let mut handled = 0;
     loop {
         let batch = frames.next_batch().await?;
         if batch.is_empty() {
             return Ok(());
         }
-        hub.with(|core, now| {
+        handled += batch.len();
+        let handling = hub.with_when_free(|core, now| {
             for frame in batch {
                 core.handle_frame(peer, frame, now);
             }
         });
+        handling.await;
+        if handled >= YIELD_AFTER_FRAMES {
+            handled = 0;
+            tokio::task::yield_now().await; // Megabytes may have arrived, and reading them never waits.
+        }
     }
 }
 

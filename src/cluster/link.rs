@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use thiserror::Error;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{runtime::Handle, sync::watch, task::JoinSet};
 use tracing::{debug, instrument::WithSubscriber};
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
     warnings::{Offence, Warnings},
 };
 use crate::{
-    hub::Hub,
+    hub::{Hub, Tasks},
     id::NodeId,
     proto::{
         Departure, Lane,
@@ -46,6 +46,10 @@ const NO_IDENTITY: u32 = 0x22;
 /// This node's end of all its links, which the tasks of the mesh share.
 pub(super) struct LocalNode {
     pub(super) hub: Arc<Hub>,
+    /// The node's tasks, for the thread that talks to peers.
+    pub(super) tasks: Tasks,
+    /// The runtime of the application, on which questions are answered.
+    pub(super) application: Handle,
     pub(super) endpoint: Endpoint,
     /// The configuration of the endpoint, which changes with the node's certificate.
     pub(super) binder: Mutex<Binder>,
@@ -79,7 +83,7 @@ pub(super) async fn greet(
         connection.close(NO_IDENTITY.into(), b"no node");
     })?;
     let proof = local.key.prove(&Binding::of(&connection, dialed));
-    let have = local.hub.with(|core, _| core.replica().applied().clone());
+    let have = local.hub.with_when_free(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
     let own = own.speaking(local.protocol);
     let greeting = tokio::time::timeout(HELLO_PATIENCE, exchange(&connection, &own)).await;
@@ -168,14 +172,8 @@ pub(super) async fn run(
                 handle_end(&connection, ended, warnings);
             }
             Ok(stream) = connection.accept_bi() => {
-                let local = Arc::clone(&local);
-                let answering = async move {
-                    // Ignore errors: the peer sees the failed stream too, and stops waiting for the
-                    // answer.
-                    let _ = local.questions.answer(stream).await;
-                    Ok(())
-                };
-                readers.spawn(answering.with_current_subscriber());
+                let answering = answer(Arc::clone(&local), stream).with_current_subscriber();
+                readers.spawn_on(answering, &local.application);
             },
             accepted = connection.accept_uni() => if let Ok(stream) = accepted {
                 let reading = read(Arc::clone(&local), peer, hello.addr, stream);
@@ -183,6 +181,12 @@ pub(super) async fn run(
             },
         }
     }
+}
+
+async fn answer(local: Arc<LocalNode>, stream: (SendStream, RecvStream)) -> Result<(), LinkError> {
+    // Ignore errors: the peer sees the failed stream too, and stops waiting for the answer.
+    let _ = local.questions.answer(stream).await;
+    Ok(())
 }
 
 /// Maps a connection's close reason to the peer's departure. `None` if the peer may still be running.

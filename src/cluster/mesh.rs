@@ -17,12 +17,14 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use thiserror::Error;
 use tokio::{
     net::UdpSocket,
-    sync::{broadcast, mpsc, watch},
+    runtime::Handle,
+    sync::{broadcast, mpsc, oneshot, watch},
     time,
 };
 use tokio_util::sync::DropGuard;
@@ -43,10 +45,11 @@ use super::{
     questions::Questions,
     security::{Credentials, PkiError, PkiFiles, SecurityError},
     seeds::{self, InvalidSeed, Seed, Source},
+    thread::PeerRuntime,
     warden::{Licensed, Warden},
 };
 use crate::{
-    hub::{Hub, logging},
+    hub::{Hub, Tasks, clock, logging},
     id::NodeId,
     license::Terms,
     proto::{Announcement, Core, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
@@ -159,10 +162,12 @@ impl MeshConfig {
         (identity, keys): (&Identity, &Keys),
         address: Address,
         plane: Option<&Plane>,
+        runtime: &PeerRuntime,
     ) -> Result<(Binder, Endpoint, SocketAddr), MeshError> {
         let network = plane.map(Plane::network).or_else(|| self.network.clone());
         let mut binder = Binder::new(identity, keys, network).map_err(transport)?;
         binder.address = address;
+        binder.runtime = runtime.clone();
         binder.socket = self.socket.clone();
         let bound = match self.bind {
             Some(addr) => binder.bind(addr).map_err(|source| (addr, source)),
@@ -193,6 +198,13 @@ impl MeshConfig {
             interfaces.push(Interfaces::Loopback);
         }
         Ok(interfaces)
+    }
+
+    async fn runtime(&self, hub: &Arc<Hub>) -> Result<PeerRuntime, MeshError> {
+        if self.network.is_some() || clock::is_paused() {
+            return Ok(PeerRuntime::current());
+        }
+        PeerRuntime::start(Arc::clone(hub)).await.map_err(transport)
     }
 
     async fn credentials(&self) -> Result<Credentials, MeshError> {
@@ -263,10 +275,12 @@ impl Mesh {
         config.announcement.check()?;
         let Credentials { identity, shared: keys, own, files } = config.credentials().await?;
         let cookie_keys = keys.iter().map(Keys::cookies).collect();
-        let (binder, endpoint, addr) = config.open((&identity, &own), address, plane.as_ref())?;
+        let runtime = config.runtime(&hub).await?;
+        let (binder, endpoint, addr) =
+            config.open((&identity, &own), address, plane.as_ref(), &runtime)?;
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
 
-        let tasks = hub.tasks();
+        let tasks = hub.tasks().on(&runtime.handle);
         let (sightings, sighted) = mpsc::channel(MAX_WAITING);
         let (outgoing, gossip_out) = mpsc::channel(MAX_WAITING);
         let terms = config.licensing;
@@ -275,26 +289,25 @@ impl Mesh {
         if warden.is_some() {
             announcement.state = MemberState::Joining;
         }
-        // In a simulation, gossip gets no thread of its own: the virtual clock would not wait for it.
-        let log = logging::guarded().filter(|_| config.network.is_none());
-        let gossip = Gossip::start(id, &config.cluster, addr, &announcement, outgoing, tasks, log);
-        let gossip = gossip.await.map_err(transport)?;
+        let gossip =
+            start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
         let scout = Scout {
             sightings,
             members: gossip.members(),
             warnings: Arc::default(),
-            tasks: tasks.essential("discovery"),
+            tasks: hub.tasks().essential("discovery"),
             network: config.network,
         };
         for on in interfaces {
             beacon::start(id, addr, keys.clone(), on, scout.clone());
         }
         seeds::start(seeds::system, sources, &scout);
-        let plane = plane.map(|plane| plane.start(scout.clone()));
-
+        let plane = Mutex::new(plane.map(|plane| plane.start(scout.clone(), &runtime.handle)));
         let limit = warden.as_ref().map(Warden::licensed);
         let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
+            tasks: tasks.clone(),
+            application: Handle::current(),
             endpoint,
             binder: Mutex::new(binder),
             cluster: config.cluster,
@@ -306,8 +319,8 @@ impl Mesh {
             warnings: scout.warnings,
         });
         files.into_iter().for_each(|files| start_renewal(Arc::clone(&local), files));
-        if scout.network.is_none() && plane.is_none() {
-            tasks.spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
+        if scout.network.is_none() && config.backplane.is_none() {
+            hub.tasks().spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
         let first = Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), []);
         info!("{first}");
@@ -317,7 +330,6 @@ impl Mesh {
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let announcement = Mutex::new(announcement);
-        let plane = Mutex::new(plane);
         Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
     }
 
@@ -426,6 +438,25 @@ impl Mesh {
 
 fn parse_seed(seed: &str) -> Result<Seed, MeshError> {
     seed.parse().map_err(|source| MeshError::Seed { seed: seed.to_owned(), source })
+}
+
+/// Starts gossip on the runtime of `tasks`.
+async fn start_gossip(
+    (id, addr): (NodeId, SocketAddr),
+    cluster: &str,
+    announcement: &Announcement,
+    outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
+    tasks: &Tasks,
+) -> Result<Gossip, MeshError> {
+    let (started, gossip) = oneshot::channel();
+    let cluster = cluster.to_owned();
+    let announcement = announcement.clone();
+    let its_tasks = tasks.clone();
+    tasks.spawn(Span::current(), async move {
+        let gossip = Gossip::start(id, &cluster, addr, &announcement, outgoing, &its_tasks).await;
+        let _ = started.send(gossip); // The caller may have given up.
+    });
+    gossip.await.map_err(transport)
 }
 
 /// Gives a starting node a moment to find its cluster.

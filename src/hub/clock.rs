@@ -10,6 +10,16 @@ pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
+/// Returns whether a test has paused the clock of the caller's runtime.
+#[cfg(feature = "node")]
+#[expect(clippy::disallowed_methods, reason = "this is the place")]
+pub(crate) fn is_paused() -> bool {
+    let before = now();
+    let real = Instant::now();
+    while Instant::now() == real {}
+    now() == before
+}
+
 /// Returns the calendar time, for limits that are dates. It may jump.
 #[cfg(feature = "node")]
 #[expect(clippy::disallowed_methods, reason = "this is the place")]

@@ -195,7 +195,7 @@ impl Gate {
         }
     }
 
-    /// Admits a client to a topic.
+    /// Admits a client to a topic. If the node is behind, the client first waits for its turn.
     ///
     /// # Errors
     ///
@@ -208,6 +208,7 @@ impl Gate {
         topic: &TopicName,
         intent: Intent,
     ) -> Result<Pass, Denial> {
+        hub.load().turn().await;
         let route = routes.route_of(topic);
         let has_guard = route.as_ref().is_some_and(|route| route.has_guard);
         let mut pass = Pass {

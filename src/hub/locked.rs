@@ -41,7 +41,7 @@ use tracing::Span;
 
 use self::turns::KeyHasher;
 use super::{
-    Call, Callees, FanOutTarget, Filters, Gate, Handlers, Pass, Scribe, Tasks, clock,
+    Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe, Tasks, clock,
     gate::note_opened, statistics::Counters,
 };
 use crate::{
@@ -65,6 +65,12 @@ pub(crate) use turns::WantedMark;
 /// How many node events are buffered. A receiver that lags further behind misses some.
 const MAX_FOLLOWED: usize = 4_096;
 
+/// How long the thread that talks to peers waits for the lock before it turns to its other tasks.
+const BLOCK_FOR: Duration = Duration::from_millis(1);
+
+/// How many slices of long work the sweeper does before it lets other tasks run.
+const SLICES_AT_ONCE: usize = 32;
+
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
 
@@ -74,7 +80,7 @@ pub(crate) const EXPIRED: &str = "the credential has expired; connect again with
 /// The next step of an attachment.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    /// Write the batch. `now` is the time of a recent change, which is cheaper than reading the clock.
+    /// Write the batch. `now` saves reading the clock again.
     Write { now: Instant },
     /// Close the connection, and send this close to the client.
     End(Close),
@@ -86,6 +92,7 @@ pub(crate) struct Hub {
     id: NodeId,
     tasks: Tasks,
     counters: Counters,
+    load: Load,
     /// Broadcasts node events to the receivers from `follow`.
     followers: broadcast::Sender<NodeEvent>,
     state: Mutex<State>,
@@ -134,7 +141,7 @@ struct State {
     sweep_at: Option<Instant>,
     /// Latency samples.
     samples: Samples,
-    /// The cached time of the last change.
+    /// When the lock was taken.
     now: Instant,
 }
 
@@ -167,6 +174,7 @@ impl Hub {
             id,
             tasks,
             counters: Counters::default(),
+            load: Load::new(),
             followers: broadcast::Sender::new(MAX_FOLLOWED),
             state: Mutex::new(State {
                 core,
@@ -228,6 +236,25 @@ impl Hub {
         })
     }
 
+    /// Does the same as [`with`](Self::with), but lets other tasks of this thread run while the lock is busy. This is
+    /// for the thread that talks to peers, whose heartbeats must not wait for the lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that `act` has not run.
+    pub(crate) async fn with_when_free<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
+        loop {
+            if let Some(state) = self.state.try_lock_for(BLOCK_FOR) {
+                let act = |state: &mut State, now| act(&mut state.core, now);
+                let done = self.hold(state, |state| state.change(act, &self.load));
+                let (value, due) = done.unwrap_or_else(|panic| resume_unwind(panic));
+                self.carry_out(due);
+                return value;
+            }
+            tokio::time::sleep(BLOCK_FOR).await;
+        }
+    }
+
     /// Locks, runs `act`, collects the core's outputs, unlocks, and carries them out.
     fn change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> T {
         self.try_change(act).unwrap_or_else(|panic| resume_unwind(panic))
@@ -236,11 +263,7 @@ impl Hub {
     /// Does the same as [`change`](Self::change) for a `drop`, which must not panic. It may ignore the error,
     /// because the node has already failed then.
     fn try_change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> thread::Result<T> {
-        let now = clock::now();
-        let (value, due) = self.try_locked(|state| {
-            state.core.set_now(now);
-            (act(state, now), state.collect(now))
-        })?;
+        let (value, due) = self.try_locked(|state| state.change(act, &self.load))?;
         self.carry_out(due);
         Ok(value)
     }
@@ -499,12 +522,22 @@ impl Hub {
                 () = self.tasks.cancelled() => return,
                 () = self.timeout.notified() => {}
                 () = sleep => {
-                    self.with(|core, now| core.handle_timeout(now));
+                    for _ in 0..SLICES_AT_ONCE {
+                        if !self.with(sweep_slice) {
+                            break;
+                        }
+                    }
                     self.change(State::end_expired).into_iter().for_each(Waker::wake);
                 }
             }
         }
     }
+}
+
+/// Runs the core's timeouts. Returns whether more are due.
+fn sweep_slice(core: &mut Core, now: Instant) -> bool {
+    core.handle_timeout(now);
+    core.poll_timeout().is_some_and(|due| due <= now)
 }
 
 impl Drop for Hub {

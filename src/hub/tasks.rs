@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    cell::Cell,
     future::Future,
     panic::AssertUnwindSafe,
     pin::Pin,
@@ -19,6 +20,11 @@ use super::{LOOK_EVERY, logging};
 /// A task of any type. Without the box, the runtime's code would be compiled many times for each type.
 type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+thread_local! {
+    /// True if tasks that are spawned on this thread run on the application's runtime instead.
+    static IS_RESERVED: Cell<bool> = const { Cell::new(false) };
+}
+
 /// All tasks of a node. Cheap to clone: a clone is the same set.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
@@ -26,6 +32,8 @@ pub(crate) struct Tasks {
     /// If set, tasks spawned through this handle are essential, and a failure is reported under this name: see
     /// [`essential`](Self::essential).
     essential: Option<&'static str>,
+    /// If set, tasks spawned through this handle run there: see [`on`](Self::on).
+    runtime: Option<Arc<Handle>>,
 }
 
 /// The state that all clones of [`Tasks`] share.
@@ -34,8 +42,8 @@ struct Shared {
     token: CancellationToken,
     reload: Notify,
     tracker: TaskTracker,
-    /// The runtime for tasks that are spawned from outside any runtime: by an application thread, or by the
-    /// store thread.
+    /// The application's runtime, for tasks that are spawned from outside: by an application thread, by the
+    /// store thread, or by the thread that talks to peers.
     runtime: Option<Handle>,
     /// The first failure. Later ones may be consequences of it.
     failure: OnceLock<Failure>,
@@ -64,13 +72,23 @@ impl Tasks {
 
     fn new(log: Option<Dispatch>) -> Self {
         let shared = Shared { log, runtime: Handle::try_current().ok(), ..Shared::default() };
-        Self { shared: Arc::new(shared), essential: None }
+        Self { shared: Arc::new(shared), essential: None, runtime: None }
     }
 
     /// Returns the same set, in which tasks that are [spawned](Self::spawn) are essential: if one
     /// panics, the node fails, and the failure has this name. Such a task may end before the node.
     pub(crate) fn essential(&self, name: &'static str) -> Self {
         Self { essential: Some(name), ..self.clone() }
+    }
+
+    /// Returns the same set, in which tasks that are [spawned](Self::spawn) run on `runtime`.
+    pub(crate) fn on(&self, runtime: &Handle) -> Self {
+        Self { runtime: Some(Arc::new(runtime.clone())), ..self.clone() }
+    }
+
+    /// Reserves the caller's thread for tasks that are spawned [on](Self::on) its runtime explicitly.
+    pub(crate) fn keep_off_this_thread() {
+        IS_RESERVED.set(true);
     }
 
     /// Starts a task. It should end soon after [`cancelled`](Self::cancelled) returns.
@@ -98,8 +116,9 @@ impl Tasks {
     }
 
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let is_outside = Handle::try_current().is_err();
-        let _runtime = self.shared.runtime.as_ref().filter(|_| is_outside).map(Handle::enter);
+        let is_outside = IS_RESERVED.get() || Handle::try_current().is_err();
+        let home = self.shared.runtime.as_ref().filter(|_| is_outside);
+        let _runtime = self.runtime.as_deref().or(home).map(Handle::enter);
         match &self.shared.log {
             Some(log) => self.shared.tracker.spawn(task.with_subscriber(log.clone())),
             None => self.shared.tracker.spawn(task),

@@ -471,6 +471,8 @@ impl Builder {
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let reception = reception(&mesh, self.gives_cookies, &self.admission)?;
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
+        let probed = Arc::clone(&hub);
+        tasks.spawn(span.clone(), async move { probed.load().probe(probed.tasks()).await });
         let swept = Arc::clone(&hub);
         tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
         #[cfg(feature = "grpc")]

@@ -6,7 +6,7 @@ use std::{fmt::Display, time::Duration};
 
 use super::{Node, limits::warnings, statistics::transport_name};
 use crate::{
-    hub::{Statistics, Times},
+    hub::{LoadFigures, Statistics, Times},
     proto::{Dropped, Tally},
     report::{LinkReport, NodeReport, RefusalCount, detachment_name},
 };
@@ -19,6 +19,7 @@ impl Node {
         write_node(&mut page, &report);
         write_links(&mut page, &report.links);
         write_refusals(&mut page, &report.refusals);
+        write_load(&mut page, self.inner.hub.load().figures());
         self.write_members(&mut page);
         self.write_messages(&mut page);
         self.write_sessions(&mut page);
@@ -130,6 +131,17 @@ fn write_node(page: &mut MetricsPage, report: &NodeReport) {
             page.gauge("license_expiry_timestamp_seconds", "When the licence ends.").value(expires);
         }
     }
+}
+
+fn write_load(page: &mut MetricsPage, load: LoadFigures) {
+    let help = "The longest time that a task has waited for the application's runtime, in the last minute.";
+    page.gauge("runtime_delay_max_seconds", help).value(load.longest_delay.as_secs_f64());
+    let help = "The longest hold of the core's lock, in the last minute.";
+    page.gauge("lock_hold_max_seconds", help).value(load.longest_hold.as_secs_f64());
+    page.counter("lock_held_seconds_total", "Time for which the core's lock was held.")
+        .value(load.held.as_secs_f64());
+    let help = "Messages and requests of clients that have waited, because this node or a peer was behind.";
+    page.counter("overload_waits_total", help).value(load.waits);
 }
 
 fn write_links(page: &mut MetricsPage, links: &[LinkReport]) {

@@ -52,8 +52,10 @@ use super::{
     SessionState, Tail, TopicKey, What,
     attachment::Attachments,
     audience::Audiences,
+    batching::Batching,
     entry::GAP_KEY,
     flight::{Flight, Happened},
+    orphans::Orphans,
     peer::{Lane, Peer},
     recorder::Recorder,
     records::{SCHEDULE, SUBSCRIPTION},
@@ -65,7 +67,6 @@ use crate::{
 };
 use doubts::Doubts;
 use exclusive::Exclusives;
-use journaling::Gathering;
 use lending::Readers;
 use limits::check_message;
 use posts::Posts;
@@ -124,9 +125,7 @@ pub struct Core {
     /// The detached sessions of this node, by the time at which each will be closed.
     deadlines: BTreeSet<(Instant, SessionId)>,
     deadline_of: BTreeMap<SessionId, Instant>,
-    /// The sessions of dead nodes that this node will adopt, and when it adopts the next ones.
-    orphans: VecDeque<SessionId>,
-    orphans_at: Option<Instant>,
+    orphans: Orphans,
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing
     /// then.
     pulls: BTreeMap<NodeId, (Instant, Seq)>,
@@ -134,7 +133,9 @@ pub struct Core {
     restoring: Option<Restoration>,
     takeovers: Takeovers,
     doubts: Doubts,
-    gathering: Gathering,
+    batching: Batching,
+    /// How much of this node's journal a push or a receipt waits for peers to store.
+    awaited: Seq,
     pushes: Pushes,
     posts: Posts,
     subscriptions: Subscriptions,
@@ -142,8 +143,6 @@ pub struct Core {
     schedules: Schedules,
     next_sweep: Option<Instant>,
     next_repeat: Option<Instant>,
-    /// The earliest time for the next progress reports.
-    reports_at: Option<Instant>,
     large: LargeTopics,
     snapshots_made: u64,
     /// How far this node's own journal is stored on its disk. `None` without a working disk.
@@ -188,13 +187,13 @@ impl Core {
             readers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             deadline_of: BTreeMap::new(),
-            orphans: VecDeque::new(),
-            orphans_at: None,
+            orphans: Orphans::default(),
             pulls: BTreeMap::new(),
             restoring: None,
             takeovers: Takeovers::default(),
             doubts: Doubts::default(),
-            gathering: Gathering::default(),
+            batching: Batching::default(),
+            awaited: Seq::FIRST,
             pushes: Pushes::default(),
             posts: Posts::default(),
             subscriptions: Subscriptions::default(),
@@ -202,7 +201,6 @@ impl Core {
             schedules: Schedules::default(),
             next_sweep: None,
             next_repeat: None,
-            reports_at: None,
             large: LargeTopics::default(),
             snapshots_made: 0,
             durable: None,
@@ -447,7 +445,10 @@ impl Core {
                 }
                 Change::AttributesChanged(_) | Change::Detached(_) => {}
                 Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
-                Change::Grew(topic) => self.wake_readers(topic),
+                Change::Grew(topic) => {
+                    self.wake_readers(topic);
+                    self.make_room_in(topic, now);
+                }
                 Change::Missing { topic, before } => {
                     self.subscriptions.handle_missing(&topic, &before);
                 }

@@ -143,14 +143,14 @@ impl Ledger {
         upto: &Position,
     ) -> Vec<MessageId> {
         let mut revoked = Vec::new();
-        for &id in self.ended.iter().filter(|&&id| upto.covers(id) && !from.covers(id)) {
-            if let Some(line) = self.lines.get_mut(&id)
-                && line.topic == *topic
-                && line.ending == Some(Ending::Acknowledged)
-            {
-                line.ending = Some(Ending::Dropped(DropCause::Unheard));
-                self.total.count(id.origin == self.own, Tally::revoke);
-                revoked.push(id);
+        for (origin, end) in upto.iter().filter(|&(origin, end)| from.get(origin) < end) {
+            let between = MessageId::new(origin, from.get(origin))..MessageId::new(origin, end);
+            for (&id, line) in self.lines.range_mut(between) {
+                if line.topic == *topic && line.ending == Some(Ending::Acknowledged) {
+                    line.ending = Some(Ending::Dropped(DropCause::Unheard));
+                    self.total.count(origin == self.own, Tally::revoke);
+                    revoked.push(id);
+                }
             }
         }
         revoked

@@ -159,6 +159,16 @@ pub enum Op {
 }
 
 impl Op {
+    /// Returns whether a peer can do without this operation for a moment, unless it reads the message.
+    pub(super) fn may_wait(&self) -> bool {
+        match self {
+            // The question may have been asked on any node.
+            Self::Accepted { key, .. } => key.answered().is_none(),
+            Self::Published { .. } | Self::Handled { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Returns the session that must be known before this operation can change anything.
     pub fn concerned(&self) -> Option<SessionId> {
         match self {

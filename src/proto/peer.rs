@@ -8,11 +8,11 @@ use std::{
 use super::{
     Position, PostKey, TopicKey,
     fleeting::PeerQueue,
-    progress::Report,
+    held_reports::HeldReports,
     snapshot::{Arriving, Snapshot},
     wire::Encoded,
 };
-use crate::id::{NodeId, Seq, TopicName};
+use crate::id::{NodeId, Seq};
 
 /// The streams of a link in each direction, by priority. Order is kept within each stream only.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -58,6 +58,15 @@ pub(super) struct Peer {
     pub(super) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(super) have: Position,
+    /// When the peer last confirmed further operations of this node.
+    pub(super) confirmed_at: Option<Instant>,
+    /// How much of this node's journal the peer was asked to confirm at once.
+    pub(super) asked: Seq,
+    /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
+    /// and does not ask for confirmations either.
+    pub(super) needs_all: Option<bool>,
+    /// What the peer was last told that this node needs.
+    pub(super) told_needs: Option<bool>,
     /// How much of this node's journal the peer had stored at the last retransmission check.
     pub(super) stored_before: Option<Seq>,
     /// The journals that are sent to the peer, each with the next operation to send: this node's
@@ -79,12 +88,12 @@ pub(super) struct Peer {
     /// The deadline for sending the peer this node's stored position.
     pub(super) have_at: Option<Instant>,
     pub(super) reports_due: BTreeSet<TopicKey>,
-    /// The topics for which the peer has received no progress report since the link began.
+    /// The topics for which the peer gets progress reports in batches: all of a new link, or repeated ones.
     pub(super) unreported: Vec<TopicKey>,
     /// The latest unsent progress report for each topic.
     pub(super) reports: BTreeMap<TopicKey, Encoded>,
     /// The peer's reports that are held back, because they refer to operations that this node lacks.
-    pub(super) held_reports: BTreeMap<TopicName, Report>,
+    pub(super) held_reports: HeldReports,
     /// The newest snapshot from the peer, while its parts arrive.
     pub(super) arriving: Option<Arriving>,
 }

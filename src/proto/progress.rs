@@ -93,7 +93,8 @@ impl Report {
         is_meant.then(|| self.listed(session.id))
     }
 
-    fn listed(&self, session: SessionId) -> &Position {
+    /// Returns the position of `session`, in case this report covers it.
+    pub(super) fn listed(&self, session: SessionId) -> &Position {
         let named = self.behind.iter().find(|(behind, _)| *behind == session);
         named.map_or(&self.common, |(_, position)| position)
     }

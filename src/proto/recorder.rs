@@ -94,6 +94,8 @@ pub(super) struct Recorder {
     durable: Recorded,
     /// The topics whose acknowledgements must be stored.
     topics: BTreeSet<TopicKey>,
+    /// Such topics that are due, and did not fit into the last slice.
+    round: Vec<TopicKey>,
     next_progress: Option<Instant>,
 }
 
@@ -151,15 +153,24 @@ impl Recorder {
         self.topics.insert(topic);
     }
 
-    /// Takes the topics whose acknowledgements must be stored now. `is_last` marks the final call,
-    /// which ignores the interval.
-    pub(super) fn poll_progress(&mut self, is_last: bool, now: Instant) -> BTreeSet<TopicKey> {
-        let is_due = is_last || self.next_progress.is_none_or(|due| due <= now);
-        if !is_due || self.topics.is_empty() || self.is_broken {
-            return BTreeSet::new();
+    /// Takes `at_most` of the topics whose acknowledgements must be stored now. `is_last` marks the final call,
+    /// which takes all.
+    pub(super) fn poll_progress(
+        &mut self,
+        is_last: bool,
+        at_most: usize,
+        now: Instant,
+    ) -> Vec<TopicKey> {
+        if self.is_broken {
+            return Vec::new();
         }
-        self.next_progress = Some(now + PROGRESS_EVERY);
-        std::mem::take(&mut self.topics)
+        let is_due = self.round.is_empty() && self.next_progress.is_none_or(|due| due <= now);
+        if (is_due || is_last) && !self.topics.is_empty() {
+            self.next_progress = Some(now + PROGRESS_EVERY);
+            self.round.extend(std::mem::take(&mut self.topics));
+        }
+        let kept = if is_last { 0 } else { self.round.len().saturating_sub(at_most) };
+        self.round.split_off(kept)
     }
 
     /// Returns whether there is something to store.

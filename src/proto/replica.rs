@@ -48,7 +48,7 @@ use super::{
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
     dismissal::People, published_keys::PublishedKeys, withdrawals::Withdrawals,
 };
-use crate::id::{Cause, Epoch, MessageId, NodeId, SessionId, TopicName};
+use crate::id::{Cause, Epoch, MessageId, NodeId, Seq, SessionId, TopicName};
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
@@ -321,11 +321,19 @@ impl Replica {
 
     /// Returns whether this node knows everything within `view`, ignoring retired origins.
     pub fn knows(&self, view: &Position) -> bool {
-        view.iter().all(|(origin, next)| self.known.get(origin) >= next || self.is_retired(origin))
+        self.missing(view).is_none()
+    }
+
+    /// Returns the last operation within `view` of an origin that this node lacks some of, ignoring retired origins.
+    pub(super) fn missing(&self, view: &Position) -> Option<MessageId> {
+        let lacks = |&(origin, next): &_| self.known.get(origin) < next && !self.is_retired(origin);
+        let (origin, next) = view.iter().find(lacks)?;
+        Some(MessageId::new(origin, Seq::new(next.get() - 1)))
     }
 
     /// Returns the session `id`.
     pub fn session(&self, id: SessionId) -> Option<&SessionRecord> {
+        super::work::step();
         self.sessions.get(&id).map(|known| &known.session)
     }
 

@@ -216,6 +216,11 @@ impl TopicLog {
         self.is_history(now) && newest.is_some_and(is_old)
     }
 
+    /// Returns when the oldest message is too old for the history, if ever.
+    pub(super) fn history_ends(&self) -> Option<Instant> {
+        self.entries.front()?.0.checked_add(self.history.kept_for)
+    }
+
     /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
     /// until the rest takes `bytes` or less. Returns how many were dropped.
     pub(super) fn release(
@@ -264,8 +269,8 @@ impl TopicLog {
     }
 
     /// Drops messages that `settled` and `stable` cover and that are older than [`LogLimits::floor`],
-    /// because everybody has them and they are not kept for later readers. Also drops messages that have
-    /// waited too long. Returns whether any were dropped.
+    /// because everybody has them and they are not kept for later readers. A crowded log does not wait for the floor.
+    /// Also drops messages that have waited too long. Returns whether any were dropped.
     pub(super) fn trim(
         &mut self,
         settled: Option<&Position>,
@@ -279,7 +284,8 @@ impl TopicLog {
         {
             let age = now.saturating_duration_since(*stored);
             let is_settled = settled.is_none_or(|settled| settled.covers(entry.id));
-            if is_settled && stable.covers(entry.id) && age >= self.limits.floor {
+            let may_go = age >= self.limits.floor || self.is_crowded();
+            if is_settled && stable.covers(entry.id) && may_go {
                 self.settle_oldest(ledger);
             } else if age >= self.limits.unread_for {
                 self.lose(Ending::Expired, ledger);
@@ -296,20 +302,29 @@ impl TopicLog {
         self.start
     }
 
-    /// Returns whether the oldest message is old enough to be dropped, if everybody has it.
+    /// Returns whether the oldest message may be dropped, if everybody has it.
     pub fn is_trim_due(&self, now: Instant) -> bool {
         let oldest = self.entries.front();
         let is_old = oldest.is_some_and(|(stored, _)| {
             now.saturating_duration_since(*stored) >= self.limits.floor.min(self.limits.unread_for)
         });
-        is_old && !self.is_history(now)
+        (is_old || self.is_crowded()) && !self.is_history(now)
     }
 
-    /// Returns whether the log is close to a limit.
+    /// Returns whether the log is more than half full.
     pub fn is_crowded(&self) -> bool {
         let (messages, bytes) = self.capacity();
-        self.entries.len() >= messages / 4 * 3 && self.entries.len() > self.history.messages
-            || self.bytes >= bytes / 4 * 3 && self.bytes > self.history.bytes
+        self.entries.len() > (messages / 2).max(self.history.messages)
+            || self.bytes > (bytes / 2).max(self.history.bytes)
+    }
+
+    /// Returns whether the newest message has filled the log to seven eighths.
+    pub(super) fn has_become_nearly_full(&self) -> bool {
+        let (messages, bytes) = self.capacity();
+        let newest = self.entries.back().map_or(0, |(_, entry)| entry.cost());
+        let nearly = |limit: usize| limit - limit / 8;
+        self.entries.len() == nearly(messages)
+            || (self.bytes - newest + 1..=self.bytes).contains(&nearly(bytes))
     }
 
     /// Drops the oldest message, even if sessions lack it. It counts as lost, unless it was taken back.
@@ -465,7 +480,8 @@ pub struct LogLimits {
     pub bytes: NonZeroUsize,
     /// How long a message waits for sessions that have not read it. Defaults to 5 minutes.
     pub unread_for: Duration,
-    /// How long a message that everybody has is kept for joins that are still on their way.
+    /// How long a message that everybody has is kept for joins that are still on their way, unless the log is
+    /// more than half full.
     /// Defaults to 5 seconds.
     pub floor: Duration,
 }

@@ -5,8 +5,8 @@
 //! 1. `names` lists each topic in `slots`, and `private` counts the private ones.
 //! 2. `due` has every topic that was changed since its last check, that keeps messages, or that a session
 //!    is leaving. The others, however many they are, have nothing to trim and need not be closed.
-//! 3. A topic that keeps messages for later readers only is in `resting` instead, and is looked at from time
-//!    to time.
+//! 3. A topic that keeps messages for later readers only is in `resting` instead, until its oldest message
+//!    is too old.
 
 mod fair_share;
 mod state;
@@ -18,7 +18,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use super::{
@@ -27,9 +27,6 @@ use super::{
     ledger::Ledger,
 };
 use crate::id::{MessageId, NodeId, Seq, TopicName};
-
-/// How often to check the topics that keep messages only as history.
-const ROUSE_EVERY: Duration = Duration::from_secs(1);
 
 /// The topics of a node.
 #[derive(Debug)]
@@ -41,12 +38,14 @@ pub struct Topics {
     private: usize,
     /// The topics to check.
     due: BTreeSet<TopicKey>,
-    /// The topics that keep only history, each with its message counts: all, and this node's own.
-    resting: BTreeMap<TopicKey, (u64, u64)>,
+    /// The topic that was checked last, in a round of checks that is under way.
+    checked: Option<TopicKey>,
+    /// The topics that keep only history.
+    resting: BTreeMap<TopicKey, Rest>,
     /// The sums of the message counts in `resting`.
     rested: (u64, u64),
-    /// When to check the resting topics again.
-    rouse_at: Option<Instant>,
+    /// When to check each resting topic again.
+    rousing: BTreeSet<(Instant, TopicKey)>,
     /// The history limits by topic pattern. The first match wins.
     history: Vec<(Pattern, History)>,
     /// The topics whose latest message each new reader gets.
@@ -73,7 +72,8 @@ impl Topics {
             due: BTreeSet::new(),
             resting: BTreeMap::new(),
             rested: (0, 0),
-            rouse_at: None,
+            rousing: BTreeSet::new(),
+            checked: None,
             history: Vec::new(),
             latest: Vec::new(),
             ledger: Ledger::new(own),
@@ -107,17 +107,16 @@ impl Topics {
         key
     }
 
-    /// Takes the topics to check. The caller must [settle](Self::settle) each of them afterwards.
-    pub(super) fn take_due(&mut self, now: Instant) -> BTreeSet<TopicKey> {
-        if !self.resting.is_empty() && self.rouse_at.is_none_or(|due| due <= now) {
-            self.rouse_at = Some(now + ROUSE_EVERY);
-            let is_over = |key: &&TopicKey| !self.get(**key).log.is_at_rest(now);
-            let over: Vec<_> = self.resting.keys().filter(is_over).copied().collect();
-            for key in over {
-                self.change(key);
-            }
+    /// Takes the next topic to check, or returns `None` at the end of a round. The caller must
+    /// [settle](Self::settle) it afterwards.
+    pub(super) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
+        if let Some(&(_, key)) = self.rousing.first().filter(|(due, _)| *due <= now) {
+            self.rouse(key);
+            return Some(key);
         }
-        std::mem::take(&mut self.due)
+        let from = self.checked.map_or(Bound::Unbounded, Bound::Excluded);
+        self.checked = self.due.range((from, Bound::Unbounded)).next().copied();
+        self.due.take(&self.checked?)
     }
 
     /// Sets the history limits by topic pattern. The first match wins.
@@ -169,17 +168,22 @@ impl Topics {
         };
         if topic.is_being_left() || !topic.log.is_at_rest(now) {
             self.change(key);
-        } else if !self.due.contains(&key) {
+        } else if !self.due.contains(&key) && !self.resting.contains_key(&key) {
             let Accounting { stored, published } = topic.log.accounting();
             let counts = (stored.pending, published.pending);
-            self.resting.insert(key, counts);
+            let until = topic.log.history_ends();
+            self.rousing.extend(until.map(|until| (until, key)));
+            self.resting.insert(key, Rest { counts, until });
             self.rested = (self.rested.0 + counts.0, self.rested.1 + counts.1);
         }
     }
 
     /// Removes a topic from `resting`, and its messages from the sums.
     fn rouse(&mut self, key: TopicKey) {
-        if let Some((stored, published)) = self.resting.remove(&key) {
+        if let Some(Rest { counts: (stored, published), until }) = self.resting.remove(&key) {
+            if let Some(until) = until {
+                self.rousing.remove(&(until, key));
+            }
             self.rested = (self.rested.0 - stored, self.rested.1 - published);
         }
     }
@@ -335,8 +339,12 @@ impl Topics {
     /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
     /// missing in the accounting from then on.
     ///
-    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger.
-    pub(super) fn recount(&mut self) {
+    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger. It is put
+    /// off while more than `at_most` topics are due.
+    pub(super) fn recount(&mut self, at_most: usize) {
+        if self.due.len() > at_most {
+            return;
+        }
         let logs = self.due.iter().filter_map(|&key| Some(&self.try_get(key)?.log));
         let kept = logs.fold(self.rested, |(stored, published), log| {
             let Accounting { stored: all, published: own } = log.accounting();
@@ -345,10 +353,9 @@ impl Topics {
         (self.ledger.total.stored.pending, self.ledger.total.published.pending) = kept;
     }
 
-    /// Returns whether a session has left any topic and is still a member of it.
-    pub(super) fn are_being_left(&self) -> bool {
-        let topics = self.due.iter().filter_map(|&key| self.try_get(key));
-        topics.into_iter().any(TopicState::is_being_left)
+    /// Returns whether any topic is to be checked.
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
     }
 
     /// Returns how many messages are kept in all topics.
@@ -356,11 +363,10 @@ impl Topics {
         usize::try_from(self.ledger.total.stored.pending).unwrap_or(usize::MAX)
     }
 
-    /// Returns the topics that keep messages.
-    /// Those that keep messages for later readers only are left out.
+    /// Returns the topics that keep messages, or have just changed. Those that keep messages for later readers only
+    /// are left out.
     pub(super) fn unsettled(&self) -> impl Iterator<Item = TopicKey> {
-        let is_unsettled = |key: &TopicKey| self.try_get(*key).is_some_and(|it| !it.log.is_empty());
-        self.due.iter().copied().filter(is_unsettled)
+        self.due.iter().copied()
     }
 
     /// Returns the topic at `key`.
@@ -369,6 +375,7 @@ impl Topics {
     ///
     /// If the topic was closed. A caller that holds a key is a member, or has just opened the topic.
     pub fn get(&self, key: TopicKey) -> &TopicState {
+        super::work::step();
         self.slots[key.0].as_ref().expect("a key in use is of an open topic")
     }
 
@@ -381,6 +388,11 @@ impl Topics {
         self.change(key).0
     }
 
+    /// Lets the next sweep check a topic.
+    pub(super) fn schedule_check(&mut self, key: TopicKey) {
+        self.change(key);
+    }
+
     /// Returns the topic at `key`, to be changed, and schedules a check.
     fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
         self.rouse(key);
@@ -391,6 +403,7 @@ impl Topics {
 
     /// Returns the topic at `key`, if it is still open.
     pub fn try_get(&self, key: TopicKey) -> Option<&TopicState> {
+        super::work::step();
         self.slots.get(key.0)?.as_ref()
     }
 
@@ -466,6 +479,15 @@ impl Topics {
     }
 }
 
+/// A topic that keeps only history.
+#[derive(Debug)]
+struct Rest {
+    /// Its message counts: all, and this node's own.
+    counts: (u64, u64),
+    /// When its oldest message is too old, if ever.
+    until: Option<Instant>,
+}
+
 /// A topic's index among those of its node. It means nothing on other nodes.
 ///
 /// A sweep closes a topic without members and messages, and a later topic reuses its key. So state under
@@ -498,11 +520,11 @@ mod tests {
         let id = MessageId::new(own, Seq::FIRST);
         let entry = Entry::new(id, name, Recipients::Everyone, "m".into());
         topics.store(key, Arc::new(entry), start());
-        topics.recount();
+        topics.recount(1);
         assert_eq!((topics.messages(), topics.accounting().unaccounted()), (1, 0));
         topics.get_mut(key).log =
             TopicLog::new(LogLimits::default(), History::NONE, Gone::default());
-        topics.recount();
+        topics.recount(1);
         assert_eq!((topics.messages(), topics.accounting().unaccounted()), (0, 1));
     }
 }

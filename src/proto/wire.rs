@@ -83,6 +83,8 @@ mod kind {
     pub(super) const ATTRIBUTE_SET: u8 = 36;
     pub(super) const RECORD_SET: u8 = 37;
     pub(super) const DISMISSED: u8 = 38;
+    pub(super) const NEEDS: u8 = 39;
+    pub(super) const CONFIRM: u8 = 40;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

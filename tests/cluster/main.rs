@@ -15,6 +15,7 @@ mod fail_stop;
 mod failover;
 mod growth;
 mod license;
+mod load;
 mod members;
 #[cfg(target_os = "linux")]
 mod networks;

@@ -175,9 +175,32 @@ async fn in_flight_delivered_and_dropped_messages_have_different_verdicts() {
     world.verdict("closed", late, session.id()).await;
 }
 
+/// A socket that sends nothing once it is muted.
+#[derive(Debug)]
+struct Mutable(tokio::net::UdpSocket, std::sync::Arc<std::sync::OnceLock<()>>);
+
+impl exosphere::DatagramSocket for Mutable {
+    fn local_addr(&self) -> std::io::Result<std::net::SocketAddr> {
+        self.0.local_addr()
+    }
+
+    fn send_to(&self, datagram: &[u8], to: std::net::SocketAddr) -> std::io::Result<()> {
+        if self.1.get().is_some() { Ok(()) } else { self.0.try_send_to(datagram, to).map(drop) }
+    }
+
+    fn poll_receive(
+        &self,
+        cx: &mut std::task::Context<'_>,
+        buffer: &mut [u8],
+    ) -> std::task::Poll<std::io::Result<(usize, std::net::SocketAddr)>> {
+        let mut buffer = tokio::io::ReadBuf::new(buffer);
+        self.0.poll_recv_from(cx, &mut buffer).map_ok(|from| (buffer.filled().len(), from))
+    }
+}
+
 /// Goal: the API distinguishes a message that was lost with its node from one that never existed.
 ///
-/// Method: a node in its own runtime publishes a message, and the runtime ends before it sends anything.
+/// Method: a node in its own runtime is muted and publishes a message, and the runtime ends.
 #[tokio::test]
 async fn a_message_lost_with_its_node_gets_the_verdict_gap() {
     let mut world = World::new("explain-died").await;
@@ -188,13 +211,17 @@ async fn a_message_lost_with_its_node_gets_the_verdict_gap() {
     let (go, may_go) = std::sync::mpsc::channel::<()>();
     let died = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let muted = std::sync::Arc::new(std::sync::OnceLock::new());
         let node = runtime.block_on(async {
-            let node = Node::builder(place.0).secret_file(place.1).start().await.unwrap();
+            let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let builder = Node::builder(place.0).own_socket(Mutable(socket, muted.clone()));
+            let node = builder.secret_file(place.1).start().await.unwrap();
             sees(&node, 4).await;
             node
         });
         seen.send(()).unwrap();
         may_go.recv().unwrap();
+        muted.set(()).unwrap();
         let topic = node.topic(TOPIC).unwrap();
         let id = runtime.block_on(async { topic.publish("lost").await.unwrap().id() });
         runtime.shutdown_background();

@@ -271,8 +271,12 @@ async fn a_session_changes_transports_and_misses_nothing() {
     post(http[1], "/chat/a", b"1").await;
     let mut events = Stream::open(http[1], &stock("sse", &session), &[]).await;
     assert_eq!(events.id(), session);
-    assert_eq!(socket.next().await, Received::Text("1".to_owned()));
-    assert!(matches!(socket.next().await, Received::Closed(4000.., _)));
+    let mut last = socket.next().await;
+    // The claim may reach the first node together with the message.
+    if last == Received::Text("1".to_owned()) {
+        last = socket.next().await;
+    }
+    assert!(matches!(last, Received::Closed(4000.., _)));
     let mut heard = Vec::new();
     while heard.last().is_none_or(|text: &String| !text.ends_with("|1")) {
         heard.push(events.event().await.unwrap().data);

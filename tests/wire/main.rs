@@ -148,7 +148,7 @@ fn an_incomplete_header_is_an_error() {
         for end in 0..header.len() {
             let cut = frame(bytes[4], bytes[5], &header[..end], payload);
             match Frame::decode(&cut) {
-                Ok(Frame::Goodbye | Frame::Unknown) => {}
+                Ok(Frame::Confirm | Frame::Goodbye | Frame::Unknown) => {}
                 Ok(Frame::Operation { op: Op::Unknown, .. }) => {}
                 read => assert_eq!(read.err(), Some(WireError::Malformed), "{name} cut at {end}"),
             }
@@ -195,7 +195,7 @@ fn later_kinds_of_frames_have_numbers_that_the_first_release_skips() {
         _ => (1..=15).contains(&bytes[4]) || (32..=33).contains(&bytes[4]),
     };
     let vectors = frame_vectors();
-    for name in ["attribute", "fleeting", "record"] {
+    for name in ["attribute", "confirm", "fleeting", "needs", "record"] {
         assert!(!was_known(&vectors[name].bytes), "{name}");
     }
     assert!(was_known(&vectors["goodbye"].bytes) && was_known(&vectors["topic-closure"].bytes));
@@ -258,7 +258,7 @@ fn a_header_that_is_nested_too_deeply_is_refused() {
             for start in 0..header.len() {
                 let deep = [&header[..start], &bomb].concat();
                 let read = Frame::decode(&frame(bytes[4], bytes[5], &deep, payload));
-                let may_pass = start > 0 || matches!(read, Ok(Frame::Goodbye));
+                let may_pass = start > 0 || matches!(read, Ok(Frame::Confirm | Frame::Goodbye));
                 assert!(may_pass || read.is_err(), "{name} with a bomb for a header");
             }
         }

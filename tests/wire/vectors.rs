@@ -104,6 +104,8 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
     match frame {
         Frame::Fleeting(message) => Encoded::fleeting(message),
         Frame::Goodbye => Encoded::goodbye(),
+        Frame::Confirm => Encoded::confirm(),
+        Frame::Needs { all_messages } => Encoded::needs(*all_messages),
         Frame::Have(have) => Encoded::have(have),
         Frame::Hello(hello) => Encoded::hello(hello),
         Frame::Operation { id, op, .. } => Encoded::op(*id, op),
@@ -137,6 +139,8 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("report-behind", Frame::Report(report(2))),
         ("pull", Frame::Pull { origin: node(2), from: Seq::new(300) }),
         ("goodbye", Frame::Goodbye),
+        ("needs", Frame::Needs { all_messages: true }),
+        ("confirm", Frame::Confirm),
         ("fleeting", Frame::Fleeting(fleeting())),
         ("released", Frame::Released(released())),
         ("post", Frame::Post { number: 5, post: post() }),

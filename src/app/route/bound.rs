@@ -1,6 +1,6 @@
 //! Handlers that are bound to one client. They call the application, within the client's rate limits.
 //!
-//! A rate limit delays the next call. The client's mailbox then fills, and its transport stops reading, as it does
+//! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its transport stops reading, as it does
 //! for a slow handler. So one wait here slows every transport, and drops nothing.
 
 use std::{
@@ -200,6 +200,7 @@ impl BoundSession {
     /// session, so that the backlog of a flood ends with it.
     async fn wait_for_rate(&self) -> bool {
         let directory = self.session.directory();
+        directory.hub.load().turn().await;
         if directory.hub.gate().limiter().wait(self.share, clock::now()).is_none() {
             return true;
         }
@@ -355,6 +356,7 @@ impl Callee<Happening> for BoundSocket {
     fn call(&self, happening: Happening) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
             if happening.is_message() {
+                self.directory.hub.load().turn().await;
                 self.directory.slow_down(self.share, &self.subject).await;
                 let limiter = self.directory.hub.gate().limiter();
                 limiter.charge_message(self.share, happening.bytes(), clock::now());

@@ -15,13 +15,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::{
+    runtime::Handle,
     sync::mpsc,
     time::{sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Span, debug, info, info_span, warn};
 
-use super::{Backplane, BackplaneError, DynCarrier, Failure};
+use super::{Backplane, BackplaneError, Broker, DynCarrier, Failure};
 use crate::{
     cluster::{
         discovery::Scout,
@@ -215,6 +216,8 @@ impl Network for BrokerNetwork {
 pub(in crate::cluster) struct Plane {
     line: Arc<BrokerSocket>,
     carrier: Arc<dyn DynCarrier>,
+    /// True if the carrier is the application's code, which runs on the application's runtime.
+    is_own: bool,
     broker: String,
     to_broker: mpsc::Receiver<Datagram>,
     from_broker: mpsc::Sender<(SocketAddr, Bytes)>,
@@ -238,7 +241,8 @@ impl Plane {
         let prefix = format!("exosphere.{}", encode(cluster));
         let line = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
         let broker = backplane.to_string();
-        Ok(Self { line: Arc::new(line), carrier, broker, to_broker, from_broker })
+        let is_own = matches!(backplane.0, Broker::Own(_));
+        Ok(Self { line: Arc::new(line), carrier, is_own, broker, to_broker, from_broker })
     }
 
     /// Returns the network on which the node opens its endpoint.
@@ -247,8 +251,9 @@ impl Plane {
     }
 
     /// Carries datagrams, and reports the nodes that announce themselves, until the result is dropped.
-    pub(in crate::cluster) fn start(self, scout: Scout) -> DropGuard {
-        let Self { line, carrier, broker, to_broker: outgoing, from_broker: incoming } = self;
+    pub(in crate::cluster) fn start(self, scout: Scout, peers: &Handle) -> DropGuard {
+        let Self { line, carrier, is_own, broker, to_broker: outgoing, from_broker: incoming } =
+            self;
         let BrokerSocket { node, ref prefix, .. } = *line;
         let channels = [format!("{prefix}.{node}"), format!("{prefix}.all")];
         let health = Arc::new(Health { broker, heard: Mutex::default() });
@@ -258,7 +263,8 @@ impl Plane {
         let span = info_span!(parent: Span::current(), "backplane");
         // Spawned outside the node's task set, because the node sends its last datagrams after those tasks
         // have ended.
-        Tasks::guarded().spawn(span, async move {
+        let tasks = if is_own { Tasks::guarded() } else { Tasks::guarded().on(peers) };
+        tasks.spawn(span, async move {
             tokio::select! {
                 () = ending.cancelled() => {}
                 () = run(carrier, line, datagrams) => {}

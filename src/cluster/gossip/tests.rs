@@ -22,8 +22,8 @@ impl Net {
         let (node, addr) = member(id);
         let (outgoing, sent) = mpsc::channel(256);
         let announcement = Announcement::default();
-        let gossip = Gossip::start(node, "chat", addr, &announcement, outgoing, tasks, None).await;
-        let gossip = Arc::new(gossip.unwrap());
+        let gossip = Gossip::start(node, "chat", addr, &announcement, outgoing, tasks).await;
+        let gossip = Arc::new(gossip);
         self.nodes.lock().insert(addr, gossip.clone());
         self.tasks.spawn(debug_span!("net"), self.clone().carry((node, addr), sent));
         gossip
@@ -292,24 +292,4 @@ async fn a_node_fails_once_its_gossip_has_ended() {
     gossip.abort();
     let failed = timeout(Duration::from_secs(10), tasks.failed()).await;
     assert_eq!(failed.map(|failure| failure.task), Ok("gossip"));
-}
-
-/// Goal: gossip that logs to the subscriber of its own thread works like any other, and ends with its tasks.
-#[tokio::test]
-async fn gossip_works_in_a_thread_of_its_own() {
-    let (net, tasks) = (Net::default(), Tasks::default());
-    let (node, addr) = member(1);
-    let (outgoing, sent) = mpsc::channel(256);
-    let (announcement, log) = (Announcement::default(), Some(Dispatch::none()));
-    let apart = Gossip::start(node, "chat", addr, &announcement, outgoing, &tasks, log).await;
-    let apart = Arc::new(apart.unwrap());
-    net.nodes.lock().insert(addr, apart.clone());
-    net.tasks.spawn(debug_span!("net"), net.clone().carry((node, addr), sent));
-    let other = net.start(2, &net.tasks).await;
-    other.meet(addr);
-    sees(&apart, &[1, 2]).await;
-    sees(&other, &[1, 2]).await;
-    let ended = apart.chitchat.termination_watcher();
-    tasks.shutdown(Duration::from_secs(10)).await;
-    timeout(Duration::from_secs(10), ended).await.expect("it ends").expect("without an error");
 }

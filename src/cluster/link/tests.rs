@@ -17,7 +17,6 @@ use crate::{
         questions::MAX_QUESTION_BYTES,
         security::Credentials,
     },
-    hub::Tasks,
     proto::{
         CoreLimits, Position,
         wire::{Proof, ProtocolRange},
@@ -67,7 +66,7 @@ impl Place {
         let key = NodeKey::generate();
         let proof = key.prove(&Binding::of(&connection, true));
         let hello = Hello::new(CLUSTER, key.id(), addr, Position::new(), proof);
-        Peer { _endpoint: endpoint, connection, key, hello, open: Vec::new() }
+        Peer { _endpoint: endpoint, connection, key, hello, open: Vec::new(), control: None }
     }
 
     /// Returns a connected peer that has exchanged greetings with the node.
@@ -77,7 +76,7 @@ impl Place {
         peer.say(CONTROL, &hello).await;
         let mut stream = peer.connection.accept_uni().await.unwrap();
         read_code(&mut stream).await.unwrap();
-        Frames::new(stream).hello().await.unwrap();
+        peer.control.insert(Frames::new(stream)).hello().await.unwrap();
         sees(to, 2).await;
         peer
     }
@@ -90,6 +89,8 @@ struct Peer {
     key: NodeKey,
     hello: Hello,
     open: Vec<SendStream>,
+    /// The node's control lane. The node closes a link on which it cannot write.
+    control: Option<Frames>,
 }
 
 impl Peer {
@@ -331,4 +332,26 @@ async fn a_peer_request_of_the_maximum_size_is_answered() {
         }
     };
     timeout(PATIENCE, answered).await.expect("an answer");
+}
+
+/// Goal: heartbeats go on while operations of a peer wait for the core's lock.
+#[tokio::test]
+#[ignore = "full tier: outlasts the timeout of links"]
+async fn a_long_hold_of_the_lock_is_no_death() {
+    let place = Place::new();
+    let ((hub, mesh), (busy, busy_mesh)) = (place.node().await, place.node().await);
+    sees(&mesh, 2).await;
+    sees(&busy_mesh, 2).await;
+    let mut events = [mesh.events(), busy_mesh.events()];
+    let holding = move || busy.look(|_| std::thread::sleep(Duration::from_secs(4)));
+    let holding = tokio::task::spawn_blocking(holding);
+    let topic = crate::id::TopicName::parse("/a").unwrap();
+    while !holding.is_finished() {
+        let to = crate::proto::Recipients::Everyone;
+        hub.with(|core, now| core.publish(&topic, to, "m".into(), now)).unwrap();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let view = hub.look(|core| core.replica().applied().clone());
+    timeout(PATIENCE, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
+    assert!(events.iter_mut().all(|events| events.try_recv().is_err()));
 }

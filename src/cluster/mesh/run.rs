@@ -33,7 +33,7 @@ use crate::{
     },
     hub::clock,
     id::NodeId,
-    proto::{Announcement, Departure, Member, MemberEvent, Roster},
+    proto::{Announcement, Core, Departure, Member, MemberEvent, Roster},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -119,14 +119,14 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             () = tasks.cancelled() => return,
-            Some(event) = happened.recv() => mesh.handle_event(event),
+            Some(event) = happened.recv() => mesh.handle_event(event).await,
             Ok(()) = news.changed() => {
                 let news = news.borrow_and_update().clone();
                 mesh.handle_news(news);
             }
             Ok(()) = live.changed() => {
                 let members = live.borrow_and_update().clone();
-                mesh.handle_members(members);
+                mesh.handle_members(members).await;
             }
             Some((to, message)) = gossip_out.recv() => mesh.handle_gossip(to, message),
             incoming = endpoint.accept() => match incoming {
@@ -167,12 +167,14 @@ struct MeshTask {
 }
 
 impl MeshTask {
-    fn handle_event(&mut self, event: MeshEvent) {
+    async fn handle_event(&mut self, event: MeshEvent) {
         match event {
             MeshEvent::Closed { peer, stable_id, gone, has_timed_out } => {
-                gone.into_iter().for_each(|departure| self.depart(peer, departure));
+                if let Some(departure) = gone {
+                    self.depart(peer, departure).await;
+                }
                 let next = self.peers.remove(peer, stable_id);
-                self.follow(peer, next);
+                self.follow(peer, next).await;
                 if has_timed_out && !self.peers.has(peer) {
                     self.local.gossip.handle_link_timeout(peer);
                 }
@@ -180,12 +182,12 @@ impl MeshTask {
             }
             MeshEvent::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
             MeshEvent::HandshakeEnded => self.handshakes -= 1,
-            MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted),
+            MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted).await,
         }
     }
 
     /// Starts to serve a connection on which both nodes have said hello.
-    fn handle_greeted(&mut self, greeted: Greeted) {
+    async fn handle_greeted(&mut self, greeted: Greeted) {
         let peer = greeted.hello.node;
         let addr = greeted.hello.addr;
         let own = self.local.hub.id();
@@ -201,7 +203,7 @@ impl MeshTask {
             initiator,
             have: greeted.hello.have.clone(),
         };
-        if !self.replace_at(addr, peer, &connection) {
+        if !self.replace_at(addr, peer, &connection).await {
             return;
         }
         let next = self.peers.add(peer, addr, established, own);
@@ -211,8 +213,8 @@ impl MeshTask {
         let is_sending = sending.subscribe();
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
-        self.follow(peer, next); // Before anything is read: the core drops frames of a peer without a link.
-        self.local.hub.tasks().spawn(span, async move {
+        self.follow(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
+        self.local.tasks.spawn(span, async move {
             let gone = link::run(local, greeted, is_sending).await;
             let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
             let closed = MeshEvent::Closed { peer, stable_id, gone, has_timed_out };
@@ -226,7 +228,7 @@ impl MeshTask {
     }
 
     /// Sets the connection that the core and the link tasks send on.
-    fn follow(&mut self, peer: NodeId, next: Next) {
+    async fn follow(&mut self, peer: NodeId, next: Next) {
         match next {
             Next::Same => {}
             Next::SendOn(stable_id) => {
@@ -236,7 +238,10 @@ impl MeshTask {
                     sending.send_replace(stable_id);
                 }
                 // Notify the core last, so that the old connection takes none of the frames that it resends.
-                self.local.hub.with(|core, now| core.handle_link_up(peer, have, now));
+                self.local
+                    .hub
+                    .with_when_free(|core, now| core.handle_link_up(peer, have, now))
+                    .await;
                 self.local.questions.set_link(peer, Some(active.connection.clone()));
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
@@ -244,12 +249,13 @@ impl MeshTask {
                 self.sending.remove(&peer);
                 self.local.questions.set_link(peer, None);
                 let is_dead = !self.live.contains_key(&peer);
-                self.local.hub.with(|core, now| {
+                let telling = self.local.hub.with_when_free(|core, now| {
                     core.handle_link_down(peer);
                     if is_dead {
                         core.handle_dead(peer, now);
                     }
                 });
+                telling.await;
                 debug!(peer = %peer.short(), "link down");
             }
         }
@@ -277,13 +283,13 @@ impl MeshTask {
     }
 
     /// Updates the members that gossip believes to be alive.
-    fn handle_members(&mut self, mut members: BTreeMap<NodeId, SocketAddr>) {
+    async fn handle_members(&mut self, mut members: BTreeMap<NodeId, SocketAddr>) {
         let own = self.local.hub.id();
         let own_addr = self.local.addr;
         // Any node that had this address before is gone, though the others may not have noticed.
         let former = members.iter().filter(|&(&node, &addr)| node != own && addr == own_addr);
         for node in former.map(|(&node, _)| node).collect::<Vec<_>>() {
-            self.depart(node, Departure::Replaced);
+            self.depart(node, Departure::Replaced).await;
         }
         members.retain(|node, _| !self.departed.contains_key(node));
         let before = std::mem::replace(&mut self.live, members);
@@ -292,7 +298,7 @@ impl MeshTask {
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
         self.known.extend(self.live.keys());
-        self.local.hub.with(|core, now| {
+        let telling = self.local.hub.with_when_free(|core, now| {
             for &node in self.live.keys().filter(|&&node| node != own) {
                 core.handle_live(node, now);
             }
@@ -300,29 +306,37 @@ impl MeshTask {
                 core.handle_dead(node, now);
             }
         });
+        telling.await;
         self.show();
         self.handle_tick();
     }
 
     /// Removes a node that is certainly gone, without waiting for gossip to notice.
-    fn depart(&mut self, node: NodeId, departure: Departure) {
+    async fn depart(&mut self, node: NodeId, departure: Departure) {
         self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
         self.live.remove(&node);
-        self.local.hub.with(|core, now| core.handle_dead(node, now));
+        self.local.hub.with_when_free(|core, now| core.handle_dead(node, now)).await;
     }
 
     /// Handles the claim of `node` that it is at `addr`. Returns false if the claim is refused.
     ///
     /// If `node` is seen to send from `addr`, any node that was there before is gone. Otherwise any peer
     /// could make the claim, so it is refused if another node is there.
-    fn replace_at(&mut self, addr: SocketAddr, node: NodeId, connection: &Connection) -> bool {
+    async fn replace_at(
+        &mut self,
+        addr: SocketAddr,
+        node: NodeId,
+        connection: &Connection,
+    ) -> bool {
         let from = connection.remote_address();
         let is_seen = from.port() == addr.port() && from.ip().to_canonical() == addr.ip();
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));
         let others = live.chain(self.peers.iter()).filter(|&(other, _)| other != node);
         let before: Vec<_> = others.filter(|&(_, at)| at == addr).map(|(other, _)| other).collect();
         if is_seen {
-            before.into_iter().for_each(|other| self.depart(other, Departure::Replaced));
+            for other in before {
+                self.depart(other, Departure::Replaced).await;
+            }
         } else if addr == self.local.addr || before.into_iter().any(|it| self.peers.has(it)) {
             self.local.warnings.note(Offence::Greeting, from, "it claims another node's address");
             connection.close(ELSEWHERE.into(), b"another is there");
@@ -336,7 +350,7 @@ impl MeshTask {
         match self.peers.at(to) {
             Some(active) => {
                 let send = lanes::send_gossip(active.connection.clone(), message);
-                self.local.hub.tasks().spawn(Span::current(), send);
+                self.local.tasks.spawn(Span::current(), send);
             }
             // Gossip repeats the message once there is a link.
             None => self.handle_sighting(Sighting { node: None, addr: to, is_announced: false }),
@@ -360,7 +374,7 @@ impl MeshTask {
             establish(&local, addr, incoming.into_future(), false, &events).await;
             let _ = events.send(MeshEvent::HandshakeEnded).await; // The mesh may be gone.
         };
-        self.local.hub.tasks().spawn(Span::current(), accept);
+        self.local.tasks.spawn(Span::current(), accept);
     }
 
     fn handle_sighting(&mut self, Sighting { node, addr, is_announced }: Sighting) {
@@ -389,11 +403,12 @@ impl MeshTask {
         let events = self.events.clone();
         let dial = async move {
             tokio::time::sleep(wait).await;
-            let is_linked = node.is_some_and(|node| local.hub.with(|core, _| core.is_linked(node)));
+            let is_linked = |core: &mut Core, _| node.is_some_and(|node| core.is_linked(node));
+            let is_linked = local.hub.with_when_free(is_linked).await;
             let succeeded = is_linked || dial(&local, addr, &events).await;
             let _ = events.send(MeshEvent::Dialed { addr, succeeded }).await; // The mesh may be gone.
         };
-        self.local.hub.tasks().spawn(Span::current(), dial);
+        self.local.tasks.spawn(Span::current(), dial);
     }
 
     /// Returns whether all members have a link, and there is no licensed node limit to enforce.
@@ -426,20 +441,20 @@ impl MeshTask {
         let refused = warden.handle_members(&there, |node| departed.contains_key(&node));
         let news = warden.poll_papers();
         for node in refused {
-            self.refuse(node);
+            self.refuse(node).await;
         }
         if let Some(papers) = news {
             self.local.gossip.present(&papers).await;
         }
     }
 
-    fn refuse(&mut self, node: NodeId) {
+    async fn refuse(&mut self, node: NodeId) {
         warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
         let connections = self.peers.active(node).into_iter().chain(self.peers.spare(node));
         for established in connections {
             established.connection.close(ONE_TOO_MANY.into(), b"one node too many");
         }
-        self.depart(node, Departure::Died);
+        self.depart(node, Departure::Died).await;
     }
 
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
@@ -476,7 +491,7 @@ impl MeshTask {
             tokio::time::sleep(LINGER).await;
             connection.close(DUPLICATE.into(), b"duplicate");
         };
-        self.local.hub.tasks().spawn(Span::current(), close);
+        self.local.tasks.spawn(Span::current(), close);
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, State, farewell, questions};
 use crate::{
-    hub::{Call, FanOutTarget, fan_out},
+    hub::{Call, FanOutTarget, Load, fan_out},
     id::NodeId,
     proto::{
         Budget, CoreEvent, Detachment, Dismissal, Lane, NodeEvent, Position, Posted, Reading,
@@ -47,12 +47,23 @@ pub(super) struct Due {
     is_store_due: bool,
     has_news: bool,
     has_asked: bool,
+    have_peers_caught_up: bool,
 }
 
 impl State {
-    /// Turns the core's outputs into the work that follows once the lock is released.
-    pub(super) fn collect(&mut self, now: Instant) -> Due {
-        self.now = now;
+    /// Runs `act`, and returns its result with the work that follows once the lock is released.
+    pub(super) fn change<T>(
+        &mut self,
+        act: impl FnOnce(&mut Self, Instant) -> T,
+        load: &Load,
+    ) -> (T, Due) {
+        let now = self.now;
+        self.core.set_now(now);
+        (act(self, now), self.collect(load, now))
+    }
+
+    /// Turns the core's outputs into work.
+    fn collect(&mut self, load: &Load, now: Instant) -> Due {
         let mut due = Due::default();
         self.collect_for_sessions(&mut due, now);
         let mut out = self.core.outputs();
@@ -80,6 +91,7 @@ impl State {
         due.has_asked = take(out.has_asked);
         due.events = out.node_events(now);
         due.is_store_due = self.core.has_work();
+        due.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now));
         let next = self.next_timeout();
         due.is_sweep_earlier =
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
@@ -177,6 +189,9 @@ impl Hub {
         if due.has_asked {
             self.asked.notify_one();
         }
+        if due.have_peers_caught_up {
+            self.load.resume();
+        }
     }
 
     /// Begins a subscription: see [`Core::subscribe`](crate::proto::Core::subscribe). The caller must end it.
@@ -186,7 +201,7 @@ impl Hub {
         topics: Selection,
         start: &StartAt,
     ) -> (SubscriptionKey, Position) {
-        self.locked(|state| state.core.subscribe(topics, start))
+        self.with(|core, _| core.subscribe(topics, start))
     }
 
     /// Begins an exclusive subscription: see

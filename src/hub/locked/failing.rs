@@ -12,9 +12,11 @@ use std::{
     thread,
 };
 
+use parking_lot::MutexGuard;
+
 use super::{Hub, Samples, State};
 use crate::{
-    hub::message_of,
+    hub::{clock, message_of},
     proto::{Close, CloseCode, Core},
 };
 
@@ -24,7 +26,7 @@ pub(super) fn close() -> Close {
 }
 
 impl Hub {
-    /// Runs `act` under the lock. Every use of the lock goes through here.
+    /// Runs `act` under the lock.
     ///
     /// # Panics
     ///
@@ -35,8 +37,19 @@ impl Hub {
 
     /// Does the same as [`locked`](Self::locked), but returns a panic of `act` instead of passing it on.
     pub(super) fn try_locked<T>(&self, act: impl FnOnce(&mut State) -> T) -> thread::Result<T> {
-        let mut state = self.state.lock();
+        self.hold(self.state.lock(), act)
+    }
+
+    /// Runs `act` under the lock that the caller has taken, and releases it. Every use of the lock goes through here.
+    pub(super) fn hold<T>(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        act: impl FnOnce(&mut State) -> T,
+    ) -> thread::Result<T> {
+        let began = clock::now();
+        state.now = began;
         let done = catch_unwind(AssertUnwindSafe(|| act(&mut state)));
+        self.load.add_hold(clock::now().saturating_duration_since(began));
         if let Err(panic) = &done {
             let (wakers, waiting) = state.start_over();
             drop(state);

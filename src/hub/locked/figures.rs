@@ -13,7 +13,7 @@ use super::{Hub, State};
 use crate::{connection::Connection, proto::AttachmentKey};
 use crate::{
     hub::{
-        clock,
+        Load, clock,
         statistics::{Counters, MAX_SETTLING, SAMPLE_EVERY, SETTLED_EVERY, Statistics},
     },
     proto::{Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
@@ -79,6 +79,11 @@ impl Hub {
     /// Returns the counters.
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    /// Returns how far the node is behind.
+    pub(crate) fn load(&self) -> &Load {
+        &self.load
     }
 
     /// Returns what was counted. `None` while counting is off.

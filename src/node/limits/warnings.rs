@@ -1,5 +1,5 @@
-//! Warnings, in the log and for operators, about limits that are reached or nearly so, and about a store
-//! that has failed.
+//! Warnings, in the log and for operators, about limits that are reached or nearly so, about overload, and
+//! about a store that has failed.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
 use tracing::warn;
 
 use crate::{
-    hub::{Hub, clock},
+    hub::{Hub, LoadFigures, clock},
     proto::{LimitKind, NearLimit},
     report::WarningReport,
     store::StoreState,
@@ -25,10 +25,13 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The kind of the warning about a store that does not work.
 const STORE: &str = "store";
 
+/// The kind of the warning about clients that are slowed.
+const OVERLOAD: &str = "overload";
+
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
 pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
-    LimitKind::ALL.iter().map(|kind| kind.name()).chain([STORE])
+    LimitKind::ALL.iter().map(|kind| kind.name()).chain([OVERLOAD, STORE])
 }
 
 /// Logs each limit that is near, at most once a minute, until the node ends.
@@ -36,9 +39,9 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut logged = Logged::default();
     let mut evictions = Evictions::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        for near in hub.with(|core, _| core.near_limits()) {
-            if logged.is_due(near.kind, clock::now()) {
-                warn!(kind = near.kind.name(), "{}", sentence(&near));
+        for (kind, message) in of_limits(&hub) {
+            if logged.is_due(kind, clock::now()) {
+                warn!(kind, "{message}");
             }
         }
         let evicted = hub.look(|core| core.replica().topics().evicted());
@@ -58,14 +61,38 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
         node: hub.id().to_string(),
         message,
     };
-    let near = hub.with(|core, _| core.near_limits());
     let mut warnings: Vec<_> =
-        near.iter().map(|near| report(near.kind.name(), sentence(near))).collect();
+        of_limits(hub).map(|(kind, message)| report(kind, message)).collect();
     if let Some(StoreState::Failed { reason }) = hub.scribe().map(|scribe| scribe.state()) {
         let message = format!("the store has failed, and the node tries to use it again: {reason}");
         warnings.push(report(STORE, message));
     }
     warnings
+}
+
+/// Returns the kind and the text of each warning about a limit, that of the machine included.
+fn of_limits(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
+    let near = hub.with(|core, _| core.near_limits());
+    let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
+    near.chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
+}
+
+/// Returns the text of the warning about overload, if there is any.
+fn overload(load: LoadFigures) -> Option<String> {
+    if !load.is_overloaded {
+        return None;
+    }
+    let (delay, hold) = (load.longest_delay.as_millis(), load.longest_hold.as_millis());
+    Some(if load.is_late {
+        format!(
+            "this node is overloaded, and slows its clients: its tasks wait up to {delay} ms to run, and the \
+             core's lock is held for up to {hold} ms; add cores or nodes, and keep blocking code out of handlers"
+        )
+    } else {
+        "another node cannot keep up with this one, so clients are slowed: look at that node's load and \
+         network (`exosphere_link_lag_operations` names it), or split the cluster"
+            .to_owned()
+    })
 }
 
 /// Returns the text of a warning: the problem, and what to do about it.
@@ -125,11 +152,11 @@ impl Evictions {
 
 /// When each kind of limit was logged last.
 #[derive(Debug, Default)]
-struct Logged(BTreeMap<LimitKind, Instant>);
+struct Logged(BTreeMap<&'static str, Instant>);
 
 impl Logged {
     /// Returns whether a warning is due to be logged now, and if so, notes the time.
-    fn is_due(&mut self, kind: LimitKind, now: Instant) -> bool {
+    fn is_due(&mut self, kind: &'static str, now: Instant) -> bool {
         let last = self.0.get(&kind);
         let is_due = last.is_none_or(|&last| now.saturating_duration_since(last) >= WARN_EVERY);
         if is_due {
@@ -151,10 +178,10 @@ mod tests {
     #[test]
     fn the_warning_for_each_limit_is_logged_at_most_once_a_minute() {
         let (mut logged, start) = (Logged::default(), clock::now());
-        assert!(logged.is_due(LimitKind::Topics, start));
-        assert!(logged.is_due(LimitKind::Sessions, start));
-        assert!(!logged.is_due(LimitKind::Topics, start + WARN_EVERY - LOOK_EVERY));
-        assert!(logged.is_due(LimitKind::Topics, start + WARN_EVERY));
+        assert!(logged.is_due("topics", start));
+        assert!(logged.is_due("sessions", start));
+        assert!(!logged.is_due("topics", start + WARN_EVERY - LOOK_EVERY));
+        assert!(logged.is_due("topics", start + WARN_EVERY));
     }
 
     #[tokio::test(start_paused = true)]

@@ -188,7 +188,7 @@ impl Core {
         let Some(recorder) = &mut self.recorder else {
             return;
         };
-        for key in recorder.poll_progress(is_last, now) {
+        for key in recorder.poll_progress(is_last, self.limits.steps_at_once(), now) {
             if let Some(topic) = self.replica.topics().try_get(key) {
                 let known = self.replica.known().clone();
                 let all = topic.members.iter().map(|(&id, member)| (id, &member.acknowledged));
@@ -219,8 +219,7 @@ impl Core {
         if self.replica.topics().get(key).log.is_crowded() {
             let settled = self.replica.settled(key);
             let all = self.replica.applied().clone();
-            let later = now + self.limits.log.floor;
-            self.replica.topics_mut().trim(key, settled.as_ref(), &all, later);
+            self.replica.topics_mut().trim(key, settled.as_ref(), &all, now);
         }
         true
     }

@@ -103,6 +103,11 @@ impl CoreLimits {
         limits
     }
 
+    /// Returns how many small steps one slice of a long piece of work has, such as a look at a member.
+    pub(super) fn steps_at_once(&self) -> usize {
+        self.at_once.get().saturating_mul(8)
+    }
+
     /// Returns how much memory the tails of all journals may take together, in bytes.
     pub(super) fn tails_bytes(&self) -> usize {
         self.share(10)
@@ -194,6 +199,7 @@ impl Core {
     /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
         self.leaving = true;
+        self.await_copies(usize::MAX);
         // Sweep at once, so that other nodes can take over this node's duties.
         self.next_sweep = self.flight.now().or(self.next_sweep);
     }

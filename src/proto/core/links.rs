@@ -24,8 +24,8 @@ use crate::{
 /// and a takeover times out.
 const MAX_CONTROL: usize = 65_536;
 
-/// The longest delay before this node confirms a stored operation to peers other than its origin. It is
-/// multiplied by the number of those peers, so that the cost of confirmations does not grow quadratically
+/// This node confirms stored operations with its next beat. Each peer beyond three adds this delay, so
+/// that the cost of confirmations does not grow quadratically
 /// with the cluster's size.
 const HAVE_WITHIN_EACH: Duration = Duration::from_millis(25);
 
@@ -58,6 +58,7 @@ impl Core {
         let from = entry.have.get(self.id);
         entry.sending.insert(self.id, from);
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(peer))));
+        self.tell_needs();
         self.handle_live(peer, now);
         self.look_at_nodes();
     }
@@ -66,10 +67,11 @@ impl Core {
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.news = true;
         if let Some(peer) = self.peers.get_mut(&peer) {
-            // Keep only the peer's stored position. Clients must repeat the posts that were forwarded on the
+            // Keep only what the peer has stored and needs. Clients must repeat the posts that were forwarded on the
             // lost link.
-            let Peer { have, handed_on, .. } = std::mem::take(peer);
+            let Peer { have, needs_all, handed_on, .. } = std::mem::take(peer);
             peer.have = have;
+            peer.needs_all = needs_all;
             self.posts.posted.extend(handed_on.into_unanswered().map(|key| (key, Posted::Later)));
         }
     }
@@ -100,7 +102,11 @@ impl Core {
     /// Handles the loss of a node. `may_return` is true if the node may still be alive.
     fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
         self.news = true;
-        if self.live.remove(&node) || self.strangers.remove(&node).is_some() {
+        let was_live = self.live.remove(&node);
+        if was_live && may_return {
+            self.orphans.doubt(node, self.limits.at_once.get(), now);
+        }
+        if was_live || self.strangers.remove(&node).is_some() {
             self.dead.insert(node, now);
             self.tell_for(node, now);
             self.adopt_orphans(now);
@@ -125,6 +131,11 @@ impl Core {
         self.news = true;
         match frame {
             Frame::Operation { id, op, encoded } => self.handle_op(id, op, encoded, now),
+            Frame::Confirm => {
+                state.confirmation_due = true;
+                self.lanes_due.insert((Lane::Progress, Some(peer)));
+            }
+            Frame::Needs { all_messages } => state.needs_all = Some(all_messages),
             Frame::Have(have) => self.handle_have(peer, &have, now),
             Frame::Report(report) => self.handle_report(peer, report, now),
             Frame::Pull { origin, from } => self.handle_pull(peer, origin, from),
@@ -185,12 +196,12 @@ impl Core {
         self.peers.values().all(|peer| !peer.linked || has_all(peer))
     }
 
-    /// Returns when the next delayed frames of [`Lane::Progress`] are due for `peer`, if there are any.
+    /// Returns when to poll [`Lane::Progress`] for `peer` again, if frames or a batch of operations wait.
     pub fn poll_reports(&self, peer: NodeId) -> Option<Instant> {
         let state = self.peers.get(&peer).filter(|peer| peer.linked)?;
         let are_due = self.restoring.is_none() && state.awaits_reports();
-        let reports = self.reports_at.filter(|_| are_due);
-        reports.into_iter().chain(state.have_at).min()
+        let reports = self.batching.reports_at().filter(|_| are_due);
+        [reports, state.have_at, self.batching.operations_at()].into_iter().flatten().min()
     }
 
     /// Returns the next frames for `peer` on one lane, about `limit_bytes` of them. [`Lane::Journal`] can
@@ -255,8 +266,10 @@ impl Core {
         // This operation may release postponed operations of other origins. If any are postponed, do not
         // attribute the progress to a single origin.
         let origin = (!self.takeovers.puts_off_any()).then_some(id.origin);
+        let may_wait = op.may_wait();
         if self.apply(id, op, encoded, now) {
             self.apply_put_off(now);
+            self.answer_origin(id.origin, may_wait);
             self.handle_progress_made(origin, now);
         } else if id.seq > self.replica.applied().get(id.origin) {
             self.schedule_sweep(now); // Something before it is missing; the sweep asks for it.
@@ -284,28 +297,34 @@ impl Core {
         is_next
     }
 
-    /// Schedules confirmations after this node has stored more operations. If `origin` is given, they all
-    /// come from that node, which is notified at once, as its clients may be waiting. Other peers get one
-    /// cumulative confirmation soon. Otherwise every node would confirm each operation to every node.
+    /// Schedules what the origin of an operation needs at once. `may_wait` is false if its sessions have changed.
+    fn answer_origin(&mut self, origin: NodeId, may_wait: bool) {
+        let Some(peer) = self.peers.get_mut(&origin).filter(|peer| peer.linked) else { return };
+        if !may_wait || peer.needs_all.is_none() {
+            peer.confirmation_due = true;
+            self.lanes_due.insert((Lane::Progress, Some(origin)));
+        }
+        if !may_wait && self.batching.operations_at().is_some() {
+            self.lanes_due.insert((Lane::Journal, Some(origin))); // It may have a new reader.
+        }
+    }
+
+    /// Schedules confirmations after this node has stored more operations. If they all come from one `origin`, peers
+    /// get one cumulative confirmation soon. Otherwise they had been held up, and are confirmed at once.
     pub(super) fn handle_progress_made(&mut self, origin: Option<NodeId>, now: Instant) {
         let linked = self.peers.values().filter(|peer| peer.linked).count();
-        let others = u32::try_from(linked.saturating_sub(1)).unwrap_or(u32::MAX);
-        let soon = now + HAVE_WITHIN_EACH.saturating_mul(others);
+        let further = u32::try_from(linked.saturating_sub(3)).unwrap_or(u32::MAX);
         for (&node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.linked) {
-            let is_at_once = origin.is_none_or(|origin| origin == node);
-            if is_at_once || peer.have_at.is_none() {
+            peer.have_due |= origin.is_none();
+            if peer.have_due || peer.have_at.is_none() {
                 self.lanes_due.insert((Lane::Progress, Some(node)));
-            }
-            if origin == Some(node) {
-                peer.confirmation_due = true;
-            } else {
-                peer.have_due |= origin.is_none();
+                let soon = self.batching.beat_after(now + HAVE_WITHIN_EACH.saturating_mul(further));
                 peer.have_at.get_or_insert(soon);
             }
         }
         self.check_doubts(now);
         self.handle_changes(now);
-        self.release_reports(now);
+        self.release_reports(origin, now);
         self.check_takeovers(now);
     }
 
@@ -316,13 +335,18 @@ impl Core {
         if merged.iter().count() <= Position::MAX_ORIGINS {
             // Only a peer that reports fake origins can exceed `MAX_ORIGINS`. Its position is then ignored.
             let before = std::mem::replace(&mut state.have, merged);
+            if have.get(self.id) > before.get(self.id) {
+                state.confirmed_at = Some(now);
+            }
             state.cancel_snapshot(&self.replica);
             self.look_at_stored(&before, have);
         }
         // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
         let applied = self.replica.applied();
         let state = &self.peers[&peer];
-        if state.sending.iter().any(|(&origin, &next)| next < applied.get(origin)) {
+        let is_batched = |origin| origin == self.id && self.batching.operations_at().is_some();
+        let is_unsent = |(&origin, &next)| next < applied.get(origin) && !is_batched(origin);
+        if state.sending.iter().any(is_unsent) {
             self.lanes_due.insert((Lane::Journal, Some(peer)));
         }
         self.acknowledge_pushes(now);
@@ -341,6 +365,9 @@ impl Core {
     }
 
     fn transmit_progress(&mut self, peer: NodeId, now: Instant) -> Vec<Encoded> {
+        if self.batching.operations_at().is_some_and(|due| due <= now) {
+            self.send_batch();
+        }
         self.make_reports(peer, now);
         let Some(state) = self.peers.get_mut(&peer) else {
             return Vec::new();
@@ -394,8 +421,16 @@ impl Core {
                 sending.insert(origin, next);
             }
         }
-        // Posts have their own byte limit, so that posts and operations cannot starve each other.
+        let state = &self.peers[&peer];
+        let sent =
+            state.sending.get(&self.id).filter(|&&sent| self.needs_confirmation(state, sent));
+        let asked = sent.copied();
         let state = self.peers.get_mut(&peer).expect("the peer is linked");
+        if let Some(asked) = asked {
+            state.asked = asked;
+            frames.push(Encoded::confirm());
+        }
+        // Posts have their own byte limit, so that posts and operations cannot starve each other.
         frames.extend(up_to(limit_bytes, || {
             state.posted.pop_front().or_else(|| state.handed_on.pop())
         }));

@@ -134,7 +134,9 @@ impl Core {
                 self.pushes.patient.insert((due, session));
                 return Push::Later;
             }
-            if !inbox.has_room() {
+            // While peers lag behind, each client has one open push. Its handler may wait for an answer.
+            let is_slowed = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
+            if !inbox.has_room() || is_slowed {
                 self.pushes.waiting.insert(session, attachment);
                 return Push::Later;
             }
@@ -151,6 +153,7 @@ impl Core {
         if let Some(it) = self.attachments.get_mut(attachment) {
             it.unstored += 1;
         }
+        self.await_copies(self.limits.durability.peers());
         self.acknowledge_pushes(now);
         Push::Accepted
     }
@@ -249,6 +252,15 @@ impl Core {
         } else {
             self.pushes.closing.remove(&session);
             self.close(session, reason, now);
+        }
+    }
+
+    /// Lets the clients push again that were slowed for the sake of peers. A handler may wait for such a client.
+    pub(super) fn wake_slowed(&mut self, now: Instant) {
+        if !self.is_ahead(now) {
+            let has_room =
+                |session: &_, _: &mut _| self.replica.inbox(*session).is_none_or(Inbox::has_room);
+            self.wakes.extend(self.pushes.waiting.extract_if(.., has_room).map(|(_, key)| key));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Attachments: clients attach to sessions, read messages, and acknowledge them.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::time::Instant;
 
 use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR};
 use crate::{
@@ -197,17 +197,15 @@ impl Core {
         }
     }
 
-    /// Closes the connections of clients that read more slowly than messages are published, if that is the
+    /// Closes the connections of clients that read a topic more slowly than messages are published, if that is the
     /// policy.
-    pub(super) fn close_slow(&mut self, now: Instant) {
-        if self.limits.slow_consumers == SlowConsumers::Gap {
+    pub(super) fn close_slow(&mut self, topic: TopicKey, now: Instant) {
+        let has_lost = *self.replica.topics().get(topic).log.lost() != Position::new();
+        if self.limits.slow_consumers == SlowConsumers::Gap || !has_lost {
             return;
         }
-        let topic = |topic| self.replica.topics().get(topic);
-        let has_lost = |key: TopicKey| *topic(key).log.lost() != Position::new();
-        let readers = self.readers.iter().filter(|&(&topic, _)| has_lost(topic));
-        let readers = readers.flat_map(|(_, readers)| &readers.direct);
-        let slow: BTreeSet<_> = readers.copied().filter(|&key| self.is_to_close(key)).collect();
+        let readers = self.readers.get(&topic).into_iter().flat_map(|readers| &readers.direct);
+        let slow: Vec<_> = readers.copied().filter(|&key| self.is_to_close(key)).collect();
         for key in slow {
             self.flight.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);

@@ -4,28 +4,17 @@
 //! looked at all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver
 //! applies only the latest at each sweep. A receipt that waits, or a session that moves, gets its part at once.
 
-use std::{
-    collections::BTreeMap,
-    ops::RangeBounds,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, ops::RangeBounds, time::Instant};
 
 use super::{Core, Lane};
 use crate::{
-    id::{NodeId, SessionId, TopicName},
+    id::{NodeId, SessionId},
     proto::{
         TopicKey,
         progress::{ProgressIndex, Report},
         wire::Encoded,
     },
 };
-
-/// The most reports of one peer that wait for operations which have not arrived yet. At the limit a new one
-/// is dropped, as the peer repeats it.
-const MAX_HELD_REPORTS: usize = 10_000;
-
-/// The interval between reports, in which acknowledgements are gathered.
-const REPORT_EVERY: Duration = Duration::from_millis(25);
 
 /// The progress indexes and deferred reports of large topics.
 #[derive(Debug, Default)]
@@ -74,17 +63,14 @@ impl Core {
     /// reports.
     pub(super) fn make_reports(&mut self, asking: NodeId, now: Instant) {
         let has_any = self.peers.get(&asking).is_some_and(|peer| peer.awaits_reports());
-        if !has_any || self.reports_at.is_some_and(|due| now < due) {
+        // During a restore, owners may be newer than the `as_of` of a report.
+        if !has_any || self.restoring.is_some() || !self.batching.take_reports(now) {
             return;
         }
-        if self.restoring.is_some() {
-            return; // Owners may be newer than the `as_of` of a report.
-        }
-        self.reports_at = Some(now + REPORT_EVERY);
         // A new link gets reports on all topics, in batches: a million members at once would take seconds.
         for peer in self.peers.values_mut() {
             let mut members = 0;
-            while members / 4 < self.limits.at_once.get()
+            while members < self.limits.steps_at_once()
                 && let Some(topic) = peer.unreported.pop()
             {
                 members +=
@@ -138,40 +124,22 @@ impl Core {
     }
 
     pub(super) fn handle_report(&mut self, peer: NodeId, report: Report, now: Instant) {
-        if self.replica.knows(&report.as_of) {
-            self.accept_report(peer, report, now);
-            return;
-        }
-        let held = &mut self.peers.entry(peer).or_default().held_reports;
-        let is_newest = match held.get(&report.topic) {
-            // Of two reports with the same `as_of`, the one that arrived last is the newer one.
-            Some(held) => report.as_of == held.as_of || !held.as_of.includes(&report.as_of),
-            None => held.len() < MAX_HELD_REPORTS,
-        };
-        if is_newest {
-            held.insert(report.topic.clone(), report);
+        match self.replica.missing(&report.as_of) {
+            Some(missing) => self.peers.entry(peer).or_default().held_reports.hold(report, missing),
+            None => self.accept_report(peer, report, now),
         }
     }
 
-    /// Applies the waiting reports whose operations have all arrived.
-    pub(super) fn release_reports(&mut self, now: Instant) {
-        let peers: Vec<_> = self.peers.keys().copied().collect();
-        for peer in peers {
-            let Some(state) = self.peers.get_mut(&peer) else { continue };
-            if state.held_reports.is_empty() {
-                continue;
+    /// Applies the waiting reports whose operations have all arrived. With `origin`, only its journal has grown.
+    pub(super) fn release_reports(&mut self, origin: Option<NodeId>, now: Instant) {
+        let mut ready = Vec::new();
+        for (&node, peer) in &mut self.peers {
+            while let Some(report) = peer.held_reports.pop(origin, &self.replica) {
+                ready.push((node, report));
             }
-            let ready: Vec<TopicName> = state
-                .held_reports
-                .iter()
-                .filter(|(_, report)| self.replica.knows(&report.as_of))
-                .map(|(topic, _)| topic.clone())
-                .collect();
-            let ready: Vec<_> =
-                ready.iter().filter_map(|topic| state.held_reports.remove(topic)).collect();
-            for report in ready {
-                self.accept_report(peer, report, now);
-            }
+        }
+        for (peer, report) in ready {
+            self.accept_report(peer, report, now);
         }
     }
 
@@ -181,6 +149,9 @@ impl Core {
             return;
         };
         self.schedule_trim(now);
+        if self.is_large(topic) || self.large.deferred.contains_key(&(topic, peer)) {
+            self.replica.topics_mut().schedule_check(topic);
+        }
         let Some(deferred) = self.large.deferred.get_mut(&(topic, peer)) else {
             if self.is_large(topic) {
                 self.large.deferred.insert((topic, peer), None);
@@ -190,21 +161,31 @@ impl Core {
         if self.watches.wait_for(topic, &report.common) {
             return self.apply_report(peer, topic, &report, ..);
         }
-        let displaced = deferred.take().filter(|older| !report.replaces(older));
+        let is_news = |older: &Report| older.topic == report.topic && !report.replaces(older);
+        let displaced = deferred.take().filter(is_news);
         *deferred = Some(report);
         if let Some(older) = displaced {
             self.apply_report(peer, topic, &older, ..);
         }
     }
 
-    /// Applies all deferred reports. Must be called before topics are closed, as their keys are used again.
-    pub(super) fn apply_deferred_reports(&mut self) {
-        for ((topic, peer), report) in std::mem::take(&mut self.large.deferred) {
-            if let Some(report) = report {
+    /// Applies the deferred reports on a topic. Returns how many members that has looked at.
+    pub(super) fn apply_deferred_reports(&mut self, topic: TopicKey) -> usize {
+        let [first, last] = [0, u64::MAX].map(|node| (topic, NodeId::from_bits(node)));
+        let deferred: Vec<_> = self.large.deferred.extract_if(first..=last, |_, _| true).collect();
+        let mut members = 0;
+        for ((_, peer), report) in deferred {
+            // The key may belong to another topic by now.
+            if let Some(report) =
+                report.filter(|report| self.replica.topics().find(&report.topic) == Some(topic))
+            {
                 self.apply_report(peer, topic, &report, ..);
                 self.large.deferred.insert((topic, peer), None); // More will probably follow.
+                self.replica.topics_mut().schedule_check(topic);
+                members += self.replica.topics().get(topic).members.len();
             }
         }
+        members
     }
 
     /// Applies what deferred reports say about a session, before this node claims it.
@@ -213,6 +194,7 @@ impl Core {
         for topic in self.replica.topics_of(session).to_vec() {
             if let Some(report) =
                 self.large.deferred.get_mut(&(topic, owner)).and_then(Option::take)
+                && report.topic == self.replica.topics().get(topic).name
             {
                 self.apply_report(owner, topic, &report, session..=session);
                 self.large.deferred.insert((topic, owner), Some(report));
@@ -229,8 +211,10 @@ impl Core {
     ) {
         let members = self.replica.topics().get(topic).members.range(sessions);
         let news = members.filter_map(|(&id, member)| {
-            let position = report.position_of(peer, self.replica.session(id)?, member)?;
-            (!member.acknowledged.includes(position)).then_some((id, position))
+            if member.acknowledged.includes(report.listed(id)) {
+                return None; // Most reports repeat an earlier one, and looking up a session costs more than this.
+            }
+            Some((id, report.position_of(peer, self.replica.session(id)?, member)?))
         });
         for (session, position) in news.collect::<Vec<_>>() {
             self.replica.acknowledge(session, topic, position);

@@ -24,7 +24,9 @@ impl Core {
     pub fn subscribe(&mut self, topics: Selection, start: &StartAt) -> (SubscriptionKey, Position) {
         let here = self.replica.topics();
         let applied = self.replica.applied();
-        self.subscriptions.insert(topics, start, here, applied)
+        let begun = self.subscriptions.insert(topics, start, here, applied);
+        self.tell_needs();
+        begun
     }
 
     /// Ends a subscription. Harmless if it has ended.

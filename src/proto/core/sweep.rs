@@ -1,5 +1,8 @@
 //! Work that becomes due with time: logs are trimmed, detached sessions expire, and the sessions of dead
 //! nodes are adopted before those nodes are forgotten.
+//!
+//! What grows with the number of sessions or topics is done in slices. The next slice is due at once, so the driver
+//! only has to release its lock in between.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +14,7 @@ use crate::{
     id::{NodeId, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
-        TopicKey, Topics, What, topics::Readers,
+        TopicKey, TopicLog, Topics, What, topics::Readers,
     },
 };
 
@@ -45,10 +48,8 @@ impl Core {
         let deadline = self.deadlines.first().map(|&(due, _)| due);
         let takeover = self.takeovers.next_due();
         let sweep = self.restoring.as_ref().map_or(self.next_sweep, |it| Some(it.due()));
-        let orphans = self.orphans_at.filter(|_| !self.orphans.is_empty());
         let others = [self.pushes_due(), self.audiences.next_due(), self.next_schedule()];
-        let dues =
-            [sweep, deadline, takeover, orphans, self.gathering.due()].into_iter().chain(others);
+        let dues = [sweep, deadline, takeover, self.orphans.due()].into_iter().chain(others);
         dues.flatten().min()
     }
 
@@ -56,13 +57,11 @@ impl Core {
     ///
     /// Calling this early, late or twice does no harm.
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.gathering.due().is_some_and(|due| due <= now) {
-            self.send_gathered(now);
-        }
         self.publish_due(now);
-        while let Some(&(due, session)) = self.deadlines.first()
-            && due <= now
-        {
+        for _ in 0..self.limits.at_once.get() {
+            let Some(&(_, session)) = self.deadlines.first().filter(|(due, _)| *due <= now) else {
+                break;
+            };
             self.clear_deadline(session);
             self.close_abandoned(session, now);
         }
@@ -71,8 +70,8 @@ impl Core {
         self.acknowledge_pushes(now);
         self.wake_patient(Some(now));
         self.continue_restoration(now);
-        if self.orphans_at.is_some_and(|due| due <= now) {
-            self.adopt_next(now);
+        if let Some(after) = self.orphans.take_due(now) {
+            self.adopt_after(after, now);
         }
         let is_due = self.next_sweep.is_some_and(|due| due <= now);
         if is_due && self.restoring.is_none() {
@@ -116,9 +115,7 @@ impl Core {
     /// others soon, as there may be very many.
     pub(super) fn adopt_orphans(&mut self, now: Instant) {
         if self.replica.owners().any(|owner| self.is_gone(owner)) {
-            let orphans = self.replica.sessions().filter(|session| self.is_orphan(session));
-            self.orphans = orphans.map(|session| session.id).collect();
-            self.adopt_next(now);
+            self.adopt_after(None, now);
         }
     }
 
@@ -132,10 +129,23 @@ impl Core {
         self.is_gone(session.claim.node) && self.falls_to_us(session.id)
     }
 
-    fn adopt_next(&mut self, now: Instant) {
-        self.orphans_at = Some(now + PAUSE);
-        let next = self.orphans.len().min(self.limits.at_once.get());
-        for session in self.orphans.drain(..next).collect::<Vec<_>>() {
+    /// Adopts the orphans in the next slice of all sessions.
+    fn adopt_after(&mut self, after: Option<SessionId>, now: Instant) {
+        let mut orphans = Vec::new();
+        let mut last = after;
+        for (steps, session) in self.replica.sessions_after(after).enumerate() {
+            if steps == self.limits.steps_at_once() || orphans.len() == self.limits.at_once.get() {
+                // Adoptions are operations, so they wait for peers as clients do.
+                let pause = if self.is_ahead(now) { SWEEP_SOON } else { PAUSE };
+                self.orphans.search(last, now + pause);
+                break;
+            }
+            last = Some(session.id);
+            if self.is_orphan(session) && self.orphans.admit(session.claim.node, now) {
+                orphans.push(session.id);
+            }
+        }
+        for session in orphans {
             self.apply_deferred_reports_to(session);
             // The session may have a new owner by now, or have ended.
             let known = self.replica.session(session).filter(|session| self.is_orphan(session));
@@ -192,13 +202,17 @@ impl Core {
     }
 
     fn sweep(&mut self, now: Instant) {
-        self.apply_deferred_reports();
         let stable = self.stable();
         for (&origin, tail) in &mut self.tails {
             tail.trim(stable.get(origin));
         }
-        self.trim_logs(&stable, now);
-        self.close_slow(now);
+        if !self.trim_logs(&stable, now) {
+            self.next_sweep = Some(now);
+            return self.handle_changes(now);
+        }
+        self.leave_closed(now); // Sessions may have moved here, or joined before the close was known.
+        self.replica.topics_mut().recount(self.limits.steps_at_once());
+        self.keep_limits(&stable, now);
         self.look_at_exclusives(now);
         self.replica.sweep_tombstones(now);
         let is_missing = self.pull_missing(now);
@@ -221,26 +235,54 @@ impl Core {
     /// Returns the position up to which every live node has stored everything.
     fn stable(&self) -> Position {
         let mut stable = self.replica.applied().clone();
-        for node in &self.live {
-            stable.meet(&self.peers[node].have);
+        for &node in &self.live {
+            let own = stable.get(node);
+            stable.meet(&self.peers[&node].have);
+            stable.advance(node, own); // A node has its own journal, though it seldom says so.
         }
         stable
     }
 
-    fn trim_logs(&mut self, stable: &Position, now: Instant) {
-        self.leave_closed(now); // Sessions may have moved here, or joined before the close was known.
-        for key in self.replica.topics_mut().take_due(now) {
+    /// Checks the next slice of the topics that are due. Returns whether it was the last one.
+    fn trim_logs(&mut self, stable: &Position, now: Instant) -> bool {
+        let mut steps = 0;
+        while steps < self.limits.steps_at_once() {
+            let Some(key) = self.replica.topics_mut().next_due(now) else { return true };
+            steps += self.apply_deferred_reports(key);
             self.end_departed(key, now);
-            if self.replica.topics().get(key).log.is_trim_due(now) {
-                let settled = self.had_by_all(key);
-                self.replica.topics_mut().trim(key, settled.as_ref(), stable, now);
-                self.note_log_changed(key);
-            }
-            self.end_idle_subscriptions(key);
-            self.replica.topics_mut().settle(key, now);
+            steps += 1 + self.trim_log(key, stable, now);
+            self.finish_check(key, now);
         }
-        self.replica.topics_mut().recount();
-        self.keep_limits(stable, now);
+        false
+    }
+
+    /// Drops what a topic need not keep any more. Returns how many members and messages that has looked at.
+    fn trim_log(&mut self, key: TopicKey, stable: &Position, now: Instant) -> usize {
+        let before = self.replica.topics().get(key).log.len();
+        if !self.replica.topics().get(key).log.is_trim_due(now) {
+            return 0;
+        }
+        let settled = self.had_by_all(key);
+        self.replica.topics_mut().trim(key, settled.as_ref(), stable, now);
+        self.note_log_changed(key);
+        let topic = self.replica.topics().get(key);
+        topic.members.len() + before - topic.log.len()
+    }
+
+    /// Trims a log that has just become nearly full, so that its limit need not drop what everybody has.
+    pub(super) fn make_room_in(&mut self, topic: TopicKey, now: Instant) {
+        let log = self.replica.topics().try_get(topic).map(|topic| &topic.log);
+        if log.is_some_and(TopicLog::has_become_nearly_full) && self.restoring.is_none() {
+            self.apply_deferred_reports(topic);
+            self.trim_log(topic, &self.stable(), now);
+        }
+    }
+
+    /// Ends the check of a topic, which may have lost messages. Closes the topic if it is idle.
+    fn finish_check(&mut self, key: TopicKey, now: Instant) {
+        self.close_slow(key, now);
+        self.end_idle_subscriptions(key);
+        self.replica.topics_mut().settle(key, now);
     }
 
     /// Ends the memberships of this node's sessions that have left `topic` and have received all they were to
@@ -264,8 +306,7 @@ impl Core {
         for key in self.replica.with_readers(&self.subscriptions, stable, fit) {
             self.wake_readers(key);
             // An emptied topic must free its place now: nothing else may be left that could give way.
-            self.end_idle_subscriptions(key);
-            self.replica.topics_mut().settle(key, now);
+            self.finish_check(key, now);
         }
     }
 
@@ -298,7 +339,9 @@ impl Core {
         let own_end = self.replica.applied().get(self.id);
         for peer in self.peers.values_mut().filter(|peer| peer.linked) {
             peer.have_due = true;
-            peer.reports_due.extend(&unsettled);
+            if peer.unreported.is_empty() {
+                peer.unreported.clone_from(&unsettled);
+            }
             // The peer has not stored what it was sent for a whole interval: it was lost, so send it again.
             let stored = peer.have.get(self.id);
             if peer.stored_before.replace(stored) == Some(stored)
@@ -310,7 +353,9 @@ impl Core {
         }
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, None)));
         self.watch_strangers(now);
-        if self.orphans.is_empty() {
+        self.tell_needs();
+        self.wake_slowed(now);
+        if self.orphans.due().is_none() {
             self.adopt_orphans(now);
         }
         self.give_up_waiting(now);
@@ -361,7 +406,7 @@ impl Core {
                 self.forget_followed(node);
                 self.subscriptions.forget(node);
                 self.peers.values_mut().for_each(|peer| peer.forget(node));
-                self.release_reports(now); // Reports no longer wait for its operations.
+                self.release_reports(None, now); // Reports no longer wait for its operations.
                 self.check_doubts(now);
             }
         }
@@ -382,8 +427,7 @@ impl Core {
         let is_settled = self.replica.topics().messages() == 0;
         let is_told = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty() && self.dead.is_empty() && self.strangers.is_empty();
-        let is_had = !self.replica.topics().are_being_left();
-        is_settled && is_alone && is_told && is_had
+        is_settled && is_alone && is_told && !self.replica.topics().has_due()
     }
 }
 

@@ -72,6 +72,10 @@ pub(super) struct Takeovers {
     /// first.
     by_owner: BTreeMap<NodeId, BTreeSet<(Option<Seq>, SessionId)>>,
     dues: BTreeSet<(Instant, SessionId)>,
+    /// For how many sessions each last owner is being asked.
+    asking: BTreeMap<NodeId, usize>,
+    /// When to go on ending takeovers, if there were too many at once.
+    resume_at: Option<Instant>,
     /// See [`Outputs::has_asked`](super::Outputs::has_asked).
     pub(super) has_asked: bool,
     /// For each origin, the latest dependency (`Op::Follows`) that this node's journal has recorded.
@@ -88,7 +92,7 @@ impl Takeovers {
 
     /// Returns when the next takeover wait times out.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.dues.first().map(|&(due, _)| due)
+        self.dues.first().map(|&(due, _)| due).into_iter().chain(self.resume_at).min()
     }
 
     /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
@@ -123,12 +127,19 @@ impl Takeovers {
         self.remove(session);
         self.by_owner.entry(takeover.from).or_default().insert((takeover.next, session));
         self.dues.insert((takeover.due, session));
+        if takeover.asking {
+            *self.asking.entry(takeover.from).or_default() += 1;
+        }
         self.sessions.insert(session, takeover);
     }
 
     fn remove(&mut self, session: SessionId) -> Option<Takeover> {
         let takeover = self.sessions.remove(&session)?;
         self.dues.remove(&(takeover.due, session));
+        if takeover.asking {
+            self.asking.entry(takeover.from).and_modify(|sessions| *sessions -= 1);
+            self.asking.retain(|_, sessions| *sessions > 0);
+        }
         if let Some(sessions) = self.by_owner.get_mut(&takeover.from) {
             sessions.remove(&(takeover.next, session));
             if sessions.is_empty() {
@@ -257,8 +268,7 @@ impl Core {
 
     /// Returns the last owners that have not yet reported how far their former clients have read.
     pub fn asked(&self) -> BTreeSet<NodeId> {
-        let takeovers = self.takeovers.sessions.values().filter(|takeover| takeover.asking);
-        takeovers.map(|takeover| takeover.from).collect()
+        self.takeovers.asking.keys().copied().collect()
     }
 
     /// Notes that the process of `node` is gone, although its link is still up and membership considers it
@@ -311,6 +321,9 @@ impl Core {
             positions.map(|(topic, member)| (topic.clone(), member.acknowledged.clone()));
         let next = (!waits).then(|| self.replica.applied().get(self.id));
         let released = Released::new(state.session.id, claim.epoch, next, positions.collect());
+        if self.batching.operations_at().is_some() {
+            self.send_batch(); // Every node must have these before the new owner's next operations.
+        }
         if is_last && self.is_linked(claim.node) {
             self.push_control(claim.node, Encoded::released(&released));
         }
@@ -346,22 +359,35 @@ impl Core {
 
     /// Ends the takeovers whose previous owner's answer and operations have arrived.
     pub(super) fn check_takeovers(&mut self, now: Instant) {
+        self.takeovers.resume_at = None;
+        let mut left = self.limits.at_once.get();
         let owners: Vec<_> = self.takeovers.by_owner.keys().copied().collect();
         for owner in owners {
             // Stop at the first takeover that still waits: all later ones do too, and there may be many.
             for which in 0..2 {
                 while let Some(session) = self.takeovers.first_of(owner)[which]
                     && self.check_takeover(session, now)
-                {}
+                {
+                    left -= 1;
+                    if left == 0 {
+                        self.takeovers.resume_at = Some(now);
+                        return;
+                    }
+                }
             }
         }
     }
 
     /// Ends the takeover waits that have timed out.
     pub(super) fn expire_takeovers(&mut self, now: Instant) {
-        while let Some(&(due, session)) = self.takeovers.dues.first()
-            && due <= now
-        {
+        if self.takeovers.resume_at.is_some() {
+            self.check_takeovers(now);
+        }
+        for _ in 0..self.limits.at_once.get() {
+            let Some(&(_, session)) = self.takeovers.dues.first().filter(|(due, _)| *due <= now)
+            else {
+                return;
+            };
             if self.is_asking(session) {
                 self.end_asking(session);
             } else if let Some(takeover) = self.takeovers.remove(session) {

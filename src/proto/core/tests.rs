@@ -22,6 +22,7 @@ mod duties;
 mod ends;
 mod explain;
 mod gaps;
+mod load;
 mod partitions;
 mod posts;
 mod pushes;
@@ -548,6 +549,8 @@ fn a_node_that_is_about_to_leave_accepts_nothing_more() {
     assert_eq!(published, Err(Refused::Leaving));
     assert_eq!(core.send(session(), Message::from("m"), None, now), Err(Refused::Leaving));
     assert_eq!(core.join(session(), &topic(), now), Err(Refused::Leaving));
+    nodes.settle();
+    let core = nodes.get(1);
     assert!(core.has_handed_over(&end) && *core.replica().applied() == end);
 }
 

@@ -116,6 +116,9 @@ impl Core {
         let key = self.watches.make(id);
         self.watches.storing.insert(key, nodes);
         self.look_for_nodes(key);
+        if id.origin == self.id && self.watches.storing.contains_key(&key) {
+            self.await_copies(nodes);
+        }
         key
     }
 

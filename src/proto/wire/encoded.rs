@@ -86,6 +86,16 @@ impl Encoded {
         Head::new(kind::GOODBYE).array(&((),)).end()
     }
 
+    /// Encodes the request to confirm at once what was sent before.
+    pub fn confirm() -> Self {
+        Head::new(kind::CONFIRM).array(&((),)).end()
+    }
+
+    /// Encodes what this node needs at once.
+    pub fn needs(all_messages: bool) -> Self {
+        Head::new(kind::NEEDS).array(&(all_messages,)).end()
+    }
+
     /// Encodes the operation `id` of a journal.
     pub fn op(id: MessageId, op: &Op) -> Self {
         let head = |kind| Head::new(kind).flag(flag::OPERATION).array(&(id.origin, id.seq));

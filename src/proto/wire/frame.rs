@@ -19,6 +19,8 @@ use crate::{
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Frame {
+    /// Somebody on the peer waits until this node has stored the operations before this frame.
+    Confirm,
     /// A fleeting message, for clients that are connected to this node.
     Fleeting(Fleeting),
     /// The peer is shutting down gracefully.
@@ -27,6 +29,11 @@ pub enum Frame {
     Have(Position),
     /// The peer opens the link.
     Hello(Hello),
+    /// What the peer needs at once, besides the messages for its sessions and the confirmations that it asks for.
+    Needs {
+        /// True if it needs every message, because its application has subscriptions.
+        all_messages: bool,
+    },
     /// An operation of the peer's journal, or of another one that it passes on.
     Operation {
         /// The operation's origin and number.
@@ -119,6 +126,8 @@ impl Frame {
                 Self::Fleeting(Fleeting::new(from, topic, to, read_last(header, payload, text)?))
             }
             kind::GOODBYE => Self::Goodbye,
+            kind::CONFIRM => Self::Confirm,
+            kind::NEEDS => Self::Needs { all_messages: header.read::<(_,)>()?.0 },
             kind::PULL => {
                 let (origin, from) = header.read()?;
                 Self::Pull { origin, from }

@@ -40,6 +40,8 @@ fuzz_target!(|data: &[u8]| {
 fn check(bytes: &Bytes, frame: &Frame) {
     let again = match frame {
         Frame::Goodbye => Encoded::goodbye(),
+        Frame::Confirm => Encoded::confirm(),
+        Frame::Needs { all_messages } => Encoded::needs(*all_messages),
         Frame::Have(have) => Encoded::have(have),
         Frame::Hello(hello) => Encoded::hello(hello),
         Frame::Pull { origin, from } => Encoded::pull(*origin, *from),

@@ -1,6 +1,7 @@
 //! Tests of the traffic between nodes that messages and new nodes cause.
 
 use super::*;
+use crate::proto::{Selection, StartAt};
 
 const MESSAGES: usize = 200;
 
@@ -96,32 +97,80 @@ fn the_next_node_sends_a_snapshot_if_the_donor_does_not_reach_the_new_one() {
     assert_eq!(snapshots_made(&nodes), [0, 1, 0, 0]);
 }
 
-#[test]
-fn a_burst_of_messages_is_batched_for_nodes_without_readers() {
+/// Returns four nodes, of which node 1 is busy. A client of node 3 reads the topic.
+fn busy_cluster() -> Nodes {
     let mut nodes = Nodes::new(1..=4);
     nodes.attach(3);
     let now = nodes.now;
     nodes.get(3).join(session(), &topic(), now).unwrap();
-    nodes.settle();
-    let core = nodes.get(1);
-    let sent_to = |core: &mut Core| {
-        let due = std::mem::take(core.outputs().lanes)
-            .into_iter()
-            .filter(|(lane, _)| *lane == Lane::Journal);
-        due.map(|(_, peer)| peer.map(NodeId::to_bits)).collect::<Vec<_>>()
-    };
-    sent_to(core);
-    // The first message is sent at once to all peers, the second only to its reader's node, and the third
-    // only to the node that keeps a copy.
-    for (name, expected) in [("/a", None), ("/a", Some(3)), ("/unread", Some(2))] {
-        let topic = TopicName::parse(name).unwrap();
-        core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
-        assert_eq!(sent_to(core), [expected]);
+    (0..10).for_each(|_| nodes.publish(1));
+    for core in nodes.cores.values_mut() {
+        core.outputs().lanes.clear();
     }
-    let due = now + Duration::from_millis(2);
-    assert_eq!(core.poll_timeout(), Some(due));
-    core.handle_timeout(due);
-    assert_eq!(sent_to(core), [None]);
+    nodes
+}
+
+/// Returns the peers for which a node's journal lane is woken. `None` stands for all.
+fn woken(core: &mut Core) -> Vec<Option<u64>> {
+    let due = take(core.outputs().lanes).into_iter().filter(|(lane, _)| *lane == Lane::Journal);
+    due.map(|(_, peer)| peer.map(NodeId::to_bits)).collect()
+}
+
+fn publish_to(nodes: &mut Nodes, topic: &str) -> MessageId {
+    let (topic, now) = (TopicName::parse(topic).unwrap(), nodes.now);
+    nodes.get(1).publish(&topic, Recipients::Everyone, "m".into(), now).unwrap()
+}
+
+#[test]
+fn a_busy_node_wakes_only_the_readers_of_a_message_or_the_keeper_of_its_copy() {
+    let mut nodes = busy_cluster();
+    for (topic, expected) in [("/a", 3), ("/unread", 2)] {
+        publish_to(&mut nodes, topic);
+        assert_eq!(woken(nodes.get(1)), [Some(expected)]);
+    }
+    let (core, idle) = (nodes.get(1), NodeId::from_bits(4));
+    let due = core.poll_reports(idle).unwrap();
+    core.poll_transmit(idle, Lane::Progress, usize::MAX, due);
+    assert_eq!(woken(core), [None]);
+    assert!(due <= nodes.now + Duration::from_millis(50));
+}
+
+#[test]
+fn a_node_with_a_subscription_gets_every_message_at_once() {
+    let mut nodes = busy_cluster();
+    let (key, _) = nodes.get(4).subscribe(Selection::Topic(topic()), &StartAt::Now);
+    nodes.settle();
+    publish_to(&mut nodes, "/a");
+    assert_eq!(woken(nodes.get(1)), [Some(3), Some(4)]);
+    nodes.get(4).unsubscribe(key);
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(50));
+    assert_eq!(nodes.get(1).peers[&NodeId::from_bits(4)].needs_all, Some(false));
+}
+
+#[test]
+fn a_node_whose_session_joins_a_topic_gets_the_batch_at_once() {
+    let mut nodes = busy_cluster();
+    let (session, now) = (SessionId::from_bits(99), nodes.now);
+    nodes.get(4).attach(None, session, "/a", &Holder::default(), now);
+    nodes.settle();
+    assert_eq!(woken(nodes.get(1)), [Some(4)]);
+}
+
+#[test]
+fn a_message_is_confirmed_at_once_only_if_somebody_waits_or_its_node_cannot_ask() {
+    let mut nodes = busy_cluster();
+    let id = publish_to(&mut nodes, "/a");
+    nodes.settle();
+    assert_eq!(nodes.get(1).stored_on(id), 0);
+    nodes.get(1).watch_stored(id, 3);
+    assert_eq!(woken(nodes.get(1)), [Some(2), Some(3), Some(4)]);
+    nodes.settle();
+    assert_eq!(nodes.get(1).stored_on(id), 3);
+
+    nodes.get(2).peers.get_mut(&id.origin).unwrap().needs_all = None;
+    let id = publish_to(&mut nodes, "/a");
+    nodes.settle();
+    assert_eq!(nodes.get(1).stored_on(id), 1);
 }
 
 #[test]
@@ -172,7 +221,7 @@ fn a_session_of_a_large_topic_resumes_after_its_latest_report() {
             let id = nodes.get(2).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
             let watch = (round == 2).then(|| nodes.get(2).watch_settled(id));
             nodes.settle();
-            nodes.now += Duration::from_millis(30); // Reports are due, and no sweep runs.
+            nodes.now += Duration::from_millis(50); // Reports are due, and no sweep runs.
             assert_eq!(nodes.receive(1, key), 1);
             if let Some(watch) = watch {
                 assert!(acknowledged(&mut nodes, 2).covers(id), "a receipt waits for the report");
@@ -208,5 +257,5 @@ fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
         let frames = frames.iter().map(|frame| Frame::decode(&frame.to_bytes()).unwrap());
         rounds.push(frames.filter(|frame| matches!(frame, Frame::Report(_))).count());
     }
-    assert_eq!(rounds, [16, 16, 8]);
+    assert_eq!(rounds, [32, 8]);
 }

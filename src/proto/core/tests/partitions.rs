@@ -107,20 +107,19 @@ fn owned_by(nodes: &mut Nodes, id: u64) -> usize {
     core.replica().sessions().filter(|session| session.claim.node == core.id()).count()
 }
 
-/// Goal: each message is confirmed at once to the node that published it, and to the others together with
-/// everything that comes within 25 ms for each further node. So the work does not grow with the square of the cluster's size.
+/// Goal: messages that nobody waits for are confirmed together, so that the work does not grow with the square of
+/// the cluster's size.
 #[test]
-fn a_message_is_confirmed_at_once_to_its_origin_and_soon_to_all() {
+fn messages_are_confirmed_together_and_soon_to_all() {
     const NODES: usize = 5;
     const MESSAGES: usize = 10;
     let mut nodes = Nodes::new(1..=NODES as u64);
     nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
     nodes.confirmations = 0;
     (0..MESSAGES).for_each(|_| nodes.publish(1));
-    assert_eq!(nodes.confirmations, MESSAGES * (NODES - 1));
-    nodes.confirmations = 0;
+    assert_eq!(nodes.confirmations, 0);
     nodes.pass(Duration::from_millis(75), Duration::from_millis(25));
-    assert_eq!(nodes.confirmations, (NODES - 1) * (NODES - 2));
+    assert_eq!(nodes.confirmations, (NODES - 1) * (NODES - 1));
     let all = nodes.get(1).replica().applied().clone();
     let heard_of = nodes.get(2).heard_of();
     assert!(heard_of.includes(&all), "{heard_of:?}");

@@ -1,0 +1,99 @@
+//! The thread on which a node talks to its peers: QUIC, gossip and replication.
+//!
+//! The application's runtime serves its tasks in turn. With thousands of busy clients, a heartbeat would wait
+//! behind them for seconds, and peers would take the node for dead. On this thread it waits for none of them.
+//! No handler runs here, and the tasks here wait for the core's lock without blocking the thread.
+
+use std::{io, sync::Arc, thread, time::Duration};
+
+use tokio::{
+    runtime::{self, Handle},
+    sync::oneshot,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{Span, warn};
+
+use crate::hub::{Hub, OnDrop, Tasks, logging};
+
+/// For how many seconds the application's runtime may run no task at all before the node stands still.
+const STUCK_AFTER_SECONDS: u32 = 10;
+
+/// The runtime for the tasks that talk to peers.
+#[derive(Clone, Debug)]
+pub(super) struct PeerRuntime {
+    pub(super) handle: Handle,
+    /// The tasks of QUIC. They outlast the node's tasks, to send its last datagrams.
+    pub(super) quic: TaskTracker,
+}
+
+impl PeerRuntime {
+    /// Returns the caller's runtime. This is for simulations, whose clock would not wait for another thread.
+    pub(super) fn current() -> Self {
+        Self { handle: Handle::current(), quic: TaskTracker::new() }
+    }
+
+    /// Starts the thread. It ends after the node and its socket, or together with the caller's runtime.
+    ///
+    /// # Errors
+    ///
+    /// The system has no thread or file left.
+    pub(super) async fn start(hub: Arc<Hub>) -> io::Result<Self> {
+        let (started, starts) = oneshot::channel();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        // The tasks that chitchat spawns log to the subscriber of their thread.
+        let work = logging::guard_thread(move || run(&hub, &stopped, started));
+        let thread = thread::Builder::new().name("exosphere-peers".to_owned()).spawn(work)?;
+        let ended = stop.clone().cancelled_owned();
+        let join = OnDrop::new(move || {
+            stop.cancel();
+            let _ = thread.join(); // A panic of an essential task has failed the node already.
+        });
+        // A runtime drops its tasks when it ends. The node is then gone, as if it had no thread of its own.
+        Tasks::default().spawn(Span::none(), async move {
+            ended.await;
+            drop(join);
+        });
+        starts.await.map_err(io::Error::other)?
+    }
+}
+
+fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<PeerRuntime>>) {
+    let _stopped = stop.clone().drop_guard();
+    Tasks::keep_off_this_thread();
+    let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return drop(started.send(Err(error))),
+    };
+    let quic = TaskTracker::new();
+    let _ = started.send(Ok(PeerRuntime { handle: runtime.handle().clone(), quic: quic.clone() }));
+    runtime.block_on(stop.run_until_cancelled(async {
+        hub.tasks().until_cancelled(follow_application(hub, stop)).await;
+        quic.close();
+        quic.wait().await;
+    }));
+    runtime.shutdown_background(); // A backplane may still look up a name.
+}
+
+/// Blocks this thread while the application's runtime is stuck. Such a node serves no client and runs no timer, so
+/// its peers must take over.
+async fn follow_application(hub: &Hub, stop: &CancellationToken) {
+    let mut seen = None;
+    let mut seconds = 0;
+    loop {
+        // Ticks are counted, because the clock also goes on while the whole process is stopped.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let probes = hub.load().probe_count();
+        seconds = if probes.is_some() && probes == seen { seconds + 1 } else { 0 };
+        seen = probes;
+        if seconds == STUCK_AFTER_SECONDS {
+            warn!(
+                seconds,
+                "the application's runtime runs no tasks, so other nodes take over until it does: look for a deadlock, or for blocking code in a handler"
+            );
+            while hub.load().probe_count() == seen && !stop.is_cancelled() {
+                thread::sleep(Duration::from_millis(50));
+            }
+        }
+    }
+}

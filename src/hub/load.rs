@@ -1,0 +1,254 @@
+//! How far a node is behind, and the queue in which new work of clients waits meanwhile.
+//!
+//! A node is behind if its tasks wait long for their runtime, or if a peer cannot keep up with its journal. Then each
+//! message and each new connection of a client waits for a [turn](Load::turn). The client's mailbox fills, and its
+//! transport stops reading. Deliveries and the work of peers do not wait, so the node catches up by itself.
+
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+use super::{Tasks, clock};
+
+/// How often a task measures how long it waits for the runtime.
+const PROBE_EVERY: Duration = Duration::from_millis(200);
+
+/// The delay of the runtime from which the node is behind.
+const LATE_FROM: Duration = Duration::from_millis(100);
+
+/// How many clients get a turn each time that the runtime goes through its tasks.
+const TURNS: usize = 128;
+
+/// A node is overloaded if clients have waited before so many of the last 16 probes.
+const OVERLOADED_FROM: u32 = 8;
+
+/// The longest times are those of the current period and of the one before.
+const PERIOD: Duration = Duration::from_secs(30);
+
+/// The load of a node.
+#[derive(Debug)]
+pub(crate) struct Load {
+    started: Instant,
+    /// From when the node is behind unless the probe has run, in nanoseconds since `started`.
+    late_at: AtomicU64,
+    /// True while a peer lags far behind: see [`Core::is_ahead`](crate::proto::Core::is_ahead).
+    is_ahead: AtomicBool,
+    peers_caught_up: Notify,
+    turns: Semaphore,
+    /// How often a client has waited for a turn.
+    waits: AtomicU64,
+    /// How long the core's lock was held, in nanoseconds: in all, and the longest hold since the last probe.
+    held: [AtomicU64; 2],
+    probes: Mutex<Probes>,
+}
+
+impl Load {
+    pub(super) fn new() -> Self {
+        Self {
+            started: clock::now(),
+            late_at: u64::MAX.into(),
+            is_ahead: false.into(),
+            peers_caught_up: Notify::new(),
+            turns: Semaphore::new(TURNS),
+            waits: 0.into(),
+            held: Default::default(),
+            probes: Mutex::default(),
+        }
+    }
+
+    /// Waits until the node has time for new work of a client. Returns at once unless the node is behind.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future gives up its place in the queue.
+    pub(crate) async fn turn(&self) {
+        if self.is_ahead.load(Relaxed) || self.nanos(clock::now()) >= self.late_at.load(Relaxed) {
+            // Boxed, or every call of a handler would reserve space for the wait.
+            Box::pin(self.queue()).await;
+        }
+    }
+
+    /// Measures the delay of the caller's runtime, until the node ends.
+    pub(crate) async fn probe(&self, tasks: &Tasks) {
+        let mut delay = Duration::ZERO;
+        loop {
+            let due = clock::now() + PROBE_EVERY;
+            let late_at = if delay < LATE_FROM { self.nanos(due + LATE_FROM) } else { 0 };
+            self.late_at.store(late_at, Relaxed);
+            if tasks.until_cancelled(tokio::time::sleep_until(due.into())).await.is_none() {
+                return self.late_at.store(u64::MAX, Relaxed);
+            }
+            let now = clock::now();
+            delay = now.saturating_duration_since(due);
+            let hold = Duration::from_nanos(self.held[1].swap(0, Relaxed));
+            self.probes.lock().add(Longest { delay, hold }, self.waits.load(Relaxed), now);
+        }
+    }
+
+    /// Returns how many probes have run, unless the runtime is not probed.
+    pub(crate) fn probe_count(&self) -> Option<u64> {
+        (self.late_at.load(Relaxed) != u64::MAX).then(|| self.probes.lock().count)
+    }
+
+    /// Returns what operators see of the load.
+    pub(crate) fn figures(&self) -> LoadFigures {
+        let probes = self.probes.lock();
+        let [before, current] = probes.longest;
+        LoadFigures {
+            is_overloaded: probes.slowed.count_ones() >= OVERLOADED_FROM,
+            is_late: probes.late != 0,
+            longest_delay: before.delay.max(current.delay),
+            longest_hold: before.hold.max(current.hold),
+            held: Duration::from_nanos(self.held[0].load(Relaxed)),
+            waits: self.waits.load(Relaxed),
+        }
+    }
+
+    /// Records a hold of the core's lock. The caller still holds it, so no other thread adds one meanwhile.
+    pub(super) fn add_hold(&self, time: Duration) {
+        let nanos = time.as_nanos() as u64;
+        self.held[0].store(self.held[0].load(Relaxed).wrapping_add(nanos), Relaxed);
+        if nanos > self.held[1].load(Relaxed) {
+            self.held[1].store(nanos, Relaxed);
+        }
+    }
+
+    /// Sets whether a peer lags far behind, under the core's lock. If that has just ended, returns true, and the
+    /// caller must [resume](Self::resume) the clients once it has released the lock.
+    pub(super) fn set_ahead(&self, is_ahead: bool) -> bool {
+        self.is_ahead.load(Relaxed) != is_ahead && self.is_ahead.swap(is_ahead, Relaxed)
+    }
+
+    /// Wakes the clients that wait for peers.
+    pub(super) fn resume(&self) {
+        self.peers_caught_up.notify_waiters();
+    }
+
+    async fn queue(&self) {
+        self.waits.fetch_add(1, Relaxed);
+        let _turn = self.turns.acquire().await;
+        loop {
+            let caught_up = pin!(self.peers_caught_up.notified());
+            if !self.is_ahead.load(Relaxed) {
+                break;
+            }
+            caught_up.await;
+        }
+        // All that is ready goes first, and the turn is taken until then.
+        tokio::task::yield_now().await;
+    }
+
+    fn nanos(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.started).as_nanos() as u64
+    }
+}
+
+/// The load of a node, for operators.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only metrics have all figures"))]
+pub(crate) struct LoadFigures {
+    /// True if clients have been slowed for most of the last seconds.
+    pub(crate) is_overloaded: bool,
+    /// True if the runtime was late in the last seconds. Otherwise an overload is that of a peer.
+    pub(crate) is_late: bool,
+    /// The longest delay of the runtime, and the longest hold of the core's lock, in the last minute.
+    pub(crate) longest_delay: Duration,
+    pub(crate) longest_hold: Duration,
+    /// How long the core's lock was held in all.
+    pub(crate) held: Duration,
+    /// How often a client has waited for a turn.
+    pub(crate) waits: u64,
+}
+
+/// What the last probes have found.
+#[derive(Debug, Default)]
+struct Probes {
+    count: u64,
+    /// One bit for each of the last probes: whether clients had waited before it, and whether it was late.
+    slowed: u16,
+    late: u16,
+    /// How often clients had waited at the last probe.
+    waits: u64,
+    /// The longest times of the period before, and of the current one.
+    longest: [Longest; 2],
+    period_ends: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Longest {
+    delay: Duration,
+    hold: Duration,
+}
+
+impl Probes {
+    fn add(&mut self, found: Longest, waits: u64, now: Instant) {
+        self.count += 1;
+        self.slowed = self.slowed << 1 | u16::from(waits != self.waits);
+        self.late = self.late << 1 | u16::from(found.delay >= LATE_FROM);
+        self.waits = waits;
+        if self.period_ends.is_none_or(|end| end <= now) {
+            self.period_ends = Some(now + PERIOD);
+            self.longest = [self.longest[1], Longest::default()];
+        }
+        let current = &mut self.longest[1];
+        current.delay = current.delay.max(found.delay);
+        current.hold = current.hold.max(found.hold);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::{FutureExt, poll};
+    use tokio::time::{advance, sleep};
+    use tracing::Span;
+
+    use super::*;
+
+    async fn probed() -> Arc<Load> {
+        let (load, tasks) = (Arc::new(Load::new()), Tasks::default());
+        let probed = Arc::clone(&load);
+        tasks.clone().spawn(Span::none(), async move { probed.probe(&tasks).await });
+        sleep(PROBE_EVERY * 3 / 2).await;
+        load
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_wait_while_the_runtime_is_late_and_not_afterwards() {
+        let load = probed().await;
+        assert_eq!(load.turn().now_or_never(), Some(()));
+        for _ in 0..OVERLOADED_FROM + 1 {
+            advance(Duration::from_secs(1)).await;
+            assert_eq!(load.turn().now_or_never(), None);
+            load.turn().await;
+        }
+        let figures = load.figures();
+        assert!(figures.is_overloaded && figures.is_late, "{figures:?}");
+        assert!(figures.longest_delay > Duration::from_millis(700), "{figures:?}");
+
+        sleep(PROBE_EVERY * 2).await;
+        assert_eq!(load.turn().now_or_never(), Some(()));
+        sleep(PERIOD * 2).await;
+        assert!(!load.figures().is_overloaded && load.figures().longest_delay < LATE_FROM);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_wait_until_peers_have_caught_up() {
+        let load = probed().await;
+        assert!(!load.set_ahead(true));
+        let mut turn = pin!(load.turn());
+        for _ in 0..3 {
+            assert!(poll!(&mut turn).is_pending());
+            sleep(PERIOD).await;
+        }
+        assert!(load.set_ahead(false));
+        load.resume();
+        turn.await;
+    }
+}
