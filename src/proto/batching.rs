@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 /// The time between two beats.
 const BEAT: Duration = Duration::from_millis(50);
 
-/// How many operations in two beats make a node busy. Below that, batches would save next to nothing.
-const BUSY_FROM: u32 = 8;
+/// A node is busy if it makes operations more often than this. Below that, batches would save little.
+const BUSY_EVERY: Duration = Duration::from_millis(10);
+
+/// How far a node must be ahead of that pace. A short burst is sent at once.
+const BUSY_AHEAD: Duration = Duration::from_secs(1);
 
 /// How many bytes may wait for a beat. A batch of this size is worth a wake-up.
 const MAX_WAITING_BYTES: usize = 32 << 10;
@@ -20,10 +23,8 @@ const MAX_WAITING_BYTES: usize = 32 << 10;
 pub(super) struct Batching {
     /// The time from which beats are counted.
     origin: Option<Instant>,
-    /// The end of the beat in which the last operation was made.
-    counted_until: Option<Instant>,
-    /// How many operations were made in the beat before that one, and in that one.
-    counts: [u32; 2],
+    /// When the operations so far would have been made at the pace of [`BUSY_EVERY`].
+    paced_until: Option<Instant>,
     /// When the operations that wait are due, and their size in bytes.
     waiting: Option<(Instant, usize)>,
     /// The earliest time for the next progress reports.
@@ -33,15 +34,10 @@ pub(super) struct Batching {
 impl Batching {
     /// Returns whether a new operation waits for the next beat, for the peers that do not need it now.
     pub(super) fn hold(&mut self, bytes: usize, now: Instant) -> bool {
-        let beat = self.beat_after(now);
-        match self.counted_until.replace(beat) {
-            Some(until) if until == beat => {}
-            Some(until) if until + BEAT == beat => self.counts = [self.counts[1], 0],
-            _ => self.counts = [0, 0],
-        }
-        self.counts[1] = self.counts[1].saturating_add(1);
-        let (due, before) = self.waiting.unwrap_or((beat, 0));
-        let is_busy = self.counts[0].saturating_add(self.counts[1]) > BUSY_FROM;
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
+        self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
+        let (due, before) = self.waiting.unwrap_or((self.beat_after(now), 0));
+        let is_busy = paced_until > now + BUSY_AHEAD;
         let is_held = is_busy && before + bytes < MAX_WAITING_BYTES;
         self.waiting = is_held.then_some((due, before + bytes));
         is_held
@@ -90,12 +86,12 @@ mod tests {
 
     #[test]
     fn only_a_busy_node_holds_operations_back() {
-        for (per_second, is_busy) in [(10, false), (50, false), (200, true)] {
+        for (per_second, is_busy) in [(10, false), (100, false), (500, true)] {
             let (mut batching, start) = (Batching::default(), start());
             let times = (0..per_second).map(|at| start + Duration::from_secs(1) * at / per_second);
             let held: Vec<_> = times.map(|now| batching.hold(1, now)).collect();
-            assert!(held[8..].iter().all(|&is_held| is_held == is_busy), "{per_second}");
-            assert!(!batching.hold(1, start + Duration::from_secs(2)), "it is quiet again");
+            assert_eq!([held[9], held[held.len() - 1]], [false, is_busy], "{per_second}");
+            assert!(!batching.hold(1, start + Duration::from_secs(3)), "it is quiet again");
             assert_eq!(batching.operations_at(), None);
         }
     }
@@ -103,8 +99,8 @@ mod tests {
     #[test]
     fn a_large_batch_does_not_wait_for_its_beat() {
         let (mut batching, now) = (Batching::default(), start());
-        let held: Vec<_> = (0..16).map(|_| batching.hold(10 << 10, now)).collect();
-        assert_eq!(held[8..], [true, true, true, false, true, true, true, false]);
+        let held: Vec<_> = (0..108).map(|_| batching.hold(10 << 10, now)).collect();
+        assert_eq!(held[100..], [true, true, true, false, true, true, true, false]);
     }
 
     #[test]

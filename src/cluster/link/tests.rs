@@ -353,5 +353,9 @@ async fn a_long_hold_of_the_lock_is_no_death() {
     }
     let view = hub.look(|core| core.replica().applied().clone());
     timeout(PATIENCE, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
-    assert!(events.iter_mut().all(|events| events.try_recv().is_err()));
+    for events in &mut events {
+        while let Ok(event) = events.try_recv() {
+            assert!(matches!(event, crate::proto::MemberEvent::Joined(_)), "{event}");
+        }
+    }
 }

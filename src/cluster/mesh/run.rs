@@ -85,7 +85,7 @@ enum MeshEvent {
 pub(super) async fn run(
     local: Arc<LocalNode>,
     mut sighted: mpsc::Receiver<Sighting>,
-    mut gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
+    gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
     shown: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
     warden: Option<Warden>,
@@ -98,6 +98,7 @@ pub(super) async fn run(
     let mut mesh = MeshTask {
         local,
         events,
+        gossip_out,
         shown,
         member_events,
         told: BTreeMap::new(),
@@ -128,7 +129,7 @@ pub(super) async fn run(
                 let members = live.borrow_and_update().clone();
                 mesh.handle_members(members).await;
             }
-            Some((to, message)) = gossip_out.recv() => mesh.handle_gossip(to, message),
+            Some((to, message)) = mesh.gossip_out.recv() => mesh.handle_gossip(to, message),
             incoming = endpoint.accept() => match incoming {
                 Some(incoming) => mesh.handle_incoming(incoming),
                 None => return, // The endpoint has failed, and the node with it.
@@ -146,6 +147,8 @@ pub(super) async fn run(
 struct MeshTask {
     local: Arc<LocalNode>,
     events: mpsc::Sender<MeshEvent>,
+    /// The messages of gossip that wait to be sent.
+    gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
     /// The members that the application sees.
     shown: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
@@ -238,18 +241,16 @@ impl MeshTask {
                     sending.send_replace(stable_id);
                 }
                 // Notify the core last, so that the old connection takes none of the frames that it resends.
-                self.local
-                    .hub
-                    .with_when_free(|core, now| core.handle_link_up(peer, have, now))
-                    .await;
-                self.local.questions.set_link(peer, Some(active.connection.clone()));
+                let connection = active.connection.clone();
+                self.tell_core(|core, now| core.handle_link_up(peer, have, now)).await;
+                self.local.questions.set_link(peer, Some(connection));
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
             Next::Unlinked => {
                 self.sending.remove(&peer);
                 self.local.questions.set_link(peer, None);
                 let is_dead = !self.live.contains_key(&peer);
-                let telling = self.local.hub.with_when_free(|core, now| {
+                let telling = self.tell_core(|core, now| {
                     core.handle_link_down(peer);
                     if is_dead {
                         core.handle_dead(peer, now);
@@ -298,8 +299,9 @@ impl MeshTask {
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
         self.known.extend(self.live.keys());
-        let telling = self.local.hub.with_when_free(|core, now| {
-            for &node in self.live.keys().filter(|&&node| node != own) {
+        let live: Vec<_> = self.live.keys().copied().filter(|&node| node != own).collect();
+        let telling = self.tell_core(|core, now| {
+            for node in live {
                 core.handle_live(node, now);
             }
             for node in gone {
@@ -311,11 +313,24 @@ impl MeshTask {
         self.handle_tick();
     }
 
+    /// Runs `act` on the core, and goes on sending gossip while the core's lock is busy.
+    async fn tell_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
+        let hub = Arc::clone(&self.local.hub);
+        let mut telling = std::pin::pin!(hub.with_when_free(act));
+        loop {
+            tokio::select! {
+                biased;
+                Some((to, message)) = self.gossip_out.recv() => self.handle_gossip(to, message),
+                () = &mut telling => return,
+            }
+        }
+    }
+
     /// Removes a node that is certainly gone, without waiting for gossip to notice.
     async fn depart(&mut self, node: NodeId, departure: Departure) {
         self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
         self.live.remove(&node);
-        self.local.hub.with_when_free(|core, now| core.handle_dead(node, now)).await;
+        self.tell_core(|core, now| core.handle_dead(node, now)).await;
     }
 
     /// Handles the claim of `node` that it is at `addr`. Returns false if the claim is refused.

@@ -259,6 +259,11 @@ impl Core {
             restoration.hold(id, op, encoded);
             return;
         }
+        if matches!(op, Op::Follows { after } if after.origin == self.id)
+            && self.batching.operations_at().is_some()
+        {
+            self.send_batch(); // Other nodes cannot go on with that journal without it.
+        }
         if self.must_wait(id, &op, now) {
             self.takeovers.put_off(id, op, encoded);
             return;
@@ -283,6 +288,9 @@ impl Core {
         if is_next {
             self.flight.set_now(now);
             self.note_op(id.origin, &op);
+            if let Op::SessionClaimed(state) = &op {
+                self.note_rival(state);
+            }
         }
         self.replica.apply(id, op, now)
     }

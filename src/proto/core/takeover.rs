@@ -234,6 +234,24 @@ impl Core {
         }
     }
 
+    /// Notes a claim that is about to be applied. If it succeeds a rival of this node's claim, its node did not know of
+    /// this node's either. So it counts as a rival, too: see [`keeps`](Self::keeps).
+    pub(super) fn note_rival(&mut self, claimed: &SessionState) {
+        let Some(before) =
+            claimed.memberships.iter().filter_map(|(_, member)| member.carried).max()
+        else {
+            return;
+        };
+        let is_other = before.node != self.id && before.epoch.next() == claimed.session.claim.epoch;
+        if let Some(attachment) = self.attachment_mut(claimed.session.id)
+            && is_other
+            && attachment.epoch == before.epoch
+            && !attachment.away
+        {
+            attachment.epoch = claimed.session.claim.epoch;
+        }
+    }
+
     /// Returns whether this node keeps a session that another node claimed, because its client is here.
     ///
     /// There are three such cases:
@@ -321,9 +339,6 @@ impl Core {
             positions.map(|(topic, member)| (topic.clone(), member.acknowledged.clone()));
         let next = (!waits).then(|| self.replica.applied().get(self.id));
         let released = Released::new(state.session.id, claim.epoch, next, positions.collect());
-        if self.batching.operations_at().is_some() {
-            self.send_batch(); // Every node must have these before the new owner's next operations.
-        }
         if is_last && self.is_linked(claim.node) {
             self.push_control(claim.node, Encoded::released(&released));
         }

@@ -103,7 +103,7 @@ fn busy_cluster() -> Nodes {
     nodes.attach(3);
     let now = nodes.now;
     nodes.get(3).join(session(), &topic(), now).unwrap();
-    (0..10).for_each(|_| nodes.publish(1));
+    (0..110).for_each(|_| nodes.publish(1));
     for core in nodes.cores.values_mut() {
         core.outputs().lanes.clear();
     }

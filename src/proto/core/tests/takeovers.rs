@@ -115,3 +115,27 @@ fn the_last_owner_answers_each_of_many_simultaneous_takeovers() {
     }
     assert!(nodes.get(2).asked().is_empty());
 }
+
+/// Goal: a client that moves on twice before its claims replicate keeps its newest connection.
+#[test]
+fn a_claim_that_succeeds_a_rival_does_not_end_a_newer_connection() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(3);
+    let now = nodes.now;
+    nodes.get(3).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    let attach = |core: &mut Core| {
+        core.attach(Some(session()), session(), "/a", &Holder::default(), now).key
+    };
+    let mut late = nodes.cores.remove(&NodeId::from_bits(3)).unwrap();
+    for node in [1, 2] {
+        let key = attach(nodes.get(node));
+        nodes.get(node).set_away(key, true);
+        nodes.settle();
+    }
+    let key = attach(&mut late);
+    nodes.cores.insert(late.id(), late);
+    nodes.settle();
+    assert_eq!(nodes.get(3).attachment_of(session()), Some(key));
+    assert_eq!(nodes.get(1).replica().owner(session()), Some(NodeId::from_bits(3)));
+}
