@@ -34,11 +34,8 @@ const COPY_BELOW_BYTES: usize = 2 << 10;
 /// How many bytes are read at once.
 const READ_BYTES: usize = 256 << 10;
 
-/// How many frames are passed to the core at once.
-const BATCH_FRAMES: usize = 256;
-
-/// After how many frames a lane lets the other tasks of its thread run.
-const YIELD_AFTER_FRAMES: usize = 512;
+/// How many frames are passed to the core at once. After as many, a lane lets the other tasks of its thread run.
+const BATCH_FRAMES: usize = 128;
 
 /// Returns the first byte of a lane's streams.
 pub(super) fn code(lane: Lane) -> u8 {
@@ -167,7 +164,7 @@ pub(super) async fn receive(
             }
         });
         handling.await;
-        if handled >= YIELD_AFTER_FRAMES {
+        if handled >= BATCH_FRAMES {
             handled = 0;
             tokio::task::yield_now().await; // Megabytes may have arrived, and reading them never waits.
         }

@@ -1,7 +1,7 @@
 //! The task that owns the links of a node. It dials peers, and decides which of them are dead.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -105,7 +105,6 @@ pub(super) async fn run(
         peers: Peers::default(),
         dials: Dials::default(),
         live: BTreeMap::new(),
-        known: BTreeSet::new(),
         departed: BTreeMap::new(),
         sending: BTreeMap::new(),
         handshakes: 0,
@@ -158,9 +157,6 @@ struct MeshTask {
     dials: Dials,
     /// The members that gossip believes to be alive.
     live: BTreeMap<NodeId, SocketAddr>,
-    /// The peers that gossip has believed to be alive at some time. Any other peer counts as a member only
-    /// while it has a link.
-    known: BTreeSet<NodeId>,
     /// The nodes that are certainly gone, each with the time and the manner of its departure.
     departed: BTreeMap<NodeId, (Instant, Departure)>,
     /// The connection to send on, for each peer.
@@ -298,7 +294,6 @@ impl MeshTask {
         // Gossip can lag, and two nodes that take the same sessions from each other would make it lag more.
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
-        self.known.extend(self.live.keys());
         let live: Vec<_> = self.live.keys().copied().filter(|&node| node != own).collect();
         let telling = self.tell_core(|core, now| {
             for node in live {
@@ -475,12 +470,10 @@ impl MeshTask {
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
     /// has not heard of yet.
     fn show(&mut self) {
-        self.known.retain(|node| self.live.contains_key(node) || self.peers.has(*node));
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));
-        let is_new =
-            |node: &NodeId| !self.known.contains(node) && !self.departed.contains_key(node);
-        let linked = self.peers.iter().filter(|(node, _)| is_new(node));
-        let nodes: BTreeMap<_, _> = live.chain(linked).collect();
+        // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
+        let linked = self.peers.iter().filter(|(node, _)| !self.departed.contains_key(node));
+        let nodes: BTreeMap<_, _> = linked.chain(live).collect();
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
         let this = self.describe(self.local.hub.id(), self.local.addr);
         let roster = Roster::new(this, members.collect::<Vec<_>>());

@@ -21,7 +21,7 @@ use crate::{
 
 /// How many messages a client may have sent without having received them itself. It holds further ones back, as
 /// a client that waits for acknowledgements does.
-const MAX_UNDER_WAY: u64 = 64;
+const MAX_UNDER_WAY: u64 = 16;
 
 /// How many messages are sent before the sockets are read again.
 const SENT_AT_ONCE: u64 = 512;
