@@ -17,6 +17,8 @@ use thiserror::Error;
 pub struct Message {
     content: Content,
     trace: Option<Box<TraceContext>>,
+    /// The [time](crate::proto::Time) of a published message on its way to a log. Zero everywhere else.
+    pub(crate) time: u64,
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -90,7 +92,7 @@ impl Message {
     }
 
     const fn of(content: Content) -> Self {
-        Self { content, trace: None }
+        Self { content, trace: None, time: 0 }
     }
 }
 

@@ -9,6 +9,7 @@ mod drain;
 mod events;
 mod explain;
 mod inspect;
+mod jobs;
 mod limits;
 mod listen;
 #[cfg(feature = "control")]

@@ -38,6 +38,7 @@ mod core;
 pub mod dice;
 mod dismissal;
 mod durability;
+mod durable_readers;
 mod entry;
 mod explanation;
 mod fleeting;
@@ -48,6 +49,7 @@ mod history;
 mod idle_topics;
 mod inbox;
 mod journal;
+mod lease;
 mod ledger;
 pub mod licensing;
 mod live_topic;
@@ -75,6 +77,7 @@ mod shared_map;
 mod snapshot;
 mod subscriptions;
 mod testimony;
+mod time;
 mod topic_log;
 mod topics;
 pub mod wire;
@@ -90,9 +93,9 @@ pub(crate) use audience::Identity;
 pub use audience::{Audience, AudienceKey, Person};
 pub use closure::{Closure, Closures};
 pub use core::{
-    Attached, Core, CoreEvent, CoreLimits, Ended, ExclusiveReader, Fate, Lag, LimitKind, NearLimit,
-    Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled, StoredPush, Usage, Verdict,
-    WatchKey,
+    Attached, Core, CoreEvent, CoreLimits, Ended, ExclusiveReader, Fate, Lag, LeaseState,
+    LimitKind, NearLimit, Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled,
+    StoredPush, Usage, Verdict, WatchKey,
 };
 pub use dismissal::{Dismissal, Dismissed};
 pub use durability::{Durability, Level, SlowConsumers};
@@ -111,6 +114,8 @@ pub use op::Op;
 pub use pace::Pace;
 pub use pattern::{InvalidPattern, Pattern};
 pub use peer::Lane;
+#[cfg(any(feature = "nats", feature = "redis"))]
+pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
 pub use recipients::Recipients;
 pub use recorder::{Recorded, Work};
@@ -127,6 +132,7 @@ pub use subscriptions::{Reading, Selection, StartAt, SubscriptionKey};
 #[doc(hidden)] // The released name.
 pub use testimony::InTopic as Seat;
 pub use testimony::{InTopic, Kept, Step, Testimony, What};
+pub use time::Time;
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{TopicKey, TopicState, Topics};
 

@@ -7,8 +7,8 @@ use crate::proto::{
     Core, History, HistoryReader, Older, Page, Pattern, Position, wire::MAX_MESSAGE_BYTES,
 };
 
-/// How many messages a last-value topic keeps. One is not enough, because nodes may have received the last
-/// messages of several publishers in different orders.
+/// How many messages a last-value topic keeps. One is not enough, because the last ones may be withdrawn, or
+/// for some sessions only.
 const LAST_VALUES: usize = 4;
 
 /// The maximum number of messages in a page.
@@ -34,7 +34,7 @@ impl From<Page> for HistoryPage {
         let Page { entries, start, end, older, .. } = page;
         let mut position = start.clone();
         let messages = entries.iter().map(|entry| {
-            position.advance(entry.id().origin, entry.id().seq.next());
+            position.pass(entry.place());
             PublishedMessage::new(entry, position.clone())
         });
         Self { messages: messages.collect(), start, end, older }

@@ -22,7 +22,7 @@ use crate::{
     hub::clock,
     id::{SessionId, TopicName},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Core, Position},
+    proto::{Close, CloseCode, CloseReason, Core, Position, Refused, SessionState},
 };
 
 /// The attribute with the rooms of a session.
@@ -94,6 +94,7 @@ impl Rooms {
         if !(self.authorize)(session, room, &member.id) {
             return here.refuse(member.dialect, "Unauthorized").await;
         }
+        here.check_limit(member.dialect)?;
         let others = here.members(None);
         let is_complete = others.len() < MAX_SCANNED;
         let mut rooms = rooms_of(session);
@@ -313,6 +314,26 @@ impl<'a> Room<'a> {
         Ok(())
     }
 
+    /// Refuses a join that would fail at the limit of a session's topics, before the client is told that it has joined.
+    fn check_limit(&self, dialect: RoomsDialect) -> Result<(), Close> {
+        let session = self.session.id();
+        let topics = self.session.hub().look(|core| {
+            let replica = core.replica();
+            let is_new = |topic: &TopicName| replica.membership(session, topic).is_none();
+            let own = [MESSAGES, EVENTS].map(|part| self.topic(dialect, part).name().clone());
+            let new = own
+                .iter()
+                .chain([&TopicName::private(session)])
+                .filter(|topic| is_new(topic))
+                .count();
+            replica.topics_of(session).len() + new
+        });
+        if topics > SessionState::MAX_TOPICS {
+            return Err(crate::JoinError::from(Refused::TooManyTopics).into());
+        }
+        Ok(())
+    }
+
     /// Announces that a member has left, unless it is still there with another session.
     async fn announce_leave(&self, member: &Member) -> Result<(), Close> {
         let members = self.members(None);
@@ -351,20 +372,16 @@ impl<'a> Room<'a> {
 
 /// Returns where the replay starts for a client that has the messages up to number `since`.
 fn replay_start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
-    let replica = core.replica();
-    let mut first = BTreeMap::new();
-    if let Some(topic) = replica.topics().find(topic) {
-        let log = &replica.topics().get(topic).log;
-        let is_wanted = |message: &Message| match since {
-            Some(since) => protocol::number_of(message).is_some_and(|number| number > since),
-            None => true,
-        };
-        let wanted = log.iter().rev().filter(|entry| is_wanted(entry.message()));
-        let at_most = if since.is_some() { usize::MAX } else { REPLAYED };
-        for entry in wanted.take(at_most) {
-            first.insert(entry.id().origin, entry.id().seq); // The last one inserted is the earliest.
-        }
+    let topics = core.replica().topics();
+    let mut start = topics.end_of(topic, core.replica().applied());
+    let is_wanted = |message: &Message| match since {
+        Some(since) => protocol::number_of(message).is_some_and(|number| number > since),
+        None => true,
+    };
+    let kept = topics.by_name(topic).into_iter().flat_map(|topic| topic.log.latest_first());
+    let at_most = if since.is_some() { usize::MAX } else { REPLAYED };
+    for entry in kept.filter(|entry| is_wanted(entry.message())).take(at_most) {
+        start.retreat(entry.place());
     }
-    let applied = replica.applied().iter();
-    applied.map(|(origin, next)| (origin, first.get(&origin).copied().unwrap_or(next))).collect()
+    start
 }

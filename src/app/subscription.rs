@@ -6,7 +6,7 @@ use std::{
     future::poll_fn,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use futures_core::{FusedFuture, Stream};
@@ -15,9 +15,9 @@ use futures_util::FutureExt;
 use super::topic::{Topic, Topics};
 use crate::{
     hub::Hub,
-    id::{MessageId, TopicName},
+    id::{Cause, MessageId, TopicName},
     message::Message,
-    proto::{Entry, Gap, Position, Reading, Selection, StartAt, SubscriptionKey},
+    proto::{Entry, Gap, LeaseState, Position, Reading, Selection, StartAt, SubscriptionKey},
 };
 
 /// The messages of a topic, or of all topics that match a pattern, for the application itself.
@@ -61,6 +61,10 @@ pub struct Subscription {
     /// Messages and gaps that were read from the logs but not yet returned.
     read: VecDeque<Reading>,
     position: Position,
+    /// The epoch with which the last events were read, if this is an exclusive subscription.
+    epoch: Option<u64>,
+    /// The changes of `epoch` that were not yet returned, if the application has asked for them.
+    changes: Option<VecDeque<SubscriptionEvent>>,
     /// Completes when the node shuts down.
     end: Pin<Box<dyn FusedFuture<Output = ()> + Send + Sync>>,
 }
@@ -74,6 +78,14 @@ pub enum SubscriptionEvent {
     /// Some messages of a topic are gone, because a limit was reached before the subscription read them, or
     /// because a broker removed them before a bridge read them. The subscription continues after them.
     Gap(Gap),
+    /// This exclusive subscription reads from now on. Only [`Subscription::with_epochs`] returns this.
+    Acquired {
+        /// A number that is higher for each later reader: see [`Subscription::epoch`].
+        epoch: u64,
+    },
+    /// This exclusive subscription no longer reads, and waits for its next turn. Only
+    /// [`Subscription::with_epochs`] returns this.
+    Lost,
 }
 
 /// A message that was published to a topic.
@@ -92,14 +104,29 @@ pub struct PublishedMessage {
     /// A pattern subscription reads topic by topic, and its position advances only once all topics are read
     /// that far. A subscriber that resumes from it misses nothing, but may get duplicates.
     pub position: Position,
+    cause: Option<Cause>,
 }
 
 impl PublishedMessage {
+    /// Returns a key with which a database can take this message once. Use it rather than the [`id`](Self::id).
+    ///
+    /// Two nodes that cannot reach each other may both publish one push, one scheduled message, or one message of
+    /// [`Topic::publish_once`]. The two messages have different ids, but the same key.
+    pub fn key(&self) -> String {
+        match &self.cause {
+            Some(cause) if cause.published_key().is_some() => {
+                format!("{} {}", self.topic, cause.key)
+            }
+            Some(Cause { session, key, index }) => format!("{session} {key} {index}"),
+            None => self.id.to_string(),
+        }
+    }
+
     pub(super) fn new(entry: &Entry, position: Position) -> Self {
         let id = entry.id();
         let topic = entry.topic().clone();
         let message = entry.message().clone();
-        Self { id, topic, message, position }
+        Self { id, topic, message, position, cause: entry.cause().cloned() }
     }
 }
 
@@ -107,7 +134,66 @@ impl Subscription {
     fn new(hub: &Arc<Hub>, (key, position): (SubscriptionKey, Position)) -> Self {
         let tasks = hub.tasks().clone();
         let end = Box::pin(async move { tasks.cancelled().await }.fuse());
-        Self { hub: Arc::clone(hub), key, read: VecDeque::new(), position, end }
+        Self {
+            hub: Arc::clone(hub),
+            key,
+            read: VecDeque::new(),
+            position,
+            epoch: None,
+            changes: None,
+            end,
+        }
+    }
+
+    /// Makes an exclusive subscription also return [`Acquired`](SubscriptionEvent::Acquired) before the messages of
+    /// each turn, and [`Lost`](SubscriptionEvent::Lost) after them.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::{StartAt, SubscriptionEvent};
+    ///
+    /// # async fn load(epoch: u64) -> u64 { 0 }
+    /// # async fn example(node: exosphere::Node) -> Result<(), exosphere::Error> {
+    /// let bids = node.topic("/bids")?.subscribe_exclusive("auction", StartAt::Now);
+    /// let mut bids = bids.with_epochs();
+    /// let mut price = None;
+    /// while let Some(event) = bids.next().await {
+    ///     match event {
+    ///         SubscriptionEvent::Acquired { epoch } => price = Some(load(epoch).await),
+    ///         SubscriptionEvent::Lost => price = None,
+    ///         _ => println!("{event:?} at {price:?}"),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_epochs(mut self) -> Self {
+        let acquired = self.epoch.map(|epoch| SubscriptionEvent::Acquired { epoch });
+        self.changes.get_or_insert_with(|| acquired.into_iter().collect());
+        self
+    }
+
+    /// Returns the epoch in which this exclusive subscription has read its last event. Returns `None` if it waits.
+    ///
+    /// Each later reader has a higher epoch, which is below 2^53. A reader may be replaced while it handles a message.
+    /// So store the epoch with each write, and let the database refuse a write with a lower one.
+    pub fn epoch(&self) -> Option<u64> {
+        self.epoch
+    }
+
+    fn note_lease(&mut self, state: LeaseState) {
+        let epoch = match state {
+            LeaseState::Holding { epoch } => Some(epoch),
+            LeaseState::Waiting => None,
+            LeaseState::InDoubt => return,
+        };
+        let before = std::mem::replace(&mut self.epoch, epoch);
+        if let Some(changes) = self.changes.as_mut().filter(|_| before != epoch) {
+            changes.extend(before.map(|_| SubscriptionEvent::Lost));
+            changes.extend(epoch.map(|epoch| SubscriptionEvent::Acquired { epoch }));
+        }
     }
 
     /// Waits for the next message or gap. Returns `None` once the node has been shut down.
@@ -145,15 +231,22 @@ impl Stream for Subscription {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<SubscriptionEvent>> {
         let this = self.get_mut();
         loop {
+            if let Some(change) = this.changes.as_mut().and_then(VecDeque::pop_front) {
+                return Poll::Ready(Some(change));
+            }
             if let Some(reading) = this.read.pop_front() {
                 return Poll::Ready(Some(this.advance(reading)));
             }
             if this.end.as_mut().poll(cx).is_ready() || this.end.is_terminated() {
                 return Poll::Ready(None);
             }
-            match ready!(this.hub.poll_subscription(this.key, cx)) {
-                Some(read) => this.read = read.into(),
-                None => return Poll::Ready(None),
+            let Some((read, lease)) = this.hub.read_subscription(this.key, cx) else {
+                return Poll::Ready(None);
+            };
+            this.note_lease(lease);
+            this.read = read.into();
+            if this.read.is_empty() && this.changes.as_ref().is_none_or(VecDeque::is_empty) {
+                return Poll::Pending;
             }
         }
     }
@@ -185,7 +278,8 @@ impl Topic {
     /// Requesting the next message confirms the previous one. After a crash, the most recent messages may be
     /// redelivered on another node. During a partition, one subscription reads on each side.
     ///
-    /// The first subscription begins at `start`, and every later one where the last reader was.
+    /// The first subscription begins at `start`, and every later one where the last reader was. Messages wait for it
+    /// on all nodes, within the limits of the topic. [`Subscription::with_epochs`] says when its turn begins and ends.
     ///
     /// # Examples
     ///
@@ -207,6 +301,13 @@ impl Topic {
         let topics = Selection::Topic(self.name().clone());
         Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))
     }
+
+    /// Makes the cluster forget an exclusive subscription, so that no message waits for it any more. Drop it on all
+    /// nodes first. Returns false if the cluster has no such subscription, or if this node is shutting down.
+    pub fn remove_exclusive(&self, name: &str) -> bool {
+        let topics = Selection::Topic(self.name().clone());
+        self.hub.with(|core, now| core.remove_exclusive(name, &topics, now)) == Ok(true)
+    }
 }
 
 impl Topics {
@@ -222,6 +323,12 @@ impl Topics {
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
         let topics = Selection::Pattern(self.pattern.clone());
         Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))
+    }
+
+    /// Makes the cluster forget an exclusive subscription to this pattern: see [`Topic::remove_exclusive`].
+    pub fn remove_exclusive(&self, name: &str) -> bool {
+        let topics = Selection::Pattern(self.pattern.clone());
+        self.hub.with(|core, now| core.remove_exclusive(name, &topics, now)) == Ok(true)
     }
 }
 

@@ -263,6 +263,7 @@ impl Topic {
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);
+        self.hub.read_calendar();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
         Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored(1).await)

@@ -64,6 +64,8 @@ impl Drop for Outbox {
 /// A message for the broker.
 pub(super) struct Outgoing {
     pub(super) id: MessageId,
+    /// Its place in positions.
+    pub(super) place: MessageId,
     pub(super) topic: TopicName,
     pub(super) message: Message,
 }
@@ -88,7 +90,7 @@ impl BrokerBatch {
                         let topic = entry.topic().clone();
                         let message = entry.message().clone();
                         self.bytes += message.len();
-                        self.messages.push(Outgoing { id, topic, message });
+                        self.messages.push(Outgoing { id, place: entry.place(), topic, message });
                     }
                 }
                 // A gap that an inbound bridge has published is not forwarded.
@@ -105,7 +107,7 @@ impl BrokerBatch {
     /// Returns whether the batch is ready to send: its position covers all its messages, or it is full.
     fn is_complete(&self) -> bool {
         let is_full = self.messages.len() >= MAX_MESSAGES || self.bytes >= MAX_BYTES;
-        is_full || self.messages.iter().all(|it| self.position.covers(it.id))
+        is_full || self.messages.iter().all(|it| self.position.covers(it.place))
     }
 }
 

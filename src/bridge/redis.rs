@@ -396,7 +396,7 @@ async fn append(
 ) -> Result<(bool, Option<Vec<u8>>), Failure> {
     let mut commands = pipe();
     commands.cmd("MULTI").ignore();
-    for Outgoing { id, topic, message } in &batch.messages {
+    for Outgoing { id, topic, message, .. } in &batch.messages {
         commands.cmd("XADD").arg(task.stream());
         if let Some(length) = task.plan.bridge.max_length {
             commands.arg("MAXLEN").arg("~").arg(length);

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     hub::{Hub, clock, message_of},
     id::Seq,
-    proto::{Position, Selection, StartAt},
+    proto::{PAST, Position, Selection, StartAt},
     report::BridgeReport,
 };
 
@@ -63,7 +63,12 @@ impl BridgeTask {
     /// Creates a bridge without starting it. An outbound bridge starts with the messages published from now on,
     /// unless another node has run it before: then it resumes from that node's position.
     pub(crate) fn new(plan: Plan, cluster: &str, hub: &Arc<Hub>, clients: Clients) -> Self {
-        let begin = hub.with(|core, _| core.replica().applied().clone());
+        let begin = hub.look(|core| match &plan.direction {
+            Direction::From(topics) => {
+                core.replica().topics().end_of_all(topics, core.replica().applied())
+            }
+            _ => core.replica().applied().clone(),
+        });
         let status = Status { report: plan.report(), ..Status::default() };
         let cluster = cluster.to_owned();
         let hub = Arc::clone(hub);
@@ -351,7 +356,7 @@ fn is_timeout(error: &Failure) -> bool {
 /// ago. A position with too many origins cannot be parsed again.
 fn shorten(position: &mut Position, applied: &Position) {
     let origins: Vec<_> = position.iter().map(|(origin, _)| origin).collect();
-    let is_gone = |origin: &_| applied.get(*origin) == Seq::FIRST;
+    let is_gone = |origin: &_| applied.get(*origin) == Seq::FIRST && *origin != PAST;
     origins.into_iter().filter(is_gone).for_each(|origin| position.forget(origin));
 }
 
@@ -383,7 +388,7 @@ mod tests {
         let position = |nodes: std::ops::Range<u64>| -> Position {
             nodes.map(|node| (NodeId::from_bits(node), Seq::new(9))).collect()
         };
-        let mut long = position(0..300);
+        let mut long = position(1..300);
         shorten(&mut long, &position(298..400));
         assert_eq!(long, position(298..300));
     }

@@ -522,6 +522,7 @@ impl Hub {
                 () = self.tasks.cancelled() => return,
                 () = self.timeout.notified() => {}
                 () = sleep => {
+                    self.read_calendar();
                     for _ in 0..SLICES_AT_ONCE {
                         if !self.with(sweep_slice) {
                             break;

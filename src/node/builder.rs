@@ -458,7 +458,7 @@ impl Builder {
         let hub = Hub::new(id, self.limits.of_core(&self.core), tasks.clone());
         let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);
-        swappable::apply_retention(&hub, self.retention);
+        swappable::prepare_core(&hub, self.retention, &self.mesh);
         let store = match self.store {
             Some(path) => Some(LoadedStore::open(path, &self.mesh.cluster, &hub, &span).await?),
             None => None,

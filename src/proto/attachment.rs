@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Instant};
 
 use super::{
     Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog, TopicState,
-    fleeting::ClientQueue, live_topic::LentReader,
+    fleeting::ClientQueue, live_topic::LentReader, topics::Retired,
 };
 use crate::id::{Epoch, MessageId, SessionId, TopicName};
 
@@ -58,6 +58,11 @@ impl Attachments {
         let (_, attachment) = slot.take_if(|(generation, _)| *generation == key.generation)?;
         self.free.push(key.index);
         Some(attachment)
+    }
+
+    /// Updates the positions of all attachments after origins were retired.
+    pub(super) fn retire(&mut self, retired: &Retired<'_>) {
+        self.slots.iter_mut().flatten().for_each(|(_, attachment)| attachment.retire(retired));
     }
 
     pub(super) fn get(&self, key: AttachmentKey) -> Option<&Attachment> {
@@ -278,6 +283,16 @@ impl Attachment {
                     is_told: false,
                     is_lent: false,
                 });
+            }
+        }
+    }
+
+    /// Updates the positions of all readers after origins were retired.
+    fn retire(&mut self, retired: &Retired<'_>) {
+        for reader in &mut self.readers {
+            retired.update(reader.topic, &mut reader.sent);
+            if let Some(until) = &mut reader.until {
+                retired.update(reader.topic, until);
             }
         }
     }
@@ -508,8 +523,8 @@ impl Reader {
         while left.has_room()
             && let Some((entry, next)) = topic.log.read(self.cursor)
         {
-            let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.id()));
-            let is_new = !has_left && !self.sent.covers(entry.id());
+            let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.place()));
+            let is_new = !has_left && !self.sent.covers(entry.place());
             let is_missed =
                 |until| topic.log.is_missed_duplicate(entry, session, (&self.sent, until));
             let is_gap = is_new && (entry.is_gap() || self.until.as_ref().is_some_and(is_missed));
@@ -523,7 +538,7 @@ impl Reader {
             }
             if is_gap {
                 let from = self.sent.clone();
-                self.sent.advance(entry.id().origin, entry.id().seq.next());
+                self.sent.pass(entry.place());
                 batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
                 continue;
             }
@@ -533,7 +548,7 @@ impl Reader {
             } else {
                 skipped = true;
             }
-            self.sent.advance(entry.id().origin, entry.id().seq.next());
+            self.sent.pass(entry.place());
         }
         skipped
     }

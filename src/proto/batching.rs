@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::id::Seq;
+
 /// The time between two beats.
 const BEAT: Duration = Duration::from_millis(50);
 
@@ -29,6 +31,8 @@ pub(super) struct Batching {
     waiting: Option<(Instant, usize)>,
     /// The earliest time for the next progress reports.
     reports_at: Option<Instant>,
+    /// The end of the last operation that set a record. Confirmations name it, so that peers wait for it.
+    pub(super) urgent: Seq,
 }
 
 impl Batching {
@@ -36,7 +40,7 @@ impl Batching {
     pub(super) fn hold(&mut self, bytes: usize, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
         self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
-        let (due, before) = self.waiting.unwrap_or((self.beat_after(now), 0));
+        let (due, before) = self.waiting.unwrap_or_else(|| (self.beat_after(now), 0));
         let is_busy = paced_until > now + BUSY_AHEAD;
         let is_held = is_busy && before + bytes < MAX_WAITING_BYTES;
         self.waiting = is_held.then_some((due, before + bytes));

@@ -29,7 +29,9 @@ mod pushes;
 mod reading;
 mod reports;
 mod restoration;
+mod retirement;
 mod schedules;
+mod standstill;
 mod steering;
 mod subscribing;
 mod survey;
@@ -49,17 +51,19 @@ use bytes::Bytes;
 
 use super::{
     Accounting, AttachmentKey, Change, CloseReason, Detachment, Op, Position, Recipients, Replica,
-    SessionState, Tail, TopicKey, What,
+    SessionState, Tail, Time, TopicKey, What,
     attachment::Attachments,
     audience::Audiences,
     batching::Batching,
     entry::GAP_KEY,
     flight::{Flight, Happened},
+    lease::Standstill,
     orphans::Orphans,
     peer::{Lane, Peer},
     recorder::Recorder,
     records::{SCHEDULE, SUBSCRIPTION},
     subscriptions::Subscriptions,
+    time::Calendar,
 };
 use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
@@ -78,7 +82,7 @@ use sweep::weight;
 use takeover::Takeovers;
 use watches::Watches;
 
-pub use exclusive::ExclusiveReader;
+pub use exclusive::{ExclusiveReader, LeaseState};
 pub use explain::{Fate, Pending};
 pub use limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
@@ -141,6 +145,8 @@ pub struct Core {
     subscriptions: Subscriptions,
     exclusives: Exclusives,
     schedules: Schedules,
+    standstill: Standstill,
+    calendar: Calendar,
     next_sweep: Option<Instant>,
     next_repeat: Option<Instant>,
     large: LargeTopics,
@@ -199,6 +205,8 @@ impl Core {
             subscriptions: Subscriptions::default(),
             exclusives: Exclusives::default(),
             schedules: Schedules::default(),
+            standstill: Standstill::default(),
+            calendar: Calendar::default(),
             next_sweep: None,
             next_repeat: None,
             large: LargeTopics::default(),
@@ -263,6 +271,12 @@ impl Core {
             }
             return Ok(id);
         }
+        let today = self.calendar.at(now).unwrap_or_default();
+        let time = match self.replica.topics().by_name(topic) {
+            Some(topic) => topic.log.next_time(today, self.id, now),
+            None => Time::NONE.next(Duration::ZERO, today, self.id),
+        };
+        let message = time.stamp(message);
         Ok(self.commit(Op::Published { topic: topic.clone(), to, message, cause }, now))
     }
 
@@ -384,7 +398,7 @@ impl Core {
         self.check_staying()?;
         let epoch = self.epoch_for(session, topic)?;
         if self.membership_is_open(session, topic) {
-            let until = self.replica.applied().clone();
+            let until = self.replica.topics().end_of(topic, self.replica.applied());
             self.commit(Op::Left { session, epoch, topic: topic.clone(), until }, now);
         }
         Ok(())
@@ -394,6 +408,12 @@ impl Core {
     /// acknowledge have no `now` argument.
     pub fn set_now(&mut self, now: Instant) {
         self.flight.set_now(now);
+    }
+
+    /// Sets the wall-clock time, as the time since 1970. Without it, the node's downtime does not count towards
+    /// the delay of a scheduled message that is loaded from a store. Call it again if the clock may have been set.
+    pub fn set_calendar(&mut self, since_1970: Duration, now: Instant) {
+        self.calendar.set(since_1970, now);
     }
 
     /// Starts or stops the recording of events for [`Outputs::node_events`].
@@ -455,6 +475,7 @@ impl Core {
                 Change::Pushed { session, key } => self.tell_of_push(session, &key),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
+                Change::RetiredElsewhere => self.retire_dead(now),
                 Change::TopicClosed => self.leave_closed(now),
                 Change::Withdrawn { topic, id } => {
                     self.look_at_withdrawn(id);
@@ -522,7 +543,7 @@ impl Core {
         if name.starts_with(SCHEDULE) {
             self.look_at_schedule(name);
         } else if name.starts_with(SUBSCRIPTION) {
-            self.look_at_exclusive(name, now);
+            self.handle_reader_record(name, now);
         }
     }
 
@@ -536,7 +557,7 @@ impl Core {
 }
 
 /// Returns the FNV-1a hash of a name, which is the same on every node.
-fn hash(name: &str) -> u64 {
+pub(super) fn hash(name: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }

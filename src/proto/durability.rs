@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// This level may be out of reach, because there are fewer nodes or the disk failed. Then a push is
 /// acknowledged as soon as that is certain, which takes two seconds. The acknowledgement names the
-/// [`Level`] that was reached.
+/// [`Level`] that was reached. Only [`Strict`](Self::Strict) makes no such exception.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Durability {
@@ -24,6 +24,9 @@ pub enum Durability {
     /// of a client's pushes: all nodes may die, and the client may reach another node before the
     /// one with the disk is back.
     Disk,
+    /// In the memory of this many further nodes, and never of fewer. A node that has too few peers accepts no
+    /// pushes, sends the clients that push to other nodes, and answers its health check with 503.
+    Strict(usize),
 }
 
 impl Durability {
@@ -31,7 +34,7 @@ impl Durability {
     pub(super) const fn peers(self) -> usize {
         match self {
             Self::Local => 0,
-            Self::Replicated(wanted) => wanted,
+            Self::Replicated(wanted) | Self::Strict(wanted) => wanted,
             Self::Disk => 1,
         }
     }

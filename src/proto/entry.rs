@@ -1,23 +1,33 @@
 //! A published message, as a topic's log holds it and its readers share it.
 
-use std::sync::OnceLock;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
-use super::Recipients;
+use super::{Recipients, Time, position::PAST};
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
     message::{Message, TraceContext},
 };
 
 /// One published message, shared by all its readers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Entry {
     pub(super) id: MessageId,
     pub(super) topic: TopicName,
     pub(super) to: Recipients,
     pub(super) message: Message,
     pub(super) cause: Option<Cause>,
+    pub(super) time: Time,
+    /// How long other nodes had kept the message when it came here in a snapshot.
+    pub(super) age: Duration,
+    /// True if the message's origin is retired: see [`place`](Self::place).
+    pub(super) is_past: bool,
+    /// What an emptied duplicate had. A history shows that if it is the earlier of the two.
+    pub(super) original: Option<Box<(Recipients, Message)>>,
     /// The form that was encoded first, with its number. The readers of most messages need no other.
     first_form: OnceLock<(usize, Bytes)>,
     other_forms: OnceLock<Box<[OnceLock<Bytes>; Self::FORMS]>>,
@@ -33,10 +43,20 @@ impl Entry {
     const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
 
     /// Creates the entry of message `id`, published to `topic` for the recipients `to`.
-    pub fn new(id: MessageId, topic: TopicName, to: Recipients, message: Message) -> Self {
-        let first_form = OnceLock::new();
-        let other_forms = OnceLock::new();
-        Self { id, topic, to, message, cause: None, first_form, other_forms }
+    pub fn new(id: MessageId, topic: TopicName, to: Recipients, mut message: Message) -> Self {
+        Self {
+            id,
+            topic,
+            to,
+            time: Time::from_bits(std::mem::take(&mut message.time)),
+            message,
+            cause: None,
+            age: Duration::ZERO,
+            is_past: false,
+            original: None,
+            first_form: OnceLock::new(),
+            other_forms: OnceLock::new(),
+        }
     }
 
     /// Creates the entry of a [fleeting](super::Fleeting) message, which has no id of its own.
@@ -57,11 +77,35 @@ impl Entry {
         Self { cause, ..self }
     }
 
-    /// Returns a copy without payload and recipients, which keeps the entry's place in the log.
-    pub(super) fn emptied(&self) -> Self {
-        let nothing = Message::binary(Bytes::new());
-        let emptied = Self::new(self.id, self.topic.clone(), Recipients::only([]), nothing);
-        emptied.caused_by(self.cause.clone())
+    /// Returns a copy with other contents, which keeps the entry's place in the log.
+    pub(super) fn with(&self, to: Recipients, message: Message) -> Self {
+        let Self { time, age, is_past, .. } = *self;
+        let other = Self::new(self.id, self.topic.clone(), to, message);
+        Self { time, age, is_past, cause: self.cause.clone(), ..other }
+    }
+
+    /// Returns a copy without payload and recipients. It remembers them if `is_history` is true.
+    pub(super) fn emptied(&self, is_history: bool) -> Self {
+        let original = is_history.then(|| Box::new((self.to.clone(), self.message.clone())));
+        Self { original, ..self.with(Recipients::only([]), Message::binary(Bytes::new())) }
+    }
+
+    /// Returns the entry as it was before it was [emptied](Self::emptied), if that is remembered.
+    pub(super) fn unemptied(self: &Arc<Self>) -> Arc<Self> {
+        match self.original.as_deref() {
+            Some((to, message)) => Arc::new(self.with(to.clone(), message.clone())),
+            None => Arc::clone(self),
+        }
+    }
+
+    /// Returns the message's place in [positions](super::Position). That is its id, until its origin is retired.
+    pub fn place(&self) -> MessageId {
+        if self.is_past { MessageId::new(PAST, self.time.seq()) } else { self.id }
+    }
+
+    /// Returns what a history is sorted by.
+    pub(super) fn rank(&self) -> (Time, NodeId) {
+        (self.time, self.id.origin)
     }
 
     /// Returns whether this stands for messages that were lost before they came to this cluster: see
@@ -112,10 +156,12 @@ impl Entry {
 
     /// Returns how much memory the entry takes, in bytes.
     pub(super) fn cost(&self) -> usize {
-        let named = self.to.named() * size_of::<SessionId>();
+        let original = self.original.as_deref().map(|(to, message)| (to, message));
+        let (to, message) = original.unwrap_or((&self.to, &self.message));
+        let named = to.named() * size_of::<SessionId>();
         let key = self.cause.as_ref().map_or(0, |cause| cause.key.cost());
-        let trace = self.message.trace().map_or(0, |_| size_of::<TraceContext>());
-        Self::OVERHEAD_BYTES + self.message.len() + self.topic.as_str().len() + named + key + trace
+        let trace = message.trace().map_or(0, |_| size_of::<TraceContext>());
+        Self::OVERHEAD_BYTES + message.len() + self.topic.as_str().len() + named + key + trace
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Position;
-use crate::id::{NodeId, TopicName};
+use super::{Position, position::PAST};
+use crate::id::{MessageId, NodeId, Seq, TopicName};
 
 /// The drop positions of topics that this node removed because it knew of no session in them. A session on a node
 /// that this node had not heard from may still have been a member. That session must get a gap when the topic is
@@ -54,6 +54,11 @@ impl ForgottenTopics {
         self.remember(topic, gone);
     }
 
+    /// Returns the drop positions of a topic.
+    pub(super) fn get(&self, topic: &TopicName) -> Option<&Gone> {
+        self.topics.get(topic).map(|(_, gone)| gone)
+    }
+
     /// Returns the drop positions of each topic.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&TopicName, &Gone)> {
         self.topics.iter().map(|(topic, (_, gone))| (topic, gone))
@@ -83,6 +88,8 @@ pub(super) struct Gone {
     pub(super) absent: Position,
     /// True if any message was dropped. This remains known when its origin is forgotten.
     pub(super) is_cut: bool,
+    /// The message that was dropped last. This remains known, too.
+    pub(super) last: Option<MessageId>,
 }
 
 impl Gone {
@@ -94,9 +101,41 @@ impl Gone {
         passed
     }
 
+    /// Returns whether any message of `origin` was dropped.
+    pub(super) fn has_passed(&self, origin: NodeId) -> bool {
+        [&self.lost, &self.settled, &self.absent]
+            .iter()
+            .any(|before| before.get(origin) > Seq::FIRST)
+    }
+
+    /// Returns the upper bound of the messages that were dropped from the past.
+    pub(super) fn past_end(&self) -> Seq {
+        self.lost.get(PAST).max(self.settled.get(PAST)).max(self.absent.get(PAST))
+    }
+
+    /// Returns whether a reader that has been away since `position` has missed messages of retired origins.
+    /// `retired` returns the place of an origin in the order of retirement.
+    pub(super) fn is_missed_in_past(
+        &self,
+        position: &Position,
+        retired: impl Fn(NodeId) -> Option<usize>,
+    ) -> bool {
+        let Some(last) = self.last.filter(|&last| !position.covers(last)) else { return false };
+        if position.get(PAST) > Seq::FIRST {
+            return position.get(PAST) < self.past_end();
+        }
+        // A position does not name the origins that were retired before it was made. This one is older.
+        retired(last.origin).is_some_and(|last| {
+            position.iter().filter_map(|(origin, _)| retired(origin)).any(|named| named <= last)
+        })
+    }
+
     /// Records that other nodes have dropped settled messages below `before`.
     pub(super) fn handle_passed(&mut self, before: &Position) {
+        // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
+        self.settled.advance(PAST, before.get(PAST));
         self.absent.merge(before);
+        self.absent.forget(PAST);
         self.is_cut = true;
     }
 

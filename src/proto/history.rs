@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Entry, History, Position, Recipients, Topics};
-use crate::id::{SessionId, TopicName};
+use super::{Entry, History, Position, Recipients, Topics, position::PAST};
+use crate::id::{MessageId, SessionId, TopicName};
 
 /// Whether there are messages older than a page of history.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -63,8 +63,8 @@ impl Topics {
         let mut start = end.clone();
         let mut left = bytes;
         let log = self.by_name(topic).map(|topic| &topic.log);
-        let kept = log.into_iter().flat_map(|log| log.iter().rev());
-        let mut before = kept.filter(|it| end.covers(it.id()) && reader.includes(it.to()));
+        let kept = log.into_iter().flat_map(|log| log.latest_first());
+        let mut before = kept.filter(|it| end.covers(it.place()) && reader.includes(it.to()));
         // Without a history, a log keeps messages only for the sessions that were there at the time.
         let is_shown =
             reader == HistoryReader::Application || self.history_of(topic) != History::NONE;
@@ -74,10 +74,15 @@ impl Topics {
             && let Some(entry) = before.next()
         {
             left = left.saturating_sub(entry.message().len());
-            start.retreat(entry.id());
-            entries.push(Arc::clone(entry));
+            start.retreat(entry.place());
+            start.retreat(entry.id()); // A retired origin may be back.
+            entries.push(entry);
         }
         entries.reverse();
+        if let Some(first) = entries.first() {
+            // If these messages move to the past before the next page is read, they must still be after `start`.
+            start.retreat(MessageId::new(PAST, first.time.seq()));
+        }
         let older = match before.next() {
             Some(_) if is_shown => Older::Kept,
             Some(_) => Older::Dropped,

@@ -127,6 +127,11 @@ impl Inbox {
         std::mem::take(&mut self.handled)
     }
 
+    /// Returns whether [`take_handled`](Self::take_handled) would return anything.
+    pub(super) fn has_handled(&self) -> bool {
+        self.handled != Position::new()
+    }
+
     /// Forgets a dead origin.
     pub fn forget(&mut self, origin: NodeId) {
         self.handled.forget(origin);

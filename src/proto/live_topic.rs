@@ -217,7 +217,9 @@ impl<W: Clone> LiveTopic<W> {
         log.start() <= self.start
             && log.end().since(self.start) <= MAX_KEPT
             && self.common.includes(log.lost())
-            && log.after(self.end()).all(|entry| !self.furthest.covers(entry.id()))
+            && log
+                .after(self.end())
+                .all(|entry| !entry.is_past && !self.furthest.covers(entry.id()))
     }
 
     /// Adds the new messages of `log`. Returns whether there were any.

@@ -121,6 +121,12 @@ pub enum Op {
         /// The topic.
         topic: TopicName,
     },
+    /// The node that writes this no longer names some dead nodes in its positions. The others follow, so that
+    /// positions mean the same everywhere.
+    Retired {
+        /// The dead nodes, and where their journals end.
+        ends: Position,
+    },
     /// A session's attachment is gone.
     SessionDetached {
         /// The session.
@@ -185,6 +191,7 @@ impl Op {
             | Self::Published { .. }
             | Self::RecordSet { .. }
             | Self::Resumed { .. }
+            | Self::Retired { .. }
             | Self::SessionClaimed(_)
             | Self::SessionClosed { .. }
             | Self::TopicClosure { .. }

@@ -18,6 +18,9 @@ use thiserror::Error;
 
 use crate::id::{MessageId, NodeId, Seq};
 
+/// The made-up origin of the messages of retired nodes. Their numbers in it are their [times](super::Time).
+pub(crate) const PAST: NodeId = NodeId::from_bits(0);
+
 /// A version vector: the next unseen operation of each origin. By default, nothing was seen.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize)]
 #[serde(transparent)]
@@ -27,8 +30,11 @@ impl Position {
     /// The most origins that a position from a peer or a client may name.
     pub const MAX_ORIGINS: usize = 256;
 
-    /// The longest token, in characters: enough for 48 origins with a trillion operations each.
-    pub const MAX_TOKEN_CHARS: usize = 1024;
+    /// The longest token, in characters: enough for every position. Most have about 15 for each node.
+    pub const MAX_TOKEN_CHARS: usize = (1 + Self::MAX_ORIGINS * (8 + 10)).div_ceil(3) * 4;
+
+    /// The most other nodes whose operations a node applies. A position also names the node itself, and the past.
+    pub(crate) const MAX_OTHERS: usize = Self::MAX_ORIGINS - 2;
 
     /// The first byte of a token, before it is encoded as text.
     const TOKEN_VERSION: u8 = 1;
@@ -50,7 +56,7 @@ impl Position {
     }
 
     /// Goes back to before a message, as if neither it nor later operations of its origin had been seen.
-    pub(super) fn retreat(&mut self, id: MessageId) {
+    pub(crate) fn retreat(&mut self, id: MessageId) {
         if id.seq == Seq::FIRST {
             self.forget(id.origin);
         } else if let Ok(at) = self.0.binary_search_by_key(&id.origin, |&(node, _)| node) {
@@ -83,6 +89,16 @@ impl Position {
     /// Removes `origin`, as if nothing of it had been seen.
     pub fn forget(&mut self, origin: NodeId) {
         self.0.retain(|&(node, _)| node != origin);
+    }
+
+    /// Removes the origins for which `keep` returns false.
+    pub(super) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.0.retain(|&(origin, _)| keep(origin));
+    }
+
+    /// Records that a message was seen, and all earlier ones of its origin.
+    pub(crate) fn pass(&mut self, id: MessageId) {
+        self.advance(id.origin, id.seq.next());
     }
 
     /// Returns the next operation of `origin` that was not seen yet.
@@ -276,6 +292,7 @@ mod tests {
         assert!(refused(&[&[1], &one[..], &[0xff; 9][..], &[2]].concat()), "too large a number");
         assert!(refused(&[&[1], &one[..], &[1], &one[..], &[1]].concat()), "an origin twice");
         assert_eq!(Position::parse_token("AQ=="), Err(InvalidToken));
-        assert_eq!(Position::parse_token(&"A".repeat(1025)), Err(InvalidToken));
+        let longest = position(&(1..=256).map(|node| (node, u64::MAX)).collect::<Vec<_>>());
+        assert_eq!(Position::parse_token(&longest.token()), Ok(longest));
     }
 }

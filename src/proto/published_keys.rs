@@ -16,7 +16,7 @@ use crate::id::{MessageId, PushKey, TopicName};
 const MAX_KEYS: usize = 65_536;
 
 /// How long a key is remembered.
-const KEPT_FOR: Duration = Duration::from_secs(600);
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// The message that was published with a key, and when this node learned of it.
 #[derive(Clone, Copy, Debug)]

@@ -154,8 +154,10 @@ impl Records {
         self.bytes + Self::OVERHEAD_BYTES + bytes <= Self::MAX_BYTES
     }
 
-    /// Drops unused subscription records, and tombstones so old that their record can no longer arrive.
-    pub(super) fn sweep(&mut self, now: Instant) {
+    /// Drops unused subscription records, and tombstones so old that their record can no longer arrive. Returns the
+    /// names of the former.
+    pub(super) fn sweep(&mut self, now: Instant) -> Vec<Arc<str>> {
+        let mut expired = Vec::new();
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
         while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
             self.forget_removal(since, &name);
@@ -167,8 +169,10 @@ impl Records {
             let is_unused =
                 |it: &Record| now.saturating_duration_since(it.since) >= Self::UNUSED_FOR;
             let unused = all.filter(|(_, it)| is_unused(it)).map(|(name, _)| Arc::clone(name));
-            unused.collect::<Vec<_>>().iter().for_each(|name| self.forget(name));
+            expired = unused.collect();
+            expired.iter().for_each(|name| self.forget(name));
         }
+        expired
     }
 
     /// Drops a tombstone, unless the record was set again since.

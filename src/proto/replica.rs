@@ -12,7 +12,7 @@
 //!    to decisions of those.
 //! 2. A session lists exactly the topics that list it as a member.
 //! 3. `owners` counts the sessions of each node that owns any.
-//! 4. A topic's log holds, of each origin, only messages below `applied`.
+//! 4. A topic's log holds, of each origin, only messages below `applied`, and those in its past.
 //!
 //! # What is gone stays gone
 //!
@@ -30,13 +30,16 @@
 
 mod change;
 mod fold;
+mod origins;
 mod readers;
 mod restore;
 
 pub use change::Change;
+pub(super) use origins::Origins;
 pub(super) use restore::Restoring;
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, VecDeque},
     ops::Bound,
     sync::Arc,
@@ -46,7 +49,10 @@ use std::{
 use super::{
     Attributes, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op, OpenPush,
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
-    dismissal::People, published_keys::PublishedKeys, withdrawals::Withdrawals,
+    dismissal::People,
+    position::PAST,
+    published_keys::{KEPT_FOR, PublishedKeys},
+    withdrawals::Withdrawals,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, Seq, SessionId, TopicName};
 
@@ -70,11 +76,6 @@ const MAX_EARLY: usize = 1_024;
 
 /// How many closes are remembered. At the limit the oldest are forgotten.
 const MAX_TOMBSTONES: usize = 65_536;
-
-/// How many origins are remembered as retired. At the limit, the first one is forgotten for good,
-/// and another node may then report its decisions again. So the limit is above the number of nodes
-/// that restart within `dead_kept`.
-const MAX_RETIRED: usize = 64;
 
 /// How many departures from topics are remembered for each session. At the limit, the oldest is
 /// forgotten.
@@ -147,9 +148,7 @@ pub struct Replica {
     /// The topics that are closed.
     closures: Closures,
     tombstone_order: VecDeque<(Instant, SessionId)>,
-    /// Origins that are dead and forgotten, the oldest first. Operations of theirs that other nodes
-    /// pass on are ignored.
-    retired: VecDeque<NodeId>,
+    origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
     told: Position,
     changes: VecDeque<Change>,
@@ -174,7 +173,7 @@ impl Replica {
             withdrawals: Withdrawals::default(),
             closures: Closures::default(),
             tombstone_order: VecDeque::new(),
-            retired: VecDeque::new(),
+            origins: Origins::new(own),
             told: Position::new(),
             changes: VecDeque::new(),
         }
@@ -186,11 +185,16 @@ impl Replica {
     /// before it are missing, its origin is retired, or its origin has used up all numbers.
     pub fn apply(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_last = id.seq == id.seq.next();
-        if id.seq != self.applied.get(id.origin) || is_last || self.is_retired(id.origin) {
+        if id.seq != self.applied.get(id.origin)
+            || is_last
+            || self.is_retired(id.origin)
+            || id.origin == PAST
+        {
             return false;
         }
         self.applied.advance(id.origin, id.seq.next());
         self.known.advance(id.origin, id.seq.next());
+        self.note_active(id.origin);
         match op {
             Op::Published { topic, to, message, cause } => {
                 if let Some(cause) = &cause
@@ -218,17 +222,27 @@ impl Replica {
         topic: TopicKey,
         position: &Position,
     ) -> bool {
-        let member =
-            self.topics.try_get_mut(topic).and_then(|topic| topic.members.get_mut(&session));
-        member.is_some_and(|member| {
-            let is_news = !member.acknowledged.includes(position);
-            is_news && Arc::make_mut(member).acknowledged.merge(position)
-        })
+        let Some(open) = self.topics.try_get(topic) else { return false };
+        let Some(member) = open.members.get(&session) else { return false };
+        if member.acknowledged.includes(position) {
+            return false;
+        }
+        let mut position = Cow::Borrowed(position);
+        // Nodes retire an origin at different moments.
+        let (had, told, end) =
+            (member.acknowledged.get(PAST), position.get(PAST), open.log.past_end());
+        if told > had.max(end) || had < end && self.is_foreign(&position) {
+            self.translate(topic, position.to_mut());
+        } else if self.is_foreign(&position) {
+            self.strip(position.to_mut());
+        }
+        let member = self.topics.get_mut(topic).members.get_mut(&session);
+        member.is_some_and(|member| Arc::make_mut(member).acknowledged.merge(&position))
     }
 
     /// Drops tombstones so old that their session's claim can no longer arrive.
     pub fn sweep_tombstones(&mut self, now: Instant) {
-        self.records.sweep(now);
+        self.changes.extend(self.records.sweep(now).into_iter().map(Change::RecordSet));
         while let Some(&(since, session)) = self.tombstone_order.front()
             && (now.saturating_duration_since(since) >= TOMBSTONE_FOR
                 || self.tombstone_order.len() > MAX_TOMBSTONES)
@@ -236,77 +250,6 @@ impl Replica {
             self.tombstone_order.pop_front();
             self.tombstones.remove(&session);
         }
-    }
-
-    /// Retires a dead origin: forgets it once none of its messages is left.
-    ///
-    /// Returns false and changes nothing if messages of it are still kept, or if it still owns sessions.
-    pub fn forget(&mut self, origin: NodeId) -> bool {
-        let is_kept = |id: MessageId| id.origin == origin;
-        if self.owners.contains_key(&origin)
-            || self
-                .topics
-                .iter()
-                .any(|(_, topic)| topic.log.iter().any(|entry| is_kept(entry.id())))
-        {
-            return false;
-        }
-        self.topics.forget(origin);
-        for key in self.topics.keys() {
-            let topic = self.topics.get_mut(key);
-            for member in topic.members.values_mut() {
-                let member = Arc::make_mut(member);
-                member.acknowledged.forget(origin);
-                if let Some(until) = &mut member.until {
-                    until.forget(origin);
-                }
-            }
-        }
-        for known in self.sessions.values_mut() {
-            Arc::make_mut(known).inbox.forget(origin);
-        }
-        self.told.forget(origin);
-        self.applied.forget(origin);
-        self.retired.push_back(origin);
-        if self.retired.len() > MAX_RETIRED
-            && let Some(first) = self.retired.pop_front()
-        {
-            self.known.forget(first);
-        }
-        true
-    }
-
-    /// Reinstates a retired origin that has turned out to be alive. Its journal continues where it
-    /// was at its retirement: all earlier operations were applied then. Returns whether the origin
-    /// was retired.
-    pub fn recall(&mut self, origin: NodeId) -> bool {
-        let was_forgotten = self.is_retired(origin);
-        if was_forgotten {
-            self.retired.retain(|&retired| retired != origin);
-            let next = self.known.get(origin);
-            self.applied.advance(origin, next);
-            for key in self.topics.keys() {
-                for member in self.topics.get_mut(key).members.values_mut() {
-                    Arc::make_mut(member).acknowledged.advance(origin, next);
-                }
-            }
-        }
-        was_forgotten
-    }
-
-    /// Returns whether any origins are retired. Other nodes may still refer to their decisions.
-    pub fn has_retired(&self) -> bool {
-        !self.retired.is_empty()
-    }
-
-    /// Returns whether an origin is dead and forgotten.
-    pub fn is_retired(&self, origin: NodeId) -> bool {
-        self.retired.contains(&origin)
-    }
-
-    /// Removes the retired origins from a position, because nothing more will come from them.
-    pub fn strip(&self, position: &mut Position) {
-        self.retired.iter().for_each(|&origin| position.forget(origin));
     }
 
     /// Returns what was applied of each origin.
@@ -465,10 +408,17 @@ impl Replica {
     fn store(&mut self, topic: &TopicName, mut entry: Arc<Entry>, now: Instant) {
         let key = self.topics.open(topic);
         let id = entry.id();
-        let published = entry.cause().and_then(Cause::published_key);
-        let published = published.filter(|_| !entry.to().are_none() || entry.is_gap());
-        if published.is_some_and(|key| !self.keys.remember(topic, key, id, now)) {
-            entry = Arc::new(entry.emptied()); // Another node has published it, too.
+        // The keys of old messages are forgotten. Their sender has found the duplicates.
+        if entry.age < KEPT_FOR {
+            if entry.original.is_some() {
+                entry = entry.unemptied();
+            }
+            let published = entry.cause().and_then(Cause::published_key);
+            let published = published.filter(|_| !entry.to().are_none() || entry.is_gap());
+            if published.is_some_and(|key| !self.keys.remember(topic, key, id, now)) {
+                let is_history = self.topics.get(key).log.history.messages > 0;
+                entry = Arc::new(entry.emptied(is_history)); // Another node has published it, too.
+            }
         }
         self.topics.store(key, entry, now);
         self.withdraw_early(key, id);

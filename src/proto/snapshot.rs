@@ -64,12 +64,12 @@ struct Members {
 struct Log {
     topic: TopicName,
     lost: Option<Position>,
-    entries: vec::IntoIter<Arc<Entry>>,
+    entries: vec::IntoIter<(Duration, Arc<Entry>)>,
 }
 
 impl Snapshot {
     /// Creates a snapshot for a node at position `have`. `number` must be larger than that of every
-    /// earlier snapshot of this node. Without `now`, all records get an age of zero.
+    /// earlier snapshot of this node. Without `now`, no age grows.
     pub(super) fn new(
         replica: &Replica,
         number: u64,
@@ -86,8 +86,8 @@ impl Snapshot {
             let name = &topic.name;
             members[key.0] = Some(Members { topic: name.clone(), members: topic.members.freeze() });
             let lost = Some(topic.log.lost()).filter(|lost| **lost != Position::new()).cloned();
-            let lacking = topic.log.iter().filter(|entry| !have.covers(entry.id()));
-            let entries: Vec<_> = lacking.cloned().collect();
+            let lacking = topic.log.aged(now).filter(|(_, entry)| !have.covers(entry.id()));
+            let entries: Vec<_> = lacking.map(|(age, entry)| (age, Arc::clone(entry))).collect();
             messages += entries.len();
             if lost.is_some() || !entries.is_empty() {
                 logs.push(Log { topic: name.clone(), lost, entries: entries.into_iter() });
@@ -152,7 +152,8 @@ impl Snapshot {
             if let Some(before) = log.lost.take() {
                 return Some(SnapshotPart::Lost { topic: log.topic.clone(), before });
             }
-            if let Some(entry) = log.entries.next() {
+            if let Some((age, mut entry)) = log.entries.next() {
+                Arc::make_mut(&mut entry).age = age;
                 self.messages -= 1;
                 return Some(SnapshotPart::Message { topic: log.topic.clone(), entry });
             }
@@ -201,6 +202,8 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let passed = replica.topics().passed();
     let passed =
         passed.map(|(topic, before)| SnapshotPart::Passed { topic: topic.clone(), before });
+    let last = replica.topics().last_dropped();
+    let last = last.map(|(topic, id)| SnapshotPart::LastDropped { topic: topic.clone(), id });
     let withdrawn = replica.withdrawn().map(|(topic, id, from)| SnapshotPart::Withdrawn {
         topic: topic.clone(),
         id,
@@ -217,15 +220,17 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         value: record.value.clone(),
     });
     // This unnamed marker shows that the list of records is complete. Earlier versions send no records.
+    // Its value lists the origins.
     let mark = SnapshotPart::Record {
         name: "".into(),
         number: 0,
         by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
         age: Duration::ZERO,
-        value: None,
+        value: Some(replica.encode_origins()),
     };
     let end = SnapshotPart::End { view: replica.known().clone() };
     lost.chain(passed)
+        .chain(last)
         .chain(withdrawn)
         .chain(closures)
         .chain(keys_of(replica))

@@ -10,13 +10,19 @@
 //! 1. Everything before `given` was given, or is not for subscribers.
 //! 2. A topic in `grown` or `round` has, or had, messages that were not given yet. A topic in neither has none.
 
+mod subscription;
+
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use super::{Budget, Cursor, Entry, Gap, Pattern, Position, TopicKey, TopicState, Topics};
-use crate::id::{Cause, NodeId, TopicName};
+use super::{
+    Budget, Entry, Gap, Pattern, Position, Replica, Time, TopicKey, TopicState, Topics,
+    durable_readers::DurableReaders, topics::Retired,
+};
+use crate::id::TopicName;
+use subscription::{Exclusivity, Subscription};
 
 /// A subscription's key on one node. It is never used again.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -92,282 +98,6 @@ impl Reading {
     }
 }
 
-/// A topic that a subscription reads in the current round.
-#[derive(Debug)]
-struct RoundReader {
-    cursor: Cursor,
-    /// Where the round ends.
-    end: Cursor,
-    given: Position,
-}
-
-/// One subscription.
-#[derive(Debug)]
-struct Subscription {
-    topics: Selection,
-    given: Position,
-    goal: Position,
-    round: BTreeMap<TopicKey, RoundReader>,
-    /// The topics that have grown since the round began.
-    grown: BTreeSet<TopicKey>,
-    /// For each topic that exists, the place up to which it was read.
-    cursors: BTreeMap<TopicKey, Cursor>,
-    /// The gaps to report before anything else.
-    gaps: VecDeque<Gap>,
-    /// The topics of which other nodes have dropped messages, up to a position. Some of these
-    /// messages may be older than this subscription.
-    missing: Vec<(TopicName, Position)>,
-    causes: RecentCauses,
-    /// True if the subscription began with `StartAt::Now`.
-    is_from_now: bool,
-    /// True if the subscriber waits to be woken.
-    is_waiting: bool,
-    /// Set if only one node of the cluster reads at a time.
-    exclusive: Option<Exclusivity>,
-}
-
-/// The state of an exclusive subscription.
-#[derive(Debug)]
-struct Exclusivity {
-    /// The position up to which the application has handled all messages, on any node.
-    handled: Position,
-    /// True if this subscription is the active reader.
-    is_ours: bool,
-    /// True until any node has read. Until then, the subscription is still at its start position.
-    is_first: bool,
-}
-
-impl Subscription {
-    fn new(selection: Selection, start: &StartAt, topics: &Topics, applied: &Position) -> Self {
-        let mut this = Self {
-            topics: selection,
-            given: applied.clone(),
-            goal: applied.clone(),
-            round: BTreeMap::new(),
-            grown: BTreeSet::new(),
-            cursors: BTreeMap::new(),
-            gaps: VecDeque::new(),
-            missing: Vec::new(),
-            causes: RecentCauses::default(),
-            is_from_now: *start == StartAt::Now,
-            is_waiting: false,
-            exclusive: None,
-        };
-        let from = match start {
-            StartAt::Now => {
-                let open = topics.selected(&this.topics).into_iter();
-                let ends = open.map(|(key, topic)| (key, topic.log.end()));
-                this.cursors = ends.collect();
-                return this;
-            }
-            StartAt::Oldest => None,
-            StartAt::Position(position) => Some(position),
-        };
-        this.given = from.cloned().unwrap_or_default();
-        for (topic, gone) in topics.gone_of(&this.topics) {
-            let mut to = this.given.clone();
-            if to.merge(&gone)
-                && let Some(from) = from
-            {
-                this.gaps.push_back(Gap { topic, from: from.clone(), to });
-            }
-        }
-        for (key, topic) in topics.selected(&this.topics) {
-            let mut given = this.given.clone();
-            given.merge(&topic.log.gone.passed());
-            let cursor = Cursor::default();
-            let end = topic.log.end();
-            this.round.insert(key, RoundReader { cursor, end, given });
-        }
-        if let (Selection::Topic(_), Some(reader)) = (&this.topics, this.round.values().next()) {
-            this.given = reader.given.clone();
-        }
-        this
-    }
-
-    fn read(&mut self, topics: &Topics, applied: &Position, mut left: Budget) -> Vec<Reading> {
-        if let Some(Exclusivity { handled, is_ours, .. }) = &mut self.exclusive {
-            if !*is_ours {
-                self.is_waiting = true;
-                return Vec::new();
-            }
-            // Asking for the next message confirms the previous one. So nothing is read in advance.
-            handled.clone_from(&self.given);
-            left.messages = left.messages.min(1);
-        }
-        let read = self.read_on(topics, applied, left);
-        if read.is_empty()
-            && let Some(exclusive) = &mut self.exclusive
-        {
-            exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
-        }
-        read
-    }
-
-    fn read_on(&mut self, topics: &Topics, applied: &Position, mut left: Budget) -> Vec<Reading> {
-        for (topic, before) in std::mem::take(&mut self.missing) {
-            let from = self.given.clone();
-            let mut to = self.given.clone();
-            if to.merge(&before) {
-                if let Selection::Topic(_) = self.topics {
-                    self.given = to.clone();
-                }
-                self.gaps.push_back(Gap { topic, from, to });
-            }
-        }
-        let position = self.given.clone();
-        let gaps = self.gaps.drain(..);
-        let mut read: Vec<_> =
-            gaps.map(|gap| Reading::Gap { gap, position: position.clone() }).collect();
-        while left.has_room() {
-            let Some((key, reader)) = self.round.pop_first() else {
-                self.given.merge(&self.goal);
-                if self.grown.is_empty() {
-                    self.is_waiting = read.is_empty();
-                    read.iter_mut().last().into_iter().for_each(|last| last.move_to(&self.given));
-                    break;
-                }
-                self.begin_round(topics, applied);
-                continue;
-            };
-            if let Some(topic) = topics.try_get(key) {
-                self.read_topic((key, reader), topic, &mut left, &mut read);
-            }
-        }
-        read
-    }
-
-    fn begin_round(&mut self, topics: &Topics, applied: &Position) {
-        self.goal.merge(applied);
-        for key in std::mem::take(&mut self.grown) {
-            if let Some(topic) = topics.try_get(key) {
-                let cursor = self.cursors.get(&key).copied().unwrap_or_default();
-                let end = topic.log.end();
-                let given = self.given.clone();
-                self.round.insert(key, RoundReader { cursor, end, given });
-            }
-        }
-    }
-
-    fn read_topic(
-        &mut self,
-        (key, mut reader): (TopicKey, RoundReader),
-        topic: &TopicState,
-        left: &mut Budget,
-        read: &mut Vec<Reading>,
-    ) {
-        // The subscription's position advances only in the round's last topic, once all others have been
-        // read.
-        let is_last = self.round.is_empty();
-        if topic.log.gone.lacks_after(&reader.given) {
-            let from = reader.given.clone();
-            topic.log.gone.skip_missing(&mut reader.given);
-            if let Selection::Topic(_) = self.topics {
-                topic.log.gone.skip_missing(&mut self.given);
-            }
-            let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
-            read.push(Reading::Gap { gap, position: self.given.clone() });
-        }
-        while left.has_room()
-            && reader.cursor < reader.end
-            && let Some((entry, next)) = topic.log.read(reader.cursor)
-        {
-            reader.cursor = next;
-            let id = entry.id();
-            let is_new = !reader.given.covers(id);
-            let gap = (is_new && entry.is_gap()).then(|| reader.given.clone());
-            reader.given.advance(id.origin, id.seq.next());
-            if is_last {
-                self.given.advance(id.origin, id.seq.next());
-            }
-            if let Some(from) = gap {
-                left.messages -= 1;
-                let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
-                read.push(Reading::Missed { gap, position: self.given.clone() });
-                continue;
-            }
-            let is_due = is_new && entry.to().include_application();
-            // Publish keys need no check here: the node has already deduplicated those messages.
-            let cause = entry.cause().filter(|cause| cause.published_key().is_none());
-            if is_due && self.causes.remember(cause) {
-                left.spend(entry);
-                let position = self.given.clone();
-                read.push(Reading::Message { entry: Arc::clone(entry), position });
-            }
-        }
-        let is_over = reader.cursor >= reader.end || topic.log.read(reader.cursor).is_none();
-        if is_over {
-            self.cursors.insert(key, reader.cursor.max(reader.end));
-        } else {
-            self.round.insert(key, reader);
-        }
-    }
-
-    /// Returns the position from which a topic must keep its messages for this subscription.
-    /// Returns `None` if the subscription needs none.
-    fn holds(&self, topic: TopicKey) -> Option<&Position> {
-        let handled = self.exclusive.as_ref().map(|exclusive| &exclusive.handled);
-        handled.or_else(|| self.lacks(topic))
-    }
-
-    /// Like `holds`, but ignores messages that were read and are still being handled.
-    fn lacks(&self, topic: TopicKey) -> Option<&Position> {
-        let is_grown = self.grown.contains(&topic);
-        let reader = self.round.get(&topic).map(|reader| &reader.given);
-        reader.or_else(|| is_grown.then_some(&self.goal))
-    }
-
-    /// Drops the state for a topic that is being closed. Returns whether there is a gap to report.
-    fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) -> bool {
-        let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
-        self.round.remove(&key);
-        self.grown.remove(&key);
-        self.cursors.remove(&key);
-        let is_news = from.is_some();
-        self.gaps.extend(from.map(|from| {
-            let mut to = from.clone();
-            topic.log.gone.skip_missing(&mut to);
-            Gap { topic: topic.name.clone(), from, to }
-        }));
-        is_news
-    }
-
-    fn forget(&mut self, origin: NodeId) {
-        self.given.forget(origin);
-        self.goal.forget(origin);
-        self.exclusive.iter_mut().for_each(|exclusive| exclusive.handled.forget(origin));
-        self.round.values_mut().for_each(|reader| reader.given.forget(origin));
-    }
-}
-
-/// The causes of the last messages that a subscription has read. Two messages with one cause are the same
-/// message.
-#[derive(Debug, Default)]
-struct RecentCauses {
-    known: BTreeSet<Cause>,
-    order: VecDeque<Cause>,
-}
-
-impl RecentCauses {
-    /// How many causes are remembered. At the limit, the first one is forgotten.
-    const MAX: usize = 1_024;
-
-    /// Remembers a cause. Returns false if it was known. `None` always counts as new.
-    fn remember(&mut self, cause: Option<&Cause>) -> bool {
-        let Some(cause) = cause else { return true };
-        let is_news = self.known.insert(cause.clone());
-        if is_news {
-            self.order.push_back(cause.clone());
-        }
-        if self.order.len() > Self::MAX
-            && let Some(first) = self.order.pop_front()
-        {
-            self.known.remove(&first);
-        }
-        is_news
-    }
-}
-
 /// The subscriptions of a node.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
@@ -377,6 +107,10 @@ pub(super) struct Subscriptions {
     named: BTreeMap<TopicName, BTreeSet<SubscriptionKey>>,
     /// The subscriptions to patterns.
     patterns: BTreeSet<SubscriptionKey>,
+    /// The exclusive subscriptions of all nodes.
+    pub(super) durable: DurableReaders,
+    /// True once this node has had a link.
+    pub(super) has_joined: bool,
     pub(super) wakes: Vec<SubscriptionKey>,
 }
 
@@ -385,8 +119,8 @@ impl Subscriptions {
         &mut self,
         selection: Selection,
         start: &StartAt,
-        topics: &Topics,
-        applied: &Position,
+        replica: &Replica,
+        since: Option<Time>,
     ) -> (SubscriptionKey, Position) {
         self.made += 1;
         let key = SubscriptionKey(self.made);
@@ -394,7 +128,7 @@ impl Subscriptions {
             Selection::Topic(name) => self.named.entry(name.clone()).or_default().insert(key),
             Selection::Pattern(_) => self.patterns.insert(key),
         };
-        let made = Subscription::new(selection, start, topics, applied);
+        let made = Subscription::new(selection, start, replica, since);
         let position = made.given.clone();
         self.all.insert(key, made);
         (key, position)
@@ -418,11 +152,10 @@ impl Subscriptions {
     pub(super) fn read(
         &mut self,
         key: SubscriptionKey,
-        topics: &Topics,
-        applied: &Position,
+        replica: &Replica,
         budget: Budget,
     ) -> Option<Vec<Reading>> {
-        Some(self.all.get_mut(&key)?.read(topics, applied, budget))
+        Some(self.all.get_mut(&key)?.read(replica, budget))
     }
 
     /// Marks a subscriber as waiting and returns no items, even if some could be read.
@@ -431,48 +164,45 @@ impl Subscriptions {
         Some(Vec::new())
     }
 
-    /// Makes an exclusive subscription wait for its turn. Everything before `handled` was handled.
-    pub(super) fn suspend(&mut self, key: SubscriptionKey, handled: Position) {
+    /// Makes a new subscription exclusive. It waits for its turn.
+    pub(super) fn make_exclusive(&mut self, key: SubscriptionKey) {
         if let Some(it) = self.all.get_mut(&key) {
-            let is_first = it.exclusive.is_none();
-            it.exclusive = Some(Exclusivity { handled, is_ours: false, is_first });
+            let handled = it.given.clone();
+            it.exclusive =
+                Some(Exclusivity { handled, is_ours: false, is_first: true, has_read: false });
         }
     }
 
-    /// Like `suspend`, but also drops pending gaps, as the subscription will resume at another position.
-    pub(super) fn wait(&mut self, key: SubscriptionKey, handled: Position) {
-        self.suspend(key, handled);
-        if let Some(it) = self.all.get_mut(&key) {
+    /// Makes an exclusive subscription wait, because another one reads. It will resume at another position.
+    pub(super) fn wait(&mut self, key: SubscriptionKey) {
+        self.wake(key); // A reader must learn that its turn is over.
+        if let Some(it) = self.all.get_mut(&key)
+            && let Some(exclusive) = &mut it.exclusive
+        {
+            (exclusive.is_ours, exclusive.is_first) = (false, false);
+            // It may have begun before it knew the record, and have skipped what the other one has not read.
+            exclusive.has_read &= !it.is_from_now;
             it.gaps.clear();
             it.missing.clear();
         }
     }
 
-    /// Activates an exclusive subscription at `from`, or else at its start position. Returns that position.
-    pub(super) fn resume(
-        &mut self,
-        key: SubscriptionKey,
-        from: Option<Position>,
-        topics: &Topics,
-        applied: &Position,
-    ) -> Position {
-        let Some(it) = self.all.get_mut(&key) else { return Position::new() };
-        let was_waiting = it.is_waiting;
-        let is_there = |from: &Position| {
-            it.exclusive
-                .as_ref()
-                .is_some_and(|exclusive| exclusive.is_first && exclusive.handled == *from)
-        };
-        if let Some(from) = from.filter(|from| !is_there(from)) {
-            let selection = it.topics.clone();
-            *it = Subscription::new(selection, &StartAt::Position(from), topics, applied);
+    /// Activates an exclusive subscription at `from`, but not before what it has confirmed itself.
+    pub(super) fn resume(&mut self, key: SubscriptionKey, mut from: Position, replica: &Replica) {
+        let Some(it) = self.all.get_mut(&key) else { return };
+        let Some(before) = it.exclusive.take() else { return };
+        if before.has_read {
+            from.merge(&before.handled);
+        }
+        if !before.is_first || before.handled != from {
+            let is_waiting = it.is_waiting;
+            *it = Subscription::new(it.topics.clone(), &StartAt::Position(from), replica, None);
+            it.is_waiting = is_waiting;
         }
         let handled = it.given.clone();
         it.exclusive =
-            Some(Exclusivity { handled: handled.clone(), is_ours: true, is_first: false });
-        it.is_waiting = was_waiting;
+            Some(Exclusivity { handled, is_ours: true, is_first: false, has_read: true });
         self.wake(key);
-        handled
     }
 
     /// Returns the handled position of an exclusive subscription, if it is the active reader.
@@ -513,7 +243,8 @@ impl Subscriptions {
     /// Notifies subscriptions that other nodes have dropped messages of a topic that is not open here.
     pub(super) fn handle_missing(&mut self, topic: &TopicName, before: &Position) {
         for (key, it) in &mut self.all {
-            if it.topics.includes(topic) {
+            let is_waiting = it.exclusive.as_ref().is_some_and(|it| !it.is_ours && !it.is_first);
+            if it.topics.includes(topic) && !is_waiting {
                 it.missing.push((topic.clone(), before.clone()));
                 if std::mem::take(&mut it.is_waiting) {
                     self.wakes.push(*key);
@@ -532,13 +263,15 @@ impl Subscriptions {
         }
     }
 
-    /// Advances the subscriptions that began with `StartAt::Now` to `known`, after this node has
-    /// joined a cluster. They need nothing that happened there before.
-    pub(super) fn handle_joined(&mut self, known: &Position) {
-        for it in self.all.values_mut().filter(|it| it.is_from_now) {
-            it.given.merge(known);
-            it.goal.merge(known);
-            it.exclusive.iter_mut().for_each(|exclusive| _ = exclusive.handled.merge(known));
+    /// Notes that this node has joined a cluster that had the operations `earlier`.
+    pub(super) fn handle_joined(&mut self, earlier: &Position) {
+        self.all.values_mut().for_each(|it| it.handle_joined(earlier));
+    }
+
+    /// Notes that the first snapshot of that cluster has brought the past of its topics.
+    pub(super) fn skip_past(&mut self, topics: &Topics) {
+        for it in self.all.values_mut() {
+            it.handle_joined(&topics.end_of_all(&it.topics, &Position::new()));
         }
     }
 
@@ -564,9 +297,13 @@ impl Subscriptions {
         settled
     }
 
-    /// Forgets an origin of which no message is left.
-    pub(super) fn forget(&mut self, origin: NodeId) {
-        self.all.values_mut().for_each(|it| it.forget(origin));
+    /// Updates all positions after origins were retired.
+    pub(super) fn retire(&mut self, retired: &Retired<'_>, topics: &Topics) {
+        self.all.values_mut().for_each(|it| it.retire(retired, topics));
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

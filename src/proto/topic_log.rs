@@ -1,4 +1,5 @@
-//! The log of a topic: its messages, in the order in which this node received them, and their limits.
+//! The log of a topic: its messages, in the order in which this node received them, and their limits. What it keeps
+//! as history has [one order](order) on all nodes, and [outlives](past) the nodes that published it.
 //!
 //! There is one log for each topic on each node, however many sessions read it. A reader keeps a cursor,
 //! which is a place in this node's order, and a [`Position`], which means the same on every node.
@@ -11,6 +12,8 @@
 //!    without it are notified of the gap.
 //! 4. Every message that was pushed is an entry, or was counted as ended once.
 
+mod order;
+mod past;
 #[cfg(test)]
 mod tests;
 
@@ -28,9 +31,10 @@ use super::{
     ledger::Ledger,
 };
 use crate::{
-    id::{MessageId, NodeId, SessionId, TopicName},
+    id::{MessageId, Seq, SessionId, TopicName},
     message::Message,
 };
+use order::Order;
 
 /// The outcome of taking a message back.
 #[derive(Debug)]
@@ -82,6 +86,9 @@ pub struct TopicLog {
     limits: LogLimits,
     /// How much is kept for later readers.
     pub(super) history: History,
+    order: Order,
+    /// The time after the latest message that has moved to the past.
+    past_end: Seq,
 }
 
 impl TopicLog {
@@ -98,11 +105,17 @@ impl TopicLog {
             withdrawn: BTreeMap::new(),
             limits,
             history,
+            order: Order::default(),
+            past_end: Seq::FIRST,
         }
     }
 
     /// Adds a message, which was not here before.
-    pub(super) fn push(&mut self, entry: Arc<Entry>, now: Instant, ledger: &mut Ledger) {
+    pub(super) fn push(&mut self, mut entry: Arc<Entry>, now: Instant, ledger: &mut Ledger) {
+        self.place(Arc::make_mut(&mut entry), now);
+        if entry.is_past {
+            self.past_end = self.past_end.max(entry.time.seq().next());
+        }
         let is_own = ledger.is_own(entry.id);
         self.counted.count(is_own, |tally| tally.accepted += 1);
         self.own += u64::from(is_own);
@@ -133,8 +146,7 @@ impl TopicLog {
         }
         let message =
             if to.are_none() { Message::binary(Bytes::new()) } else { entry.message.clone() };
-        let narrowed = Entry::new(id, entry.topic.clone(), to, message);
-        let narrowed = narrowed.caused_by(entry.cause.clone());
+        let narrowed = entry.with(to, message);
         self.bytes = self.bytes - entry.cost() + narrowed.cost();
         ledger.replace(entry, &narrowed);
         *entry = Arc::new(narrowed);
@@ -200,11 +212,13 @@ impl TopicLog {
 
     /// Returns whether the oldest message is within the limits of the history.
     fn is_history(&self, now: Instant) -> bool {
-        let History { messages, bytes, kept_for } = self.history;
-        let oldest = self.entries.front();
-        let is_young =
-            |&(stored, _): &(Instant, _)| now.saturating_duration_since(stored) < kept_for;
-        self.entries.len() <= messages && self.bytes <= bytes && oldest.is_some_and(is_young)
+        let History { messages, bytes, .. } = self.history;
+        self.entries.len() <= messages && self.bytes <= bytes && self.is_young(now)
+    }
+
+    /// Returns whether there is an oldest message, and the history would keep it judging by its age.
+    fn is_young(&self, now: Instant) -> bool {
+        !self.entries.is_empty() && self.history_ends().is_none_or(|end| now < end)
     }
 
     /// Returns whether all messages are kept only as history, judging by their age.
@@ -213,12 +227,13 @@ impl TopicLog {
         let newest = self.entries.back();
         let is_old =
             |(stored, _): &(Instant, _)| now.saturating_duration_since(*stored) >= UNREAD_FOR;
-        self.is_history(now) && newest.is_some_and(is_old)
+        self.is_history(now) && newest.is_some_and(is_old) && !self.is_sort_due()
     }
 
     /// Returns when the oldest message is too old for the history, if ever.
     pub(super) fn history_ends(&self) -> Option<Instant> {
-        self.entries.front()?.0.checked_add(self.history.kept_for)
+        let (stored, entry) = self.entries.front()?;
+        stored.checked_add(self.history.kept_for.saturating_sub(entry.age))
     }
 
     /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
@@ -233,32 +248,13 @@ impl TopicLog {
         let mut released = 0;
         while self.bytes > bytes
             && let Some((_, entry)) = self.entries.front()
-            && settled.is_none_or(|settled| settled.covers(entry.id))
-            && stable.covers(entry.id)
+            && settled.is_none_or(|settled| settled.covers(entry.place()))
+            && (entry.is_past || stable.covers(entry.id))
         {
             self.settle_oldest(ledger);
             released += 1;
         }
         released
-    }
-
-    /// Drops the messages of a dead origin, and all older ones. A reader that lacks one gets a gap.
-    pub(super) fn give_up(
-        &mut self,
-        origin: NodeId,
-        settled: Option<&Position>,
-        ledger: &mut Ledger,
-    ) {
-        let last = self.entries.iter().rposition(|(_, entry)| entry.id.origin == origin);
-        for _ in 0..last.map_or(0, |last| last + 1) {
-            let oldest = self.entries.front().map(|(_, entry)| entry.id);
-            let lacks = |id| settled.is_some_and(|settled| !settled.covers(id));
-            if oldest.is_some_and(lacks) {
-                self.lose(Ending::Expired, ledger)
-            } else {
-                self.settle_oldest(ledger)
-            }
-        }
     }
 
     /// Drops the oldest message, because everybody has it.
@@ -279,13 +275,17 @@ impl TopicLog {
         ledger: &mut Ledger,
     ) -> bool {
         let before = self.entries.len();
+        let first_of_history = self.first_of_history();
         while !self.is_history(now)
             && let Some((stored, entry)) = self.entries.front()
         {
             let age = now.saturating_duration_since(*stored);
-            let is_settled = settled.is_none_or(|settled| settled.covers(entry.id));
+            if first_of_history.is_some_and(|first| entry.rank() >= first) && self.is_young(now) {
+                break; // An earlier message must go first, and is not sorted yet.
+            }
+            let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
             let may_go = age >= self.limits.floor || self.is_crowded();
-            if is_settled && stable.covers(entry.id) && may_go {
+            if is_settled && (entry.is_past || stable.covers(entry.id)) && may_go {
                 self.settle_oldest(ledger);
             } else if age >= self.limits.unread_for {
                 self.lose(Ending::Expired, ledger);
@@ -344,6 +344,9 @@ impl TopicLog {
         from: &Position,
         ledger: &mut Ledger,
     ) {
+        if !from.includes(&self.gone.absent) {
+            self.gone.lost.merge(&self.gone.absent);
+        }
         if from.includes(&self.gone.settled) {
             return;
         }
@@ -380,6 +383,17 @@ impl TopicLog {
         self.start.plus(self.entries.len())
     }
 
+    /// Returns all entries, oldest first, each with the time for which it has been kept by `now`.
+    pub(super) fn aged(
+        &self,
+        now: Option<Instant>,
+    ) -> impl Iterator<Item = (Duration, &Arc<Entry>)> {
+        self.entries.iter().map(move |(stored, entry)| {
+            let here = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(*stored));
+            (here.saturating_add(entry.age), entry)
+        })
+    }
+
     /// Returns all entries, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Entry>> {
         self.entries.iter().map(|(_, entry)| entry)
@@ -401,7 +415,7 @@ impl TopicLog {
     ) -> bool {
         let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
         let is_missed = |kept: &Arc<Entry>| {
-            let is_later = !until.covers(kept.id) && !had.covers(kept.id);
+            let is_later = !until.covers(kept.place()) && !had.covers(kept.place());
             is_later && kept.cause == entry.cause && kept.to.include(session)
         };
         has_key && entry.to.are_none() && self.iter().any(is_missed)
@@ -435,23 +449,26 @@ impl TopicLog {
         self.entries.is_empty()
     }
 
-    /// Drops the oldest message, and counts it as ended by `how`, or as withdrawn if it was taken back.
+    /// Drops the oldest message, and counts it as ended by `how`, or as withdrawn if it was taken back. Returns
+    /// its place.
     fn end_oldest(&mut self, how: Ending, ledger: &mut Ledger) -> Option<(MessageId, Ending)> {
         let entry = self.pop(ledger)?;
         let was_withdrawn = self.withdrawn.remove(&entry.id).is_some() && entry.to.are_none();
         self.gone.is_cut = true;
+        self.gone.last = Some(entry.id);
         let how = if was_withdrawn { Ending::Dropped(DropCause::Withdrawn) } else { how };
         let is_own = ledger.is_own(entry.id);
         self.counted.count(is_own, |tally| tally.end(how));
         self.own -= u64::from(is_own);
         ledger.end(&entry, how);
-        Some((entry.id, how))
+        Some((entry.place(), how))
     }
 
     fn pop(&mut self, ledger: &mut Ledger) -> Option<Arc<Entry>> {
         let (_, entry) = self.entries.pop_front()?;
         self.bytes -= entry.cost();
         ledger.pop(&entry);
+        self.order.remove(&entry, self.entries.is_empty());
         self.start.0 += 1;
         if self.entries.is_empty() {
             self.entries = VecDeque::new();
@@ -511,7 +528,7 @@ pub struct History {
     pub messages: usize,
     /// The maximum size in bytes. Each message has some 600 bytes of overhead. Defaults to 4 MiB.
     pub bytes: usize,
-    /// How long each node keeps a message, from the time when it received it. Defaults to a day.
+    /// How long a message is kept. Time in which no node runs does not count. Defaults to a day.
     pub kept_for: Duration,
 }
 

@@ -9,9 +9,11 @@
 //!    is too old.
 
 mod fair_share;
+mod retirement;
 mod state;
 
 pub(super) use fair_share::Readers;
+pub(super) use retirement::Retired;
 pub use state::TopicState;
 
 use std::{
@@ -23,7 +25,9 @@ use std::{
 
 use super::{
     Accounting, DropCause, Ending, Entry, History, LogLimits, NodeEvent, Pattern, Position,
-    Recipients, Selection, TopicLog, forgotten_topics::ForgottenTopics, idle_topics::IdleTopics,
+    Recipients, Selection, TopicLog,
+    forgotten_topics::{ForgottenTopics, Gone},
+    idle_topics::IdleTopics,
     ledger::Ledger,
 };
 use crate::id::{MessageId, NodeId, Seq, TopicName};
@@ -128,6 +132,11 @@ impl Topics {
         }
     }
 
+    /// Returns whether any messages are kept, and some topics have a history.
+    pub(super) fn has_histories(&self) -> bool {
+        !self.history.is_empty() && self.messages() > 0
+    }
+
     /// Sets the topics whose latest message each new reader gets.
     pub(super) fn set_latest(&mut self, latest: Vec<Pattern>) {
         self.latest = latest;
@@ -141,14 +150,12 @@ impl Topics {
     /// Returns the position from which a new reader of a topic reads: the end of what was `applied`, or before
     /// the latest message.
     pub(super) fn start_of(&self, topic: &TopicName, applied: &Position) -> Position {
-        let key = self.find(topic).filter(|_| self.has_last_value(topic));
-        let mut entries = key.into_iter().flat_map(|key| self.get(key).log.iter().rev());
-        let latest = entries.find(|entry| entry.to().include_application());
-        let Some(latest) = latest.map(|entry| entry.id()) else { return applied.clone() };
-        let start = applied.iter().map(|(origin, next)| {
-            if origin == latest.origin { (origin, latest.seq) } else { (origin, next) }
-        });
-        start.filter(|(_, next)| *next > Seq::FIRST).collect()
+        let mut start = self.end_of(topic, applied);
+        let open = self.by_name(topic).filter(|_| self.has_last_value(topic));
+        if let Some(latest) = open.and_then(|topic| topic.log.last_value()) {
+            start.retreat(latest);
+        }
+        start
     }
 
     /// Returns how much of a topic is kept for later readers.
@@ -233,12 +240,6 @@ impl Topics {
         open.chain(forgotten).filter(are_public)
     }
 
-    /// Forgets an origin of which no message is left.
-    pub(super) fn forget(&mut self, origin: NodeId) {
-        self.slots.iter_mut().flatten().for_each(|topic| topic.log.gone.forget(origin));
-        self.forgotten.forget(origin);
-    }
-
     /// Stores a message, which was not here before.
     pub fn store(&mut self, key: TopicKey, entry: Arc<Entry>, now: Instant) {
         let (topic, ledger) = self.change(key);
@@ -283,18 +284,6 @@ impl Topics {
         topic.log.trim(settled, stable, now, ledger);
     }
 
-    /// Drops the messages of a dead origin in a topic, and those that are older.
-    pub(super) fn give_up(&mut self, key: TopicKey, origin: NodeId, settled: Option<&Position>) {
-        let (topic, ledger) = self.change(key);
-        topic.log.give_up(origin, settled, ledger);
-    }
-
-    /// Returns the topics that keep messages of an origin.
-    pub(super) fn keeping(&self, origin: NodeId) -> Vec<TopicKey> {
-        let keeps = |topic: &TopicState| topic.log.iter().any(|entry| entry.id().origin == origin);
-        self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
-    }
-
     /// Records that other nodes have dropped a topic's settled messages below `before`.
     pub(super) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
         match self.find(topic) {
@@ -307,7 +296,7 @@ impl Topics {
     pub(super) fn is_cut(&self, topic: &TopicName) -> bool {
         match self.find(topic) {
             Some(key) => self.get(key).log.gone.is_cut,
-            None => self.forgotten.iter().any(|(name, gone)| name == topic && gone.is_cut),
+            None => self.forgotten.get(topic).is_some_and(|gone| gone.is_cut),
         }
     }
 
@@ -440,14 +429,11 @@ impl Topics {
         }
     }
 
-    /// Returns the topics of a selection, each with the position below which its messages were
-    /// dropped. Forgotten topics are included.
-    pub(super) fn gone_of(&self, selection: &Selection) -> Vec<(TopicName, Position)> {
+    /// Returns what the topics of a selection have dropped. Forgotten topics are included.
+    pub(super) fn gone_of(&self, selection: &Selection) -> Vec<(&TopicName, &Gone)> {
         let open = self.selected(selection).into_iter();
-        let open = open.map(|(_, topic)| (topic.name.clone(), topic.log.gone.passed()));
-        let forgotten = self.forgotten.iter().filter(|(name, _)| selection.includes(name));
-        let forgotten = forgotten.map(|(name, gone)| (name.clone(), gone.passed()));
-        open.chain(forgotten).collect()
+        let open = open.map(|(_, topic)| (&topic.name, &topic.log.gone));
+        open.chain(self.forgotten.iter().filter(|(name, _)| selection.includes(name))).collect()
     }
 
     /// Returns the topics in a range of names, by name.
@@ -499,10 +485,7 @@ pub struct TopicKey(pub(super) usize);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        id::Seq,
-        proto::{TopicLog, forgotten_topics::Gone},
-    };
+    use crate::{id::Seq, proto::TopicLog};
 
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
     fn start() -> Instant {

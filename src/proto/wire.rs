@@ -85,6 +85,7 @@ mod kind {
     pub(super) const DISMISSED: u8 = 38;
     pub(super) const NEEDS: u8 = 39;
     pub(super) const CONFIRM: u8 = 40;
+    pub(super) const RETIRED: u8 = 41;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

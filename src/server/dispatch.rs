@@ -129,6 +129,10 @@ impl Server {
         is_asked.then(|| {
             if self.tasks.is_cancelled() || self.hub.turned_away().is_some() {
                 responses::elsewhere("this node accepts no new clients")
+            } else if self.hub.look(|core| core.lacks_peers()) {
+                responses::elsewhere("this node has too few peers for its durability")
+            } else if self.hub.look(|core| core.is_ignored()) {
+                responses::elsewhere("the other nodes ignore this one: see their warning `origins`")
             } else {
                 responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")))
             }

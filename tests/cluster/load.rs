@@ -9,6 +9,7 @@ use crate::support::{Client, Place, sees, serve, within};
 
 /// Starts a node on a runtime of its own. Each `Receiver` that is sent to the result blocks that runtime until
 /// its sender is dropped.
+#[expect(clippy::disallowed_methods, reason = "a test is not a node")]
 async fn blockable(place: &Place) -> tokio::sync::mpsc::UnboundedSender<Block> {
     let (blocks, mut asked) = tokio::sync::mpsc::unbounded_channel::<Block>();
     let builder = place.node();

@@ -10,16 +10,19 @@ mod backplane;
 mod balancers;
 #[cfg(all(feature = "client", feature = "control", feature = "nats", feature = "redis"))]
 mod bridges;
+mod deploys;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;
 mod failover;
 mod growth;
+mod leases;
 mod license;
 mod load;
 mod members;
 #[cfg(target_os = "linux")]
 mod networks;
 mod own;
+mod program;
 mod released_stores;
 mod store;
 mod strangers;

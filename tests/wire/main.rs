@@ -136,10 +136,13 @@ fn an_incomplete_header_is_an_error() {
     // The last arrays of these headers are optional.
     let optional = [
         "claimed-attributes",
+        "published-timed",
         "published-traced",
         "snapshot-keys",
+        "snapshot-last",
         "snapshot-passed",
         "snapshot-record",
+        "snapshot-timed",
     ];
     for (name, Vector { bytes, .. }) in
         frame_vectors().into_iter().filter(|(name, _)| !optional.contains(&&**name))

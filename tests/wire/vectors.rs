@@ -18,7 +18,7 @@ use exosphere::{
         Attribute, Attributes, Close, CloseCode, CloseReason, Closed, Closure, Core, CoreLimits,
         Detachment, Dismissal, Dismissed, Entry, Fleeting, Holder, Inbox, Mark, Membership, Op,
         OpenPush, Position, Post, Posted, Presence, Recipients, Released, SessionState, Stamp,
-        StoredPush,
+        StoredPush, Time,
         progress::Report,
         wire::{Encoded, Frame, Hello, Proof, SnapshotPart},
     },
@@ -209,6 +209,8 @@ fn snapshot_values() -> Vec<(&'static str, Frame)> {
         ("snapshot-closure", part(9, SnapshotPart::Closure { topic: topic(), closure })),
         ("snapshot-keys", part(10, SnapshotPart::Keys { topic: topic(), keys })),
         ("snapshot-passed", part(11, passed)),
+        ("snapshot-timed", part(13, entry(42, Recipients::Everyone, timed()))),
+        ("snapshot-last", part(14, SnapshotPart::LastDropped { topic: topic(), id })),
         ("snapshot-end", part(5, SnapshotPart::End { view: position(&[(1, 41), (2, 7)]) })),
     ]
 }
@@ -357,12 +359,19 @@ fn published_values() -> Vec<(&'static str, u64, Op)> {
         ),
         ("published-private", 25, private),
         ("published-once", 36, once),
+        ("published-timed", 42, published(Recipients::Everyone, timed())),
+        ("retired", 43, Op::Retired { ends: position(&[(2, 7)]) }),
         (
             "published-traced",
             26,
             published(Recipients::Everyone, Message::text("hi").traced(trace)),
         ),
     ]
+}
+
+/// A message that was published 1,800,000,000 s after 1970.
+fn timed() -> Message {
+    Time::from_bits((1_800_000_000_000_000 << 10) + 1).stamp(Message::text("hi"))
 }
 
 fn message_17() -> MessageId {

@@ -39,7 +39,7 @@ pub(crate) fn drain(
     let begun = api.post(&path, &json!({ "per_second": per_second }))?;
     let mut out = io::stdout();
     if json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&begun)?)?;
+        write!(out, "{}", crate::show::json(&begun))?;
     }
     let mut silent = 0;
     let mut said = String::new();

@@ -209,6 +209,6 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         }
         Command::License => (api.get("license", &[])?, show::license),
     };
-    let output = if *json { serde_json::to_string_pretty(&answer)? + "\n" } else { show(&answer) };
+    let output = if *json { show::json(&answer) } else { show(&answer) };
     Ok(io::stdout().write_all(output.as_bytes())?)
 }

@@ -214,6 +214,15 @@ pub(crate) fn plain(text: &str) -> String {
     text.chars().map(|it| if it.is_control() { '?' } else { it }).collect()
 }
 
+/// Returns a value as JSON. All control characters in its strings are escaped, so that no terminal obeys them.
+pub(crate) fn json(value: &Value) -> String {
+    let escape = |character: char| match character {
+        '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(character)),
+        _ => character.to_string(),
+    };
+    format!("{value:#}\n").chars().map(escape).collect()
+}
+
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = self.rows[0].len();

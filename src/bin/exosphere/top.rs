@@ -23,7 +23,7 @@ pub(crate) fn run(api: &Api, once: bool, json: bool) -> Result<(), Box<dyn Error
     loop {
         let looked = now();
         let shown = match api.get("cluster", &[]) {
-            Ok(cluster) if json => serde_json::to_string_pretty(&cluster)? + "\n",
+            Ok(cluster) if json => show::json(&cluster),
             Ok(cluster) => {
                 let shown = screen(&cluster, before.as_ref());
                 before = Some((looked, cluster));

@@ -9,7 +9,7 @@ use std::{
     mem::{swap, take},
     sync::{Arc, Weak},
     task::{Context, Poll, Waker},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use parking_lot::Mutex;
@@ -17,11 +17,11 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, State, farewell, questions};
 use crate::{
-    hub::{Call, FanOutTarget, Load, fan_out},
+    hub::{Call, FanOutTarget, Load, clock, fan_out},
     id::NodeId,
     proto::{
-        Budget, CoreEvent, Detachment, Dismissal, Lane, NodeEvent, Position, Posted, Reading,
-        Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Dismissal, Lane, LeaseState, NodeEvent, Position, Posted,
+        Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -194,6 +194,17 @@ impl Hub {
         }
     }
 
+    /// Tells the core the time of day, which may have been set since the last call. Does nothing in a simulation.
+    pub(crate) fn read_calendar(&self) {
+        if !clock::is_paused() {
+            self.locked(|state| {
+                let today =
+                    clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                state.core.set_calendar(today, state.now);
+            });
+        }
+    }
+
     /// Begins a subscription: see [`Core::subscribe`](crate::proto::Core::subscribe). The caller must end it.
     /// Returns also the position at which it begins.
     pub(crate) fn subscribe(
@@ -215,6 +226,23 @@ impl Hub {
         self.with(|core, now| core.subscribe_exclusively(name, topics, start, now))
     }
 
+    /// Returns what a subscription has to read, or `None` once the node has failed. If that is nothing, wakes the task
+    /// once there is something, or once the subscription's lease has changed.
+    pub(crate) fn read_subscription(
+        &self,
+        key: SubscriptionKey,
+        cx: &Context<'_>,
+    ) -> Option<(Vec<Reading>, LeaseState)> {
+        self.locked(|state| {
+            state.core.set_now(state.now);
+            let read = state.core.read_subscription(key, BUDGET)?;
+            if read.is_empty() {
+                state.subscribers.insert(key, cx.waker().clone());
+            }
+            Some((read, state.core.lease_state(key)))
+        })
+    }
+
     /// Waits until a subscription has something to read, and returns it. Returns `None` once the node has
     /// failed.
     pub(crate) fn poll_subscription(
@@ -222,13 +250,10 @@ impl Hub {
         key: SubscriptionKey,
         cx: &Context<'_>,
     ) -> Poll<Option<Vec<Reading>>> {
-        self.locked(|state| match state.core.read_subscription(key, BUDGET) {
-            Some(read) if read.is_empty() => {
-                state.subscribers.insert(key, cx.waker().clone());
-                Poll::Pending
-            }
-            read => Poll::Ready(read),
-        })
+        match self.read_subscription(key, cx) {
+            Some((read, _)) if read.is_empty() => Poll::Pending,
+            read => Poll::Ready(read.map(|(read, _)| read)),
+        }
     }
 
     /// Ends a subscription.

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::SystemTime};
 use super::Builder;
 use crate::{
     app::{handler::Handler, history::Retention},
+    cluster::MeshConfig,
     hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern, clock},
     node::{StartError, steering::LogFilter},
     proto::History,
@@ -14,12 +15,16 @@ use crate::{
 /// How many filters a node may have.
 const MAX_FILTERS: usize = 64;
 
-/// Applies the history and last-value settings to a new node's core, and sets the core's wall-clock time.
-pub(super) fn apply_retention(hub: &Hub, retention: Retention) {
+/// Applies the history and last-value settings to a new node's core, and tells it the time of day and whether to
+/// expect peers.
+pub(super) fn prepare_core(hub: &Hub, retention: Retention, mesh: &MeshConfig) {
     let today = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     hub.with(|core, now| {
         core.set_calendar(today, now);
         retention.apply(core, now);
+        if !mesh.seeds.is_empty() || !mesh.discoveries.is_empty() || mesh.backplane.is_some() {
+            core.expect_peers(now);
+        }
     });
 }
 
@@ -28,6 +33,13 @@ fn no_history(pattern: &str, reason: String) -> StartError {
 }
 
 impl Builder {
+    /// Sets after how long a dead node is forgotten. This is for tests, which cannot wait for ten minutes.
+    #[doc(hidden)]
+    pub fn forget_dead_after(mut self, time: std::time::Duration) -> Self {
+        self.core.dead_kept = time;
+        self
+    }
+
     /// Registers a handler under a name, so that routes can be switched to it while the node runs: see
     /// [`Node::swap`](crate::Node::swap). May be called several times; the later of two handlers with the
     /// same name counts. The handler of a route has the route's template as its name.

@@ -102,9 +102,14 @@ fn sentence(near: &NearLimit) -> String {
     let mib = used >> 20;
     let of_mib = limit >> 20;
     match kind {
+        LimitKind::ExclusiveNames => format!(
+            "the cluster has {used} of at most {limit} names of exclusive subscriptions and jobs; at the \
+             limit, a name without a reader loses its position, or else a new name waits: call \
+             `remove_exclusive` for names that are no longer used"
+        ),
         LimitKind::Origins => format!(
-            "{used} of at most {limit} other nodes are remembered, those that ended within the last \
-             minutes included; operations of further nodes are ignored: restart nodes less often"
+            "{used} of at most {limit} other nodes are remembered; operations of further nodes are \
+             ignored: upgrade all nodes, and look for a subscription that the application does not read"
         ),
         LimitKind::Sessions => format!(
             "the cluster has {used} of at most {limit} sessions; further clients get HTTP 503: raise \
@@ -212,7 +217,7 @@ mod tests {
     fn each_warning_names_the_problem_and_gives_advice() {
         let peer = NodeId::from_bits(7);
         for (kind, used, limit, problem, advice) in [
-            (LimitKind::Origins, 255, 255, "255 of at most 255", "restart nodes less often"),
+            (LimitKind::Origins, 255, 255, "255 of at most 255", "upgrade all nodes"),
             (LimitKind::Sessions, 8, 10, "8 of at most 10", "raise `Limits::sessions`"),
             (LimitKind::Topics, 8, 10, "8 of at most 10", "raise `Limits::topics`"),
             (LimitKind::SnapshotIn, 8 << 20, 9 << 20, "8 of at most 9 MiB", "memory_bytes"),

@@ -10,15 +10,10 @@ use super::Core;
 use crate::{
     id::Seq,
     proto::{
-        Position, Recorded, TopicKey, Work, progress::Report, recorder::Recorder,
+        Position, Recorded, TopicKey, Work, lease::Awaited, progress::Report, recorder::Recorder,
         snapshot::Snapshot, wire::Encoded, wire::Frame, wire::SnapshotPart,
     },
 };
-
-/// The most origins that a node keeps when it loads a store. Beyond that, it forgets origins without
-/// remaining data at once, instead of after `dead_kept`. A node in a crash loop would otherwise know more
-/// origins than a position can hold.
-const MAX_LOADED_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 
 impl Core {
     /// Loads a stored checkpoint from all of its parts, in their order. Must be called before anything else.
@@ -34,6 +29,7 @@ impl Core {
     pub fn load(&mut self, frame: Frame, now: Instant) -> bool {
         match frame {
             Frame::Operation { id, op, encoded } => {
+                self.replica.recall(id.origin);
                 let is_next = self.has_room_for(id.origin) && self.apply_next(id, op, now);
                 if is_next {
                     self.push_tail(id, encoded);
@@ -48,13 +44,9 @@ impl Core {
 
     /// Ends the loading, after the last record.
     pub fn finish_loading(&mut self, now: Instant) {
-        let origins: Vec<_> = self.replica.known().iter().map(|(origin, _)| origin).collect();
-        let mut left = origins.len();
-        for origin in origins {
-            if left > MAX_LOADED_ORIGINS && self.replica.forget(origin) {
-                self.tails.remove(&origin);
-                left -= 1;
-            }
+        self.retire_dead(now); // A node in a crash loop does not live until its first sweep.
+        if *self.replica.known() != Position::new() {
+            self.standstill.wait_for(Awaited::Peers, now);
         }
         self.flight.set_now(now);
         self.flight.handle_missed();
@@ -217,7 +209,7 @@ impl Core {
         // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
         // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
-            let settled = self.replica.settled(key);
+            let settled = self.had_by_all(key);
             let all = self.replica.applied().clone();
             self.replica.topics_mut().trim(key, settled.as_ref(), &all, now);
         }

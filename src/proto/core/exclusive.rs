@@ -1,14 +1,7 @@
 //! Exclusive subscriptions: of all nodes that have one with the same name, one reads.
 //!
-//! ```text
-//!                  nobody reads, and it is this node's turn
-//!   Waiting ----------------------------------------------------> Reading
-//!      ^      another node reads, or this one is about to leave      |
-//!      +-------------------------------------------------------------+
-//! ```
-//!
-//! A replicated record names the reading node, and the position up to which the application has handled
-//! everything. The other nodes keep the later messages. If the reader dies, one of them continues there.
+//! A replicated record names the reading node, which a [`Lease`] chooses, and the position up to which the application
+//! has handled everything. All nodes keep the later messages. If the reader dies, another one continues there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,18 +12,16 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Core;
+use super::{Core, Refused};
 use crate::{
-    id::{NodeId, Seq},
-    proto::{Position, Selection, StartAt, SubscriptionKey, records::SUBSCRIPTION},
+    id::{MessageId, NodeId, Seq},
+    proto::{
+        Op, Position, Record, Selection, StartAt, SubscriptionKey,
+        durable_readers::DurableReaders,
+        lease::{ANSWER_TIMEOUT, Claim, Holder, Lease, Step},
+        records::SUBSCRIPTION,
+    },
 };
-
-/// The delay per rank before a node takes over reading, and the rank at which the delay stops growing.
-const WAIT_PER_RANK: Duration = Duration::from_millis(100);
-const MAX_RANK: u32 = 5;
-
-/// How long a node waits to catch up with its peers before it reads for the first time.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// How often the reader reports its position to other nodes.
 const TELL_EVERY: Duration = Duration::from_millis(250);
@@ -51,6 +42,21 @@ impl ReaderRecord {
     fn encode(&self) -> Bytes {
         rmp_serde::to_vec(self).expect("writing to memory does not fail").into()
     }
+}
+
+/// Whether an exclusive subscription is the one that reads.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum LeaseState {
+    /// It is not, or it is no exclusive subscription.
+    Waiting,
+    /// It is.
+    Holding {
+        /// A number that is higher for each later reader.
+        epoch: u64,
+    },
+    /// It was, but its node stood still and may have been replaced.
+    InDoubt,
 }
 
 /// An exclusive subscription, as all nodes know it.
@@ -77,14 +83,17 @@ pub(super) struct Exclusives {
     named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
     /// The subscriptions that ended while they were reading, each with its last position.
     ended: Vec<(Arc<str>, Position)>,
+    /// Until when a new node waits for the peers that it was told of.
+    expects_peers_until: Option<Instant>,
+    /// How many subscriptions are jobs, and read no messages.
+    jobs: usize,
 }
 
 #[derive(Debug)]
 struct Exclusive {
     /// The name of the record.
     name: Arc<str>,
-    /// The time since which no node has been reading.
-    free_since: Option<Instant>,
+    lease: Lease,
 }
 
 impl Core {
@@ -100,19 +109,62 @@ impl Core {
         start: &StartAt,
         now: Instant,
     ) -> (SubscriptionKey, Position) {
-        let of = match &topics {
-            Selection::Topic(topic) => topic.to_string(),
-            Selection::Pattern(pattern) => format!("\n{pattern}"),
-        };
-        let name: Arc<str> = format!("{SUBSCRIPTION}{of}\n{name}").into();
+        let name = DurableReaders::record_of(&topics, name);
+        self.exclusives.jobs += usize::from(DurableReaders::is_job(&name));
         let (key, position) = self.subscribe(topics, start);
-        self.subscriptions.suspend(key, position.clone());
+        self.subscriptions.make_exclusive(key);
         self.exclusives.named.entry(Arc::clone(&name)).or_default().insert(key);
-        self.exclusives.all.insert(key, Exclusive { name: Arc::clone(&name), free_since: None });
+        self.exclusives
+            .all
+            .insert(key, Exclusive { name: Arc::clone(&name), lease: Lease::default() });
         self.hand_over_ended(now);
         self.look_at_exclusive(&name, now);
         self.schedule_sweep(now);
         (key, position)
+    }
+
+    /// Begins an exclusive subscription that has no messages. Its [state](Self::lease_state) says whether this node
+    /// does the job `name`.
+    pub fn begin_job(&mut self, name: &str, now: Instant) -> SubscriptionKey {
+        self.subscribe_exclusively(name, DurableReaders::jobs(), &StartAt::Now, now).0
+    }
+
+    /// Makes the cluster forget the position of an exclusive subscription. Returns whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused::Leaving`]: nothing changed.
+    pub fn remove_exclusive(
+        &mut self,
+        name: &str,
+        topics: &Selection,
+        now: Instant,
+    ) -> Result<bool, Refused> {
+        self.check_staying()?;
+        self.hand_over_ended(now);
+        let name = DurableReaders::record_of(topics, name);
+        let is_there = self.replica.records().get(&name).is_some();
+        if is_there {
+            self.set_record(&name, None, now);
+        }
+        Ok(is_there)
+    }
+
+    /// Notes that this new node was told of peers. Its exclusive subscriptions wait a moment for those.
+    pub fn expect_peers(&mut self, now: Instant) {
+        self.exclusives.expects_peers_until = Some(now + ANSWER_TIMEOUT);
+    }
+
+    /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
+    pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
+        let claim = self.exclusives.all.get(&key).and_then(|exclusive| exclusive.lease.held());
+        match claim {
+            Some(_) if self.flight.now().is_some_and(|now| !self.standstill.is_current(now)) => {
+                LeaseState::InDoubt
+            }
+            Some(claim) => LeaseState::Holding { epoch: claim.epoch(self.id) },
+            None => LeaseState::Waiting,
+        }
     }
 
     /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
@@ -133,10 +185,24 @@ impl Core {
         !self.exclusives.all.is_empty()
     }
 
+    /// Returns whether any exclusive subscription of this node does not read yet.
+    pub(super) fn awaits_turn(&self) -> bool {
+        self.exclusives
+            .named
+            .values()
+            .any(|keys| keys.iter().all(|key| self.exclusives.all[key].lease.held().is_none()))
+    }
+
+    /// Returns how many subscriptions are jobs.
+    pub(super) fn jobs(&self) -> usize {
+        self.exclusives.jobs
+    }
+
     /// Removes an exclusive subscription that ends. If it was the reader, queues its last position, so that
     /// another subscription with the same name can continue there.
     pub(super) fn end_exclusive(&mut self, key: SubscriptionKey) {
         let Some(Exclusive { name, .. }) = self.exclusives.all.remove(&key) else { return };
+        self.exclusives.jobs -= usize::from(DurableReaders::is_job(&name));
         if let Some(named) = self.exclusives.named.get_mut(&name) {
             named.remove(&key);
             if named.is_empty() {
@@ -156,61 +222,82 @@ impl Core {
         }
     }
 
+    /// Handles a change of the record `name`.
+    pub(super) fn handle_reader_record(&mut self, name: &Arc<str>, now: Instant) {
+        let handled = self.reader_record(name).map(|(_, value)| value.handled);
+        self.subscriptions.durable.set(name, handled);
+        self.look_at_exclusive(name, now);
+    }
+
     /// Like `look_at_exclusives`, for the subscriptions that share the record `name`.
-    pub(super) fn look_at_exclusive(&mut self, name: &Arc<str>, now: Instant) {
-        if self.restoring.is_some() {
-            return;
+    fn look_at_exclusive(&mut self, name: &Arc<str>, now: Instant) {
+        let named = self.exclusives.named.get(name).filter(|_| self.restoring.is_none());
+        let keys: Vec<_> = named.into_iter().flatten().copied().collect();
+        let Some((&first, others)) = keys.split_first() else { return };
+        if self.replica.records().get(name).is_some() {
+            others.iter().for_each(|&key| self.subscriptions.wait(key));
         }
-        let named = self.exclusives.named.get(name).into_iter().flatten().copied();
-        for (at, key) in named.collect::<Vec<_>>().into_iter().enumerate() {
-            self.choose_reader(key, name, at == 0, now);
-        }
+        self.choose_reader(first, name, now);
     }
 
     /// Reports the final positions of ended subscriptions to other nodes.
     fn hand_over_ended(&mut self, now: Instant) {
         if self.restoring.is_none() {
             for (name, handled) in std::mem::take(&mut self.exclusives.ended) {
-                self.set_handled(&name, handled, false, now);
+                if self.reader_record(&name).is_some_and(|(record, _)| record.by.origin == self.id)
+                {
+                    self.set_handled(&name, handled, false, now);
+                }
             }
         }
     }
 
-    fn choose_reader(
-        &mut self,
-        key: SubscriptionKey,
-        name: &Arc<str>,
-        is_first: bool,
-        now: Instant,
-    ) {
-        let record = self.replica.records().get(name);
-        let known = record.and_then(|(it, value)| {
-            Some((it.by.origin, it.since, rmp_serde::from_slice::<ReaderRecord>(value).ok()?))
-        });
-        let taken = known.as_ref().filter(|(.., turn)| turn.is_taken).map(|(node, ..)| *node);
-        let is_free = taken.is_none_or(|node| self.has_gone(node));
-        let Some(exclusive) = self.exclusives.all.get_mut(&key) else { return };
-        let free_since = is_free.then(|| exclusive.free_since.unwrap_or(now));
-        exclusive.free_since = free_since;
-        match (known, free_since) {
-            (Some((node, since, turn)), None) if node == self.id && is_first => {
-                self.go_on_reading(key, name, turn.handled, since, now);
+    fn reader_record(&self, name: &str) -> Option<(Record, ReaderRecord)> {
+        let (record, value) = self.replica.records().get(name)?;
+        Some((record.clone(), rmp_serde::from_slice(value).ok()?))
+    }
+
+    /// Returns who reads, as far as this node can tell.
+    fn holder(&self, known: Option<&(Record, ReaderRecord)>, now: Instant) -> Holder {
+        let is_early = self.live.is_empty()
+            && self.exclusives.expects_peers_until.is_some_and(|until| now < until);
+        match known.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
+            Some(node) if node == self.id => Holder::This,
+            Some(node) if self.live.contains(&node) => Holder::Other,
+            Some(node) if !self.has_gone(node) => Holder::Unknown,
+            _ if is_early || known.is_none() && !self.is_caught_up() => Holder::Unknown,
+            _ => Holder::Nobody,
+        }
+    }
+
+    fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
+        let known = self.reader_record(name);
+        let (holder, rank) = (self.holder(known.as_ref(), now), self.rank(name));
+        let Some(claimed) = self.exclusives.all.get(&key).map(|it| it.lease.claimed_by()) else {
+            return;
+        };
+        let is_answered = claimed.is_some_and(|id| self.is_answered(id));
+        let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) else { return };
+        let step = lease.decide(holder, rank, is_answered, now);
+        let may_claim = !self.leaving && self.standstill.is_current(now);
+        let is_ours = self.subscriptions.reading_from(key).is_some();
+        if matches!(step, Step::Wait | Step::Claim) && (is_ours || holder == Holder::Other) {
+            self.subscriptions.wait(key);
+        }
+        match (step, known) {
+            (Step::Claim, known) if may_claim => {
+                self.claim_reader(key, name, known.map(|(_, it)| it.handled), now)
             }
-            (Some((.., turn)), None) => self.subscriptions.wait(key, turn.handled),
-            (known, Some(free_since)) if is_first && !self.leaving => {
-                let waited = now.saturating_duration_since(free_since);
-                let is_informed =
-                    known.is_some() || self.is_caught_up() || waited >= CAUGHT_UP_WITHIN;
-                if is_informed && waited >= WAIT_PER_RANK * self.rank(name).min(MAX_RANK) {
-                    let handled = self.resume_reading(key, known.map(|(.., turn)| turn.handled));
-                    let turn = ReaderRecord { handled, is_taken: true };
-                    self.set_record(name, Some(turn.encode()), now);
-                } else if is_informed
-                    && known.is_none()
-                    && let Some(start) = self.subscriptions.handled(key).cloned()
-                {
-                    // Record this subscription's start position, so that the first reader, on any node, does
-                    // not begin after it.
+            (Step::Begin, Some((_, value))) => {
+                self.subscriptions.resume(key, value.handled, &self.replica)
+            }
+            (Step::GoOn, Some(known)) => self.go_on_reading(key, name, known, now),
+            (Step::Wait, None)
+                if holder == Holder::Nobody && may_claim && self.make_room_for_reader(now) =>
+            {
+                // Record this subscription's start position, so that the first reader, on any node, does not begin
+                // after it.
+                if let Some(start) = self.subscriptions.handled(key).cloned() {
                     self.set_handled(name, start, false, now);
                 }
             }
@@ -218,39 +305,67 @@ impl Core {
         }
     }
 
-    /// Runs the subscription that the record names as the reader, and updates its position there regularly.
+    /// Sets the record, to read from `handled` on, or else from the subscription's own position.
+    fn claim_reader(
+        &mut self,
+        key: SubscriptionKey,
+        name: &Arc<str>,
+        handled: Option<Position>,
+        now: Instant,
+    ) {
+        if handled.is_none() && !self.make_room_for_reader(now) {
+            return;
+        }
+        let handled =
+            handled.or_else(|| self.subscriptions.handled(key).cloned()).unwrap_or_default();
+        let claim = Claim::new(self.replica.records().next_number(), self.calendar.at(now));
+        let id = MessageId::new(self.id, self.replica.applied().get(self.id));
+        if let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) {
+            lease.handle_claim(id, claim, now);
+        }
+        // A node that has met nobody may be about to join a cluster that has this record. That one must win.
+        let is_blind = self.live.is_empty() && !self.replica.records().contains(name);
+        let number = if is_blind { 1 } else { claim.number() };
+        let value = Some(ReaderRecord { handled, is_taken: true }.encode());
+        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+    }
+
+    /// Returns whether there may be another name. At the limit, removes the one that has had no reader for longest.
+    fn make_room_for_reader(&mut self, now: Instant) -> bool {
+        if self.subscriptions.durable.records().len() < DurableReaders::MAX {
+            return true;
+        }
+        let unread = self.exclusive_readers_after("").filter(|reader| reader.node.is_none());
+        let oldest = unread
+            .min_by_key(|reader| reader.since)
+            .map(|reader| format!("{SUBSCRIPTION}{}", reader.key));
+        oldest.map(|name| self.set_record(&name.into(), None, now)).is_some()
+    }
+
+    /// Updates the record of the subscription that reads, when that is due.
     fn go_on_reading(
         &mut self,
         key: SubscriptionKey,
         name: &Arc<str>,
-        told: Position,
-        since: Instant,
+        (record, told): (Record, ReaderRecord),
         now: Instant,
     ) {
-        let Some(handled) = self.subscriptions.reading_from(key).cloned() else {
-            self.resume_reading(key, Some(told));
-            return;
-        };
+        let Some(handled) = self.subscriptions.reading_from(key).cloned() else { return };
+        let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) else { return };
         if self.leaving && self.subscriptions.is_waiting(key) {
-            self.subscriptions.suspend(key, handled.clone());
-            self.set_handled(name, handled, false, now);
-            return;
+            *lease = Lease::default();
+            self.subscriptions.wait(key);
+            return self.set_handled(name, handled, false, now);
         }
-        let every = if handled == told { RENEW_EVERY } else { TELL_EVERY };
-        if now.saturating_duration_since(since) >= every {
+        let number = lease.held().map_or(0, Claim::number);
+        let every = if handled == told.handled { RENEW_EVERY } else { TELL_EVERY };
+        if record.number < number && !self.live.is_empty() && self.is_caught_up() {
+            // The claim was made alone, and has won. Later epochs must be higher than its own.
+            let value = Some(ReaderRecord { handled, is_taken: true }.encode());
+            self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+        } else if now.saturating_duration_since(record.since) >= every {
             self.set_handled(name, handled, true, now);
         }
-    }
-
-    /// Starts a subscription reading at `from`, or else at its own start position. Returns that position.
-    fn resume_reading(&mut self, key: SubscriptionKey, from: Option<Position>) -> Position {
-        let from = from.map(|mut from| {
-            self.replica.strip(&mut from);
-            from
-        });
-        let topics = self.replica.topics();
-        let applied = self.replica.applied();
-        self.subscriptions.resume(key, from, topics, applied)
     }
 
     /// Updates the replicated record with the handled position, and whether this node keeps reading.

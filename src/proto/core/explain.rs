@@ -39,6 +39,7 @@ impl Core {
         let topic = line.map(|line| &line.topic).or(topic);
         let key = topic.and_then(|topic| topics.find(topic));
         let query = Query { message, session, topic, key };
+        let place = key.map_or(message, |key| self.replica.place_of(topics.get(key), message));
         let known = self.replica.session(session);
         let member = self.member(query);
         let kept = match line.map(|line| line.ending) {
@@ -70,7 +71,7 @@ impl Core {
             }),
             closed: self.replica.closed(session).map(|closed| closed.reason),
             seat: self.in_topic(query),
-            is_past: member.is_some_and(|member| member.acknowledged.covers(message)),
+            is_past: member.is_some_and(|member| member.acknowledged.covers(place)),
             is_given: self.is_given(query),
             is_lost: kept == Kept::Forgotten && lost.is_some_and(|lost| lost.covers(message)),
             is_complete: line.is_some_and(|line| self.flight.covers(line.stored)),
@@ -123,13 +124,13 @@ impl Core {
             InTopic::Unknown => {}
             told => return told,
         }
+        let open = query.key.map(|key| self.replica.topics().get(key));
+        let place = open.map_or(query.message, |open| self.replica.place_of(open, query.message));
         match self.member(query) {
-            Some(Membership { until: Some(until), .. }) if !until.covers(query.message) => {
-                InTopic::Left
-            }
+            Some(Membership { until: Some(until), .. }) if !until.covers(place) => InTopic::Left,
             // The session joined before all remembered events, and so before the message.
             Some(_) if is_complete => InTopic::In,
-            Some(member) if !member.acknowledged.covers(query.message) => InTopic::In,
+            Some(member) if !member.acknowledged.covers(place) => InTopic::In,
             Some(_) => InTopic::Unknown,
             None => self.in_topic_by_departure(query, topic, is_complete),
         }

@@ -33,6 +33,9 @@ impl Core {
         self.flight.set_now(now);
         self.note_op(self.id, &op);
         self.record(&encoded);
+        if matches!(op, Op::RecordSet { .. }) {
+            self.batching.urgent = id.seq.next();
+        }
         self.announce(&op, encoded.len(), now);
         self.push_tail(id, encoded);
         let applied = self.replica.apply(id, op, now);
@@ -97,7 +100,7 @@ impl Core {
 
     /// Tells the peers whether this node needs every message at once, unless they know.
     pub(super) fn tell_needs(&mut self) {
-        let all_messages = !self.subscriptions.is_empty();
+        let all_messages = self.subscriptions.len() > self.jobs();
         let is_news = |peer: &mut Peer| peer.told_needs.replace(all_messages) != Some(all_messages);
         for node in self.linked_peers() {
             if self.peers.get_mut(&node).is_some_and(is_news) {

@@ -46,8 +46,12 @@ const DONOR_PATIENCE_EACH: Duration = Duration::from_micros(50);
 
 impl Core {
     /// Handles a new link to `peer`, which has stored `have`.
-    pub fn handle_link_up(&mut self, peer: NodeId, have: Position, now: Instant) {
+    pub fn handle_link_up(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.handle_link_down(peer);
+        self.note_joined(&have);
+        self.recall_those_in(&have);
+        self.recall_origin(peer);
+        self.replica.strip(&mut have);
         let topics = self.replica.topics().keys();
         let entry = self.peers.entry(peer).or_default();
         entry.linked = true;
@@ -84,11 +88,8 @@ impl Core {
             self.peers.entry(node).or_default();
             self.dead.remove(&node);
             self.strangers.remove(&node);
-            if self.replica.recall(node) {
-                self.large.own.clear();
-                let topics = self.replica.topics().keys();
-                topics.into_iter().for_each(|topic| self.report(topic));
-            }
+            self.replica.set_alive(node, true);
+            self.recall_origin(node);
             self.handle_reachable(false, now);
             self.schedule_sweep(now);
         }
@@ -103,6 +104,7 @@ impl Core {
     fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
         self.news = true;
         let was_live = self.live.remove(&node);
+        self.replica.set_alive(node, node == self.id);
         if was_live && may_return {
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
@@ -136,7 +138,11 @@ impl Core {
                 self.lanes_due.insert((Lane::Progress, Some(peer)));
             }
             Frame::Needs { all_messages } => state.needs_all = Some(all_messages),
-            Frame::Have(have) => self.handle_have(peer, &have, now),
+            Frame::Have(mut have) => {
+                self.recall_those_in(&have);
+                self.replica.strip(&mut have);
+                self.handle_have(peer, &have, now);
+            }
             Frame::Report(report) => self.handle_report(peer, report, now),
             Frame::Pull { origin, from } => self.handle_pull(peer, origin, from),
             Frame::Snapshot { number, index, part } => {
@@ -383,12 +389,21 @@ impl Core {
         let mut frames = Vec::new();
         let is_late = state.have_at.is_some_and(|due| due <= now);
         let is_confirmed = std::mem::take(&mut state.confirmation_due);
-        if std::mem::take(&mut state.have_due) || is_late {
+        let is_due = std::mem::take(&mut state.have_due);
+        if is_due || is_late {
             state.have_at = None;
-            frames.push(Encoded::have(self.replica.applied()));
+            // A peer that has not retired an origin yet must learn that this node has all of it.
+            let is_whole = is_due && state.needs_all.is_some();
+            frames.push(Encoded::have(if is_whole {
+                self.replica.known()
+            } else {
+                self.replica.applied()
+            }));
         } else if is_confirmed {
-            let stored = self.replica.applied().get(peer);
-            frames.push(Encoded::have(&[(peer, stored)].into_iter().collect()));
+            let stored = (peer, self.replica.applied().get(peer));
+            frames.push(Encoded::have(
+                &[stored, (self.id, self.batching.urgent)].into_iter().collect(),
+            ));
         }
         frames.extend(std::mem::take(&mut state.reports).into_values());
         frames
@@ -401,18 +416,22 @@ impl Core {
         let mut bytes = 0;
         for (origin, next) in sending {
             let mut next = next.max(self.peers[&peer].have.get(origin));
-            let end = self.replica.applied().get(origin);
+            let end = self.replica.known().get(origin);
             let tail = self.tails.get(&origin);
             // A new node needs a snapshot if origins have been forgotten: no journal contains their
             // operations any more, but sessions and reports still refer to them. It also needs one for
-            // scheduled messages, because a journal does not record their age.
+            // scheduled messages and histories, because a journal does not record their age.
             let is_newcomer = next == Seq::FIRST
                 && (self.replica.has_retired()
-                    || self.scheduled() > 0
+                    || (self.scheduled() > 0 || self.replica.topics().has_histories())
                         && self.peers[&peer].have.iter().all(|(origin, _)| origin == peer));
             let is_missing = tail.and_then(|tail| tail.get(next)).is_none();
             if next < end && (is_missing || is_newcomer) {
                 self.offer_snapshot(peer, (origin, next), now);
+                if self.replica.is_retired(origin) {
+                    // The peer's progress in it is not noted. It asks again if need be.
+                    self.peers.get_mut(&peer).expect("the peer is linked").forget(origin);
+                }
                 continue;
             }
             while bytes < limit_bytes
@@ -450,15 +469,14 @@ impl Core {
     }
 
     /// Returns whether operations of `origin` are accepted. Peers refuse a position with too many origins. So
-    /// at the limit, the operations of further origins are ignored until others are forgotten. One place is
-    /// reserved for this node itself.
+    /// at the limit, the operations of further origins are ignored until others are forgotten.
     pub(super) fn has_room_for(&self, origin: NodeId) -> bool {
         let applied = self.replica.applied();
         if applied.get(origin) > Seq::FIRST {
             return true;
         }
         let others = applied.iter().filter(|&(node, _)| node != self.id).count();
-        others < Position::MAX_ORIGINS - 1 && !self.replica.is_retired(origin)
+        others < Position::MAX_OTHERS && !self.replica.is_retired(origin)
     }
 
     pub(super) fn linked_peers(&self) -> Vec<NodeId> {

@@ -220,7 +220,7 @@ impl Core {
     }
 
     /// Decrements a post's pending count, and answers the post when it reaches zero.
-    fn finish_one(&mut self, key: PostKey) {
+    pub(super) fn finish_one(&mut self, key: PostKey) {
         let Some(taken) = self.posts.taken.get_mut(&key) else {
             return;
         };

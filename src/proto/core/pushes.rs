@@ -127,6 +127,10 @@ impl Core {
         if self.leaving || self.is_taking_over(session) || unstored >= MAX_UNSTORED {
             return Push::Later;
         }
+        if self.lacks_peers() {
+            self.ask_to_reconnect(attachment, now);
+            return Push::Later;
+        }
         let is_known = inbox.has(key, now);
         if !is_known {
             let due = self.attachments.get(attachment).and_then(|it| it.patient_until);
@@ -360,6 +364,14 @@ impl Core {
             return;
         }
         self.pushes.short_until.take_if(|until| *until <= now);
+        if self.lacks_peers() {
+            for Unstored { attachment, post, .. } in std::mem::take(&mut self.pushes.unstored) {
+                if let Some(post) = post {
+                    self.finish_one(post);
+                }
+                self.ask_to_reconnect(attachment, now);
+            }
+        }
         let stored = self.stored_as_asked();
         let waits_for_disk = self.limits.durability == Durability::Disk && self.durable.is_some();
         while let Some(push) = self.pushes.unstored.front()
@@ -383,6 +395,11 @@ impl Core {
                 self.wakes.push(attachment);
             }
         }
+    }
+
+    /// Returns whether this node has too few peers for [`Durability::Strict`].
+    pub fn lacks_peers(&self) -> bool {
+        matches!(self.limits.durability, Durability::Strict(wanted) if self.live.len() < wanted)
     }
 
     fn acknowledgement(&self, key: PushKey, next: Seq, recorded: Option<u64>) -> StoredPush {
@@ -409,7 +426,7 @@ impl Core {
         match self.limits.durability {
             // After a disk failure, the acknowledgement says that the push is not on the disk.
             Durability::Disk => stored.min(self.durable.unwrap_or(own)),
-            Durability::Local | Durability::Replicated(_) => stored,
+            Durability::Local | Durability::Replicated(_) | Durability::Strict(_) => stored,
         }
     }
 

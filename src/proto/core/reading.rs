@@ -353,8 +353,10 @@ impl Core {
     /// joins. If its session was on another node, it reads `topic` at once, because that node cannot know
     /// better.
     pub fn resume_at(&mut self, session: SessionId, topic: &TopicName, position: &Position) {
+        let is_told = *position != Position::new();
         let mut position = position.clone();
-        position.meet(self.replica.applied());
+        self.replica.translate_in(topic, &mut position);
+        position.meet(&self.replica.topics().end_of(topic, self.replica.applied()));
         if self.replica.membership(session, topic).is_none() {
             if let Some(attachment) = self.attachment_mut(session) {
                 attachment.resumes = Some(Box::new((topic.clone(), position)));
@@ -366,7 +368,8 @@ impl Core {
         };
         // An empty position does not count as the client's report: the client may have received messages all the
         // same.
-        if position != Position::new()
+        if is_told
+            && position != Position::new()
             && let Some(attachment) = self.attachment_of(session)
         {
             self.attachments.get_mut(attachment).into_iter().for_each(|it| it.set_told(key));

@@ -162,6 +162,7 @@ impl Core {
             if !self.is_credible(peer, &view) || !self.has_room_for_all(&view) {
                 continue;
             }
+            self.recall_those_in(&view);
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.own.clear();
                 self.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
@@ -189,10 +190,15 @@ impl Core {
                 tail.restart(at);
             }
         }
+        let named = self.peers.values().flat_map(|peer| peer.have.iter()).map(|(origin, _)| origin);
+        let named = named.chain(self.dead.keys().copied());
+        let retired: BTreeSet<_> = named.filter(|&node| self.replica.is_retired(node)).collect();
+        self.forget_nodes(&Vec::from_iter(retired), now);
         self.apply_put_off(now);
         self.handle_progress_made(None, now);
         self.wake_patient(None);
         self.resume_subscriptions(before);
+        self.retire_dead(now);
         // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
         // restore.
         self.lanes_due.extend([Lane::Progress, Lane::Journal].map(|lane| (lane, None)));
@@ -206,7 +212,8 @@ impl Core {
     fn has_room_for_all(&self, view: &Position) -> bool {
         let mut after = self.replica.applied().clone();
         after.merge(view);
-        after.iter().filter(|&(node, _)| node != self.id).count() < Position::MAX_ORIGINS
+        self.replica.strip(&mut after);
+        after.iter().filter(|&(node, _)| node != self.id).count() <= Position::MAX_OTHERS
     }
 
     /// Returns whether the position `view` from `peer` is plausible: no node can be ahead of an origin in

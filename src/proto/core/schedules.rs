@@ -20,10 +20,6 @@ use crate::{
     proto::{Recipients, Record, records::SCHEDULE},
 };
 
-/// How long a node that has loaded a store waits to catch up with its peers before it publishes scheduled
-/// messages. A message may have been cancelled while the node was down.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
-
 /// How long each node waits for the node ranked before it to publish a message.
 const TURN: Duration = Duration::from_secs(1);
 
@@ -76,16 +72,9 @@ pub(super) struct Schedules {
     due_at: BTreeMap<Arc<str>, Instant>,
     /// When publishing resumes, if it is paused.
     resume_at: Option<Instant>,
-    /// A reference instant and its Unix time, for converting between the two clocks.
-    calendar: Option<(Instant, Duration)>,
 }
 
 impl Schedules {
-    fn calendar(&self, now: Instant) -> Option<Duration> {
-        let (at, since_1970) = self.calendar?;
-        Some(since_1970 + now.saturating_duration_since(at))
-    }
-
     fn set(&mut self, name: &Arc<str>, due: Option<Instant>) {
         if let Some(before) = self.due_at.remove(name) {
             self.due.remove(&(before, Arc::clone(name)));
@@ -127,7 +116,7 @@ impl Core {
             accepted: MessageId::new(self.id, self.replica.applied().get(self.id)),
             turn: 0,
             is_text: message.is_text(),
-            set_at: self.schedules.calendar(now),
+            set_at: self.calendar.at(now),
         };
         let value = plan.encode(message.as_bytes());
         Ok(self.set_record(&record_of(topic, name), Some(value), now))
@@ -176,19 +165,13 @@ impl Core {
     pub(super) fn next_schedule(&self) -> Option<Instant> {
         let next =
             self.schedules.due.first().map(|(due, _)| Some(*due).max(self.schedules.resume_at));
-        next.flatten().filter(|_| self.restoring.is_none() && !self.leaving)
-    }
-
-    /// Sets the wall-clock time, as the time since 1970. Without it, the node's downtime does not count towards
-    /// the delay of a scheduled message that is loaded from a store.
-    pub fn set_calendar(&mut self, since_1970: Duration, now: Instant) {
-        self.schedules.calendar = Some((now, since_1970));
+        let is_held = self.restoring.is_some() || self.leaving || self.standstill.is_waiting();
+        next.flatten().filter(|_| !is_held)
     }
 
     /// Computes the age of the scheduled messages that were loaded from a store.
     pub(super) fn date_schedules(&mut self, now: Instant) {
-        self.schedules.resume_at = Some(now + CAUGHT_UP_WITHIN);
-        let Some(today) = self.schedules.calendar(now) else { return };
+        let Some(today) = self.calendar.at(now) else { return };
         let records = self.replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
         let dated = records.filter_map(|(name, record)| {
             let (plan, _) = Plan::decode(record.value.as_ref()?)?;
@@ -210,10 +193,7 @@ impl Core {
     /// Publishes the messages whose time has come, if it is this node's turn. [`handle_timeout`](Self::handle_timeout)
     /// does this as well.
     pub fn publish_due(&mut self, now: Instant) {
-        let is_held = self.schedules.resume_at.is_some_and(|at| at > now + PAUSE);
-        if is_held && !self.live.is_empty() && self.is_caught_up() {
-            self.schedules.resume_at = None; // What was cancelled meanwhile is known now.
-        }
+        self.check_standstill(now);
         let mut left = self.limits.at_once.get();
         while self.next_schedule().is_some_and(|due| due <= now)
             && let Some((_, name)) = self.schedules.due.first().cloned()
@@ -260,7 +240,7 @@ impl Core {
             // Skip the periods that were missed while no node was running.
             let late = now.saturating_duration_since(due).as_nanos() % period.as_nanos().max(1);
             let delay = period.saturating_sub(Duration::from_nanos(late as u64));
-            let set_at = self.schedules.calendar(now);
+            let set_at = self.calendar.at(now);
             Plan { delay, turn: plan.turn.saturating_add(1), set_at, ..plan }
         });
         self.update_record(name, next.map(|next| next.encode(&body)), now);

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use super::{Core, CoreEvent, Ended, Refused};
+use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey, dismissal::Consequence},
@@ -119,7 +119,15 @@ impl Core {
             None => open.into_iter().flat_map(|it| it.members.keys().copied()).collect(),
         };
         for session in sessions {
-            let Some(key) = self.attachment_of(session) else { continue };
+            if let Some(key) = self.attachment_of(session) {
+                self.ask_to_reconnect(key, now);
+            }
+        }
+    }
+
+    /// Ends an attachment, and asks its client to connect again. Harmless if it has ended.
+    pub(super) fn ask_to_reconnect(&mut self, key: AttachmentKey, now: Instant) {
+        if self.session_of(key).is_some() {
             self.detach(key, Detachment::Resumed, self.limits.session_kept, now);
             self.events.push_back(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
         }

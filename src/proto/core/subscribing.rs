@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use super::Core;
+use super::{Core, LeaseState};
 use crate::{
     id::TopicName,
     proto::{
         Budget, History, HistoryReader, Page, Pattern, Position, Reading, Selection, StartAt,
-        SubscriptionKey, TopicKey,
+        SubscriptionKey, Time, TopicKey,
     },
 };
 
@@ -22,9 +22,8 @@ impl Core {
     ///
     /// Returns also the position at which the subscription begins.
     pub fn subscribe(&mut self, topics: Selection, start: &StartAt) -> (SubscriptionKey, Position) {
-        let here = self.replica.topics();
-        let applied = self.replica.applied();
-        let begun = self.subscriptions.insert(topics, start, here, applied);
+        let today = self.flight.now().and_then(|now| self.calendar.at(now));
+        let begun = self.subscriptions.insert(topics, start, &self.replica, today.map(Time::of));
         self.tell_needs();
         begun
     }
@@ -43,7 +42,7 @@ impl Core {
         key: SubscriptionKey,
         budget: Budget,
     ) -> Option<Vec<Reading>> {
-        if self.restoring.is_some() {
+        if self.restoring.is_some() || self.lease_state(key) == LeaseState::InDoubt {
             // Hold the subscription back during a restore: no position covers the snapshot's messages until it
             // ends.
             return self.subscriptions.hold_back(key);
@@ -53,9 +52,7 @@ impl Core {
         {
             return Some(nothing); // Another node continues after the handled messages.
         }
-        let topics = self.replica.topics();
-        let applied = self.replica.applied();
-        self.subscriptions.read(key, topics, applied, budget)
+        self.subscriptions.read(key, &self.replica, budget)
     }
 
     /// Sets how much is kept for later readers of the topics that match. The first match counts.
@@ -78,9 +75,11 @@ impl Core {
         before: Option<&Position>,
         at_most: usize,
     ) -> Page {
-        let applied = self.replica.applied();
-        let mut end = before.unwrap_or(applied).clone();
-        end.meet(applied); // Messages that are not applied yet will arrive as new ones.
+        let mut end = self.replica.topics().end_of(topic, self.replica.applied());
+        if let Some(mut before) = before.cloned() {
+            self.replica.translate_in(topic, &mut before);
+            end.meet(&before); // Messages that are not applied yet will arrive as new ones.
+        }
         self.replica.topics().page(topic, reader, end, (at_most, PAGE_BYTES))
     }
 
@@ -103,13 +102,20 @@ impl Core {
         }
     }
 
-    /// Wakes all subscriptions after a snapshot was restored. `before` is this node's earlier position. If it
-    /// covers no other origin, this node has just joined the cluster.
+    /// Notes what a peer has, in case this node has just joined its cluster.
+    pub(super) fn note_joined(&mut self, have: &Position) {
+        let is_first_link = !std::mem::replace(&mut self.subscriptions.has_joined, true);
+        if is_first_link && self.replica.known().iter().all(|(origin, _)| origin == self.id) {
+            let mut earlier = have.clone();
+            earlier.forget(self.id);
+            self.subscriptions.handle_joined(&earlier);
+        }
+    }
+
+    /// Wakes all subscriptions after a snapshot was restored. `before` is this node's earlier position.
     pub(super) fn resume_subscriptions(&mut self, before: &Position) {
         if before.iter().all(|(origin, _)| origin == self.id) {
-            let mut known = self.replica.applied().clone();
-            known.forget(self.id);
-            self.subscriptions.handle_joined(&known);
+            self.subscriptions.skip_past(self.replica.topics());
         }
         self.subscriptions.wake_all();
     }

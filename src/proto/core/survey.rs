@@ -8,7 +8,10 @@ use std::{ops::Bound, time::Instant};
 use super::{Core, CoreLimits};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{Deliveries, Entry, Position, SessionRecord, TopicKey, snapshot::Snapshot},
+    proto::{
+        Deliveries, Entry, Position, SessionRecord, TopicKey, durable_readers::DurableReaders,
+        snapshot::Snapshot,
+    },
 };
 
 /// How far a peer lags behind a node.
@@ -79,7 +82,7 @@ impl Core {
         let topic = self.replica.topics().get(topic);
         let Some(member) = topic.members.get(&session) else { return 0 };
         let newest = topic.log.iter().rev().take(within);
-        newest.filter(|entry| member.lacks(entry.id()) && entry.to().include(session)).count()
+        newest.filter(|entry| member.lacks(entry.place()) && entry.to().include(session)).count()
     }
 
     /// Returns the topics from `from` on, ordered by name.
@@ -96,8 +99,10 @@ impl Core {
         let topics = topics.named().saturating_sub(topics.without_sessions());
         let limits = &self.limits;
         let sessions = self.replica.session_count();
+        let names = self.subscriptions.durable.records().len();
         let own = [
-            NearLimit::new(LimitKind::Origins, origins, Position::MAX_ORIGINS - 1),
+            NearLimit::new(LimitKind::Origins, origins, Position::MAX_OTHERS),
+            NearLimit::new(LimitKind::ExclusiveNames, names, DurableReaders::MAX),
             NearLimit::new(LimitKind::Sessions, sessions, limits.sessions),
             NearLimit::new(LimitKind::Topics, topics, limits.topics),
         ];
@@ -204,6 +209,8 @@ pub enum LimitKind {
     /// The number of this node's operations that a peer has not confirmed yet. Beyond the limit the peer is
     /// sent a snapshot of everything instead.
     Unconfirmed,
+    /// The number of names of exclusive subscriptions and jobs. At the limit, one without a reader gives way.
+    ExclusiveNames,
 }
 
 impl LimitKind {
@@ -215,11 +222,13 @@ impl LimitKind {
         Self::SnapshotOut,
         Self::Topics,
         Self::Unconfirmed,
+        Self::ExclusiveNames,
     ];
 
     /// Returns the name of the limit, which stays the same in all versions.
     pub fn name(self) -> &'static str {
         match self {
+            Self::ExclusiveNames => "exclusive_names",
             Self::Origins => "origins",
             Self::Sessions => "sessions",
             Self::SnapshotIn => "snapshot_refused",
@@ -348,7 +357,7 @@ mod tests {
             let is_told = kinds(&core).first().map(|near| near.1);
             let expected = match origin - 1 {
                 ..204 => None,
-                204..255 => Some(false),
+                204..254 => Some(false),
                 _ => Some(true),
             };
             assert_eq!(is_told, expected, "{} others", origin - 1);

@@ -34,10 +34,6 @@ const REPEAT_EVERY: Duration = Duration::from_secs(1);
 /// before this one started.
 const STRANGER_FOR: Duration = Duration::from_secs(5);
 
-/// How many dead nodes are remembered because messages of theirs are kept for later readers. At the limit, the
-/// messages of the one that died first are dropped. Every position names all these nodes.
-const MAX_DEAD_KEPT: usize = 16;
-
 /// The period before a node's detected death in which that node may have failed to notify handlers of closed
 /// sessions. It is longer than it takes to detect a death.
 const TELL_WITHIN: Duration = Duration::from_secs(5);
@@ -90,6 +86,7 @@ impl Core {
         let is_urgent = self.limits.slow_consumers == SlowConsumers::Close
             || self.replica.topics().bytes() > self.limits.logs_bytes
             || self.recorder.is_some()
+            || self.standstill.is_waiting()
             || self.has_exclusives();
         self.sweep_within(if is_urgent { SWEEP_SOON } else { SWEEP_EVERY }, now);
     }
@@ -259,14 +256,20 @@ impl Core {
     /// Drops what a topic need not keep any more. Returns how many members and messages that has looked at.
     fn trim_log(&mut self, key: TopicKey, stable: &Position, now: Instant) -> usize {
         let before = self.replica.topics().get(key).log.len();
+        let mut steps = 0;
+        if self.replica.topics().get(key).log.is_sort_due() {
+            let read = self.read_by_all(key);
+            steps = before + self.replica.topics().get(key).members.len();
+            self.replica.topics_mut().get_mut(key).log.sort(read.as_ref());
+        }
         if !self.replica.topics().get(key).log.is_trim_due(now) {
-            return 0;
+            return steps;
         }
         let settled = self.had_by_all(key);
         self.replica.topics_mut().trim(key, settled.as_ref(), stable, now);
         self.note_log_changed(key);
         let topic = self.replica.topics().get(key);
-        topic.members.len() + before - topic.log.len()
+        steps + topic.members.len() + before - topic.log.len()
     }
 
     /// Trims a log that has just become nearly full, so that its limit need not drop what everybody has.
@@ -326,11 +329,17 @@ impl Core {
         }
     }
 
-    /// Returns the position up to which every recipient and every subscription has the messages of a topic.
-    /// Returns `None` if there is neither.
-    fn had_by_all(&self, topic: TopicKey) -> Option<Position> {
+    /// Returns the position up to which every recipient and every subscription of this node has the messages of a
+    /// topic. Returns `None` if there is neither.
+    pub(super) fn read_by_all(&self, topic: TopicKey) -> Option<Position> {
         let name = &self.replica.topics().get(topic).name;
         self.subscriptions.hold(topic, name, self.replica.settled(topic))
+    }
+
+    /// Does the same as [`read_by_all`](Self::read_by_all), but includes the exclusive subscriptions of all nodes.
+    pub(super) fn had_by_all(&self, topic: TopicKey) -> Option<Position> {
+        let open = self.replica.topics().get(topic);
+        self.subscriptions.durable.hold(open, self.replica.origins(), self.read_by_all(topic))
     }
 
     /// Sends again what peers may have missed, and cleans up after dead nodes.
@@ -384,50 +393,14 @@ impl Core {
         }
     }
 
-    /// Forgets the nodes that have been dead for `CoreLimits::dead_kept`, once nothing of theirs is left. A node
-    /// with postponed operations is kept, as they may concern sessions that this node must adopt.
-    fn retire_dead(&mut self, now: Instant) {
-        let is_due = |node: NodeId, since: Instant| {
-            let is_long = now.saturating_duration_since(since) >= self.limits.dead_kept;
-            is_long && !self.takeovers.puts_off(node)
-        };
-        let dead = self.dead.iter().filter(|&(&node, &since)| is_due(node, since));
-        let due: Vec<_> = dead.map(|(&node, _)| node).collect();
-        let mut kept = Vec::new();
-        for node in due {
-            if !self.replica.forget(node) {
-                kept.push(node);
-            } else {
-                self.large.own.clear();
-                self.dead.remove(&node);
-                self.tails.remove(&node);
-                self.peers.remove(&node);
-                self.pulls.remove(&node);
-                self.forget_followed(node);
-                self.subscriptions.forget(node);
-                self.peers.values_mut().for_each(|peer| peer.forget(node));
-                self.release_reports(None, now); // Reports no longer wait for its operations.
-                self.check_doubts(now);
-            }
-        }
-        if kept.len() > MAX_DEAD_KEPT
-            && let Some(first) = kept.into_iter().min_by_key(|node| self.dead.get(node))
-        {
-            for key in self.replica.topics().keeping(first) {
-                let settled = self.had_by_all(key);
-                self.replica.topics_mut().give_up(key, first, settled.as_ref());
-                self.wake_readers(key);
-            }
-        }
-    }
-
     /// Returns whether periodic sweeps can pause: there are no kept messages, unreported drops, pending leaves or
     /// other known nodes.
     fn is_quiet(&self) -> bool {
         let is_settled = self.replica.topics().messages() == 0;
         let is_told = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty() && self.dead.is_empty() && self.strangers.is_empty();
-        is_settled && is_alone && is_told && !self.replica.topics().has_due()
+        let has_duties = self.awaits_turn() || self.standstill.is_waiting();
+        is_settled && is_alone && is_told && !has_duties && !self.replica.topics().has_due()
     }
 }
 

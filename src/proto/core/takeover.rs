@@ -359,8 +359,7 @@ impl Core {
         if self.takeovers.sessions.get(&session).is_some_and(|it| it.from == peer) {
             self.takeovers.set_next(session, released.next);
         }
-        for (topic, mut position) in released.positions {
-            self.replica.strip(&mut position);
+        for (topic, position) in released.positions {
             if let Some(topic) = self.replica.topics().find(&topic) {
                 self.handle_acknowledged(session, vec![(topic, position)]);
                 if let Some(key) = self.attachment_of(session) {

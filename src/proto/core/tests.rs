@@ -22,6 +22,7 @@ mod duties;
 mod ends;
 mod explain;
 mod gaps;
+mod leases;
 mod load;
 mod partitions;
 mod posts;
@@ -223,12 +224,7 @@ fn a_forgotten_node_does_not_keep_messages_from_being_settled() {
     assert_eq!(nodes.receive(3, key), 0);
 
     nodes.pass(kept * 3 / 4, Duration::from_secs(1));
-    let know_1: Vec<_> = nodes.cores.values().filter(|core| knows_1(core)).map(Core::id).collect();
-    assert_eq!(know_1, [NodeId::from_bits(3)], "a later node forgets later");
-    nodes.publish_and_settle(3, key);
-
-    nodes.pass(kept, Duration::from_secs(1));
-    assert!(!nodes.cores.values().any(knows_1));
+    assert!(!nodes.cores.values().any(knows_1), "a later node follows the others");
     nodes.publish_and_settle(3, key);
 
     nodes.start(5);
@@ -364,8 +360,8 @@ fn a_node_survives_invented_origins_and_sequence_numbers_from_a_peer() {
         core.handle_frame(peer, snapshot(origin), now);
     }
     core.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
-    let have = core.replica().applied();
-    assert_eq!(have.iter().count(), Position::MAX_ORIGINS);
+    let have = core.replica().known();
+    assert!(have.iter().count() < Position::MAX_ORIGINS);
     assert!(Frame::decode(&Encoded::have(have).to_bytes()).is_ok());
 }
 

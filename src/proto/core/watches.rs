@@ -159,6 +159,7 @@ impl Core {
         from: SessionId,
     ) -> impl Iterator<Item = SessionId> {
         let topic = self.replica.topics().try_get(topic);
+        let id = topic.map_or(id, |topic| self.replica.place_of(topic, id));
         let members = topic.into_iter().flat_map(move |topic| topic.members.range(from..));
         let lacks = members.filter(move |(it, member)| member.lacks(id) && to.include(**it));
         lacks.map(|(&session, _)| session)

@@ -67,6 +67,8 @@ pub enum Change {
     RecordSet(Arc<str>),
     /// The clients of a topic's sessions must connect again.
     Resumed(TopicName),
+    /// Another node has retired origins that this one has not.
+    RetiredElsewhere,
     /// A topic was closed.
     TopicClosed,
     /// A message has fewer recipients than before, or none.

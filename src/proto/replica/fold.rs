@@ -74,6 +74,7 @@ impl Replica {
             Op::Dismissed(dismissal) => {
                 self.changes.push_back(Change::Dismissed { dismissal, by: id.origin });
             }
+            Op::Retired { ends } => self.note_retired_elsewhere(&ends),
             Op::Resumed { topic } => self.changes.push_back(Change::Resumed(topic)),
             Op::TopicClosure { topic, turn, is_closed } => {
                 self.fold_closure(&topic, Closure::new(turn, id, is_closed));
@@ -230,9 +231,9 @@ impl Replica {
         topic: &TopicName,
         mut member: Membership,
     ) {
-        self.strip(&mut member.acknowledged);
+        self.translate_in(topic, &mut member.acknowledged);
         if let Some(until) = &mut member.until {
-            self.strip(until);
+            self.translate_in(topic, until);
         }
         let Some(known) = self.sessions.get_mut(&session).map(Arc::make_mut) else {
             return; // The session is closed: its owner had claimed it before the join.

@@ -28,10 +28,13 @@ impl Replica {
         stable: &Position,
         act: impl FnOnce(&mut Topics, &Readers<'_>) -> T,
     ) -> T {
-        let Self { topics, sessions, early, .. } = self;
+        let Self { topics, sessions, early, origins, .. } = self;
         let readers = Readers {
             stable,
-            settled: &|key, topic| subscriptions.hold(key, &topic.name, settled(topic, early)),
+            settled: &|key, topic| {
+                let read = subscriptions.hold(key, &topic.name, settled(topic, early));
+                subscriptions.durable.hold(topic, origins, read)
+            },
             only_reader: &|topic| only_reader(topic, sessions),
         };
         act(topics, &readers)

@@ -13,9 +13,10 @@ use std::{
 
 use super::{Change, Replica};
 use crate::{
-    id::{SessionId, TopicName},
+    id::{NodeId, SessionId, TopicName},
     proto::{
-        CloseReason, InboxMemory, OpenPush, Position, Record, SessionState, wire::SnapshotPart,
+        CloseReason, Entry, InboxMemory, OpenPush, Position, Record, SessionState,
+        wire::SnapshotPart,
     },
 };
 
@@ -26,6 +27,8 @@ pub(in crate::proto) struct Restoring {
     view: Position,
     /// `view` without the origins that were retired here when the merge began.
     news: Position,
+    /// The origins that are retired here because the sender has retired them.
+    retired: BTreeSet<NodeId>,
     parts: Peekable<btree_map::IntoValues<u32, SnapshotPart>>,
     /// The sessions in the parts that were merged so far.
     named: Vec<SessionId>,
@@ -60,12 +63,17 @@ impl Replica {
         }
         let mut news = view.clone();
         self.strip(&mut news);
+        let origins = parts.values().rev().find_map(|part| match part {
+            SnapshotPart::Record { name, value, .. } if name.is_empty() => value.as_deref(),
+            _ => None,
+        });
+        let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
         self.told.merge(&news);
         let parts = parts.into_values().peekable();
         let named = Vec::new();
         let inbox = None;
         let records = BTreeSet::new();
-        Some(Restoring { view, news, parts, named, inbox, records })
+        Some(Restoring { view, news, retired, parts, named, inbox, records })
     }
 
     /// Merges about `at_most` further parts. Returns whether all are merged.
@@ -102,9 +110,7 @@ impl Replica {
             SnapshotPart::Closed { session, closed } => self.fold_close(session, closed, now),
             SnapshotPart::Lost { topic, before } => self.restore_lost(&topic, before),
             SnapshotPart::Message { topic, entry } => {
-                // Skip the messages of an origin that was retired when the merge began. If it has come
-                // back since, they arrive from its journal.
-                if !self.applied.covers(entry.id()) && restoring.news.covers(entry.id()) {
+                if self.lacks(&entry, restoring) {
                     self.store(&topic, entry, now);
                 }
             }
@@ -138,8 +144,23 @@ impl Replica {
             SnapshotPart::Withdrawn { topic, id, from } => {
                 self.fold_withdrawal(&topic, id, &from);
             }
+            SnapshotPart::LastDropped { topic, id } => self.topics.handle_last_dropped(&topic, id),
             SnapshotPart::End { .. } => {}
         }
+    }
+
+    /// Returns whether a message of a snapshot is new here.
+    fn lacks(&self, entry: &Entry, restoring: &Restoring) -> bool {
+        let origin = entry.id.origin;
+        // Skip the messages of an origin that was retired when the merge began. If it has come back since, they
+        // arrive from its journal.
+        let is_news = match entry.is_past {
+            true => restoring.retired.contains(&origin) || !self.is_retired(origin),
+            false => restoring.news.covers(entry.id),
+        };
+        let is_kept =
+            || self.topics.by_name(&entry.topic).is_some_and(|topic| topic.log.has_in_past(entry));
+        is_news && !self.applied.covers(entry.id) && !is_kept()
     }
 
     /// Finishes the merge: removes what the snapshot does not contain, and marks the rest as known.
@@ -155,10 +176,13 @@ impl Replica {
         }
         self.applied.merge(&restoring.news);
         for (origin, next) in restoring.view.iter() {
-            if self.is_retired(origin) || restoring.news.get(origin) >= next {
+            // Of an origin that was retired here before, nothing was merged.
+            let is_new = restoring.retired.contains(&origin) && self.is_recently_retired(origin);
+            if is_new || restoring.news.get(origin) >= next {
                 self.known.advance(origin, next);
             }
         }
+        self.limit_known();
         self.check();
     }
 

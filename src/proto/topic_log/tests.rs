@@ -1,6 +1,7 @@
 //! Tests of a topic's log.
 
 use super::*;
+use crate::id::NodeId;
 use crate::{id::Seq, proto::Dropped};
 
 fn id(seq: u64) -> MessageId {

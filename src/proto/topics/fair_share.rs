@@ -61,7 +61,7 @@ impl Topics {
                 continue;
             }
             let settled = (readers.settled)(key, topic);
-            if settled.is_some_and(|had| topic.log.iter().any(|entry| !had.covers(entry.id()))) {
+            if settled.is_some_and(|had| topic.log.iter().any(|entry| !had.covers(entry.place()))) {
                 self.note_use(key);
                 skipped += 1;
                 continue;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     id::{Seq, SessionId, TopicName},
-    proto::{Entry, Membership, Position, SharedMap, Stamp, TopicLog},
+    proto::{Entry, Membership, Position, SharedMap, Stamp, TopicLog, position::PAST},
 };
 
 /// A topic.
@@ -50,9 +50,9 @@ impl TopicState {
             entry.to().include(session)
                 || self.log.is_missed_duplicate(entry, session, (&member.acknowledged, until))
         };
-        applied.includes(until)
+        until.iter().all(|(origin, next)| origin == PAST || applied.get(origin) >= next)
             && self.log.lost().iter().all(was_told)
-            && self.log.iter().all(|entry| has(entry.id()) || !is_for(entry))
+            && self.log.iter().all(|entry| has(entry.place()) || !is_for(entry))
     }
 
     /// Returns the members that have left, and have received all messages from before their leave.

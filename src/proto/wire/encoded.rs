@@ -8,7 +8,7 @@ use crate::{
     id::{MessageId, NodeId, Principal, Seq},
     message::Message,
     proto::{
-        Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, Released, SessionState,
+        Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, Released, SessionState, Time,
         progress::Report,
     },
 };
@@ -128,12 +128,14 @@ impl Encoded {
                 head(kind::LEFT).array(&(session, epoch, topic, until)).end()
             }
             Op::Published { topic, to, message, cause } => {
-                head(kind::PUBLISHED).array(&(topic, to, cause)).message(message)
+                let time = (message.time > 0).then_some((message.time,));
+                head(kind::PUBLISHED).array(&(topic, to, cause)).message_and(message, time)
             }
             Op::RecordSet { name, number, value } => {
                 let head = head(kind::RECORD_SET).array(&(name, number, value.is_some()));
                 head.payload(value.clone().unwrap_or_default())
             }
+            Op::Retired { ends } => head(kind::RETIRED).array(&(ends,)).end(),
             Op::Resumed { topic } => head(kind::RESUMED).array(&(topic,)).end(),
             Op::SessionClaimed(state) => head(kind::SESSION_CLAIMED).session(state).end(),
             Op::SessionClosed { session, owner, reason } => {
@@ -169,6 +171,9 @@ impl Encoded {
             }
             SnapshotPart::Keys { topic, keys } => nothing_lost(topic).array(keys).end(),
             SnapshotPart::Passed { topic, before } => no_keys(topic).array(&(before,)).end(),
+            SnapshotPart::LastDropped { topic, id } => {
+                no_keys(topic).array(&(Position::new(), id)).end()
+            }
             SnapshotPart::Record { name, number, by, age, value } => {
                 let nothing_passed = no_keys(NO_TOPIC).array(&(Position::new(),));
                 let head = nothing_passed.array(&(name, number, by, age, value.is_some()));
@@ -189,8 +194,11 @@ impl Encoded {
                 head(kind::SNAPSHOT_PUSH).array(&fields).message(&push.message)
             }
             SnapshotPart::Message { topic, entry } => {
+                let kept = (entry.time, entry.age, entry.is_past, entry.original.is_some());
+                let kept = (entry.time != Time::NONE).then_some(kept);
+                let entry = entry.unemptied();
                 let fields = (topic, entry.id(), entry.to(), entry.cause());
-                head(kind::SNAPSHOT_MESSAGE).array(&fields).message(entry.message())
+                head(kind::SNAPSHOT_MESSAGE).array(&fields).message_and(entry.message(), kept)
             }
         }
     }
@@ -275,9 +283,17 @@ impl Head {
     }
 
     /// Ends a frame whose payload is a message.
-    fn message(mut self, message: &Message) -> Encoded {
-        if let Some(trace) = message.trace() {
-            self = self.array(&trace);
+    fn message(self, message: &Message) -> Encoded {
+        self.message_and(message, None::<()>)
+    }
+
+    /// Ends a frame whose payload is a message. `further` is an array that follows the trace, or nil in its place.
+    fn message_and(mut self, message: &Message, further: Option<impl Serialize>) -> Encoded {
+        if message.trace().is_some() || further.is_some() {
+            self = self.array(&message.trace());
+        }
+        if let Some(further) = further {
+            self = self.array(&further);
         }
         let text = if message.is_text() { flag::TEXT } else { 0 };
         self.flag(text).payload(message.as_bytes().clone())

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
+use serde::Deserialize;
 
 use super::{Encoded, Header, Hello, PREFIX_BYTES, WireError, flag, kind};
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     message::Message,
     proto::{
         Close, CloseCode, Closed, Closure, Dismissal, Dismissed, Entry, Fleeting, InboxMemory,
-        Mark, Op, OpenPush, Position, Post, Posted, Recipients, Released, SessionState,
+        Mark, Op, OpenPush, Position, Post, Posted, Recipients, Released, SessionState, Time,
         progress::Report,
     },
 };
@@ -189,7 +190,9 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         }
         kind::PUBLISHED => {
             let (topic, to, cause) = header.read()?;
-            Op::Published { topic, to, message: read_last(header, payload, text)?, cause }
+            let (message, time) = read_message_and(header, payload, text)?;
+            let (time,) = time.unwrap_or((Time::NONE,));
+            Op::Published { topic, to, message: time.stamp(message), cause }
         }
         kind::SESSION_CLAIMED => Op::SessionClaimed(header.read_session()?),
         kind::SESSION_CLOSED => {
@@ -204,6 +207,7 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
             let (name, number, is_set) = header.read::<(_, _, bool)>()?;
             Op::RecordSet { name, number, value: is_set.then_some(payload) }
         }
+        kind::RETIRED => Op::Retired { ends: header.read::<(_,)>()?.0 },
         kind::RESUMED => Op::Resumed { topic: header.read::<(_,)>()?.0 },
         kind::TOPIC_CLOSURE => {
             let (topic, turn, is_closed) = header.read()?;
@@ -247,9 +251,12 @@ fn read_part(
             let Some(keys) = header.read_further() else {
                 return Ok(SnapshotPart::Lost { topic, before });
             };
-            let Some((before,)) = header.read_further() else {
+            let Some(Passed(before, last)) = header.read_further() else {
                 return Ok(SnapshotPart::Keys { topic, keys });
             };
+            if let Some(id) = last {
+                return Ok(SnapshotPart::LastDropped { topic, id });
+            }
             let Some((name, number, by, age, is_set)) = header.read_further() else {
                 return Ok(SnapshotPart::Passed { topic, before });
             };
@@ -276,12 +283,19 @@ fn read_part(
         }
         _ => {
             let (topic, id, to, cause) = header.read::<(TopicName, _, _, _)>()?;
-            let entry = Entry::new(id, topic.clone(), to, read_last(header, payload, text)?);
-            let entry = Arc::new(entry.caused_by(cause));
+            let (message, kept) = read_message_and(header, payload, text)?;
+            let mut entry = Entry::new(id, topic.clone(), to, message).caused_by(cause);
+            let is_duplicate;
+            (entry.time, entry.age, entry.is_past, is_duplicate) = kept.unwrap_or_default();
+            let entry = Arc::new(if is_duplicate { entry.emptied(true) } else { entry });
             SnapshotPart::Message { topic, entry }
         }
     })
 }
+
+/// The array of a `Passed` part, or of a `LastDropped` part.
+#[derive(Deserialize)]
+struct Passed(Position, #[serde(default)] Option<MessageId>);
 
 /// Reads the pushes of a post. The payload holds their messages, one after another.
 fn read_pushes(
@@ -300,10 +314,20 @@ fn read_pushes(
 
 /// Reads the message that fills the payload. Only its trace may be left in the header.
 fn read_last(header: &mut Header<'_>, payload: Bytes, text: bool) -> Result<Message, WireError> {
+    Ok(read_message_and::<()>(header, payload, text)?.0)
+}
+
+/// Reads the message that fills the payload, and the array that follows its trace.
+fn read_message_and<'a, T: Deserialize<'a>>(
+    header: &mut Header<'a>,
+    payload: Bytes,
+    text: bool,
+) -> Result<(Message, Option<T>), WireError> {
     let message = read_message(payload, text)?;
     Ok(match header.read_further() {
-        Some(trace) => message.traced(trace),
-        None => message,
+        Some(Some(trace)) => (message.traced(trace), header.read_further()),
+        Some(None) => (message, header.read_further()),
+        None => (message, None),
     })
 }
 
@@ -351,6 +375,13 @@ pub enum SnapshotPart {
         topic: TopicName,
         /// Each key, and the message that was published with it first.
         keys: Vec<(PushKey, MessageId)>,
+    },
+    /// The message that a topic has dropped last.
+    LastDropped {
+        /// The topic.
+        topic: TopicName,
+        /// The message.
+        id: MessageId,
     },
     /// The messages that a topic lost before all sessions had them.
     Lost {
@@ -415,7 +446,7 @@ impl SnapshotPart {
         let name = |topic: &TopicName| topic.as_str().len();
         let rest = match self {
             Self::Closed { .. } => 0,
-            Self::Closure { topic, .. } => name(topic),
+            Self::Closure { topic, .. } | Self::LastDropped { topic, .. } => name(topic),
             Self::End { view } => view.cost(),
             Self::Inbox { memory, .. } => memory.cost(),
             Self::Keys { topic, keys } => {

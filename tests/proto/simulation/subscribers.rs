@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Reads the whole history, and begins a subscription where it ends. Checks that the pages have every kept
-    /// message once.
+    /// message once, or another one with its cause.
     fn subscribe(
         &mut self,
         node: usize,
@@ -97,10 +97,17 @@ impl World {
         let end = end.expect("there is a first page");
         let topics = self.core(node).replica().topics();
         let kept = topics.find(topic).into_iter().flat_map(|key| topics.get(key).log.iter());
-        let kept = kept.filter(|entry| is_for_all(entry.to()) && end.covers(entry.id()));
-        let mut kept: Vec<_> = kept.map(|entry| entry.id()).collect();
-        kept.reverse();
-        if got != kept {
+        let kept: Vec<_> = kept.filter(|entry| end.covers(entry.place())).collect();
+        let shown: Vec<_> = kept.iter().filter(|entry| got.contains(&entry.id())).collect();
+        let is_shown = |entry: &Entry| {
+            shown.iter().any(|it| {
+                it.id() == entry.id() || it.cause().is_some() && it.cause() == entry.cause()
+            })
+        };
+        if shown.len() != got.len()
+            || kept.iter().any(|entry| is_for_all(entry.to()) && !is_shown(entry))
+        {
+            let kept: Vec<_> = kept.iter().map(|entry| entry.id()).collect();
             violated("S14 history", format!("n{node} keeps {kept:?}, its pages have {got:?}"))?;
         }
         let start = StartAt::Position(end.clone());

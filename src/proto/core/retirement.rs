@@ -1,0 +1,134 @@
+//! Retires dead nodes, so that positions stay short however often nodes restart.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use super::Core;
+use crate::{
+    id::{NodeId, Seq},
+    proto::{Op, Position, TopicKey, peer::Peer},
+};
+
+/// How many dead nodes positions may name. Beyond that, the oldest are retired before `CoreLimits::dead_kept`.
+const MAX_DEAD: usize = 32;
+
+impl Core {
+    /// Retires the nodes that have been dead for long, or that are too many, once no reader needs their messages.
+    pub(super) fn retire_dead(&mut self, now: Instant) {
+        if self.restoring.is_some() {
+            return;
+        }
+        let mut due = self.replica.inactive();
+        // A node that has just started may not have met all live nodes yet.
+        let surely = due.len().saturating_sub(2 * MAX_DEAD);
+        due.truncate(due.len().saturating_sub(MAX_DEAD));
+        let is_dead = |&(at, node): &(usize, NodeId)| at < surely || self.dead.contains_key(&node);
+        let mut due: Vec<_> =
+            due.into_iter().enumerate().filter(is_dead).map(|(_, node)| node).collect();
+        // Until a peer has the last operations of a node, its journal must stay.
+        due.retain(|&node| self.is_stored_everywhere(node));
+        let is_long =
+            |since: Instant| now.saturating_duration_since(since) >= self.limits.dead_kept;
+        due.extend(self.dead.iter().filter(|(_, since)| is_long(**since)).map(|(&node, _)| node));
+        let elsewhere: Vec<_> = self.replica.retired_elsewhere().collect();
+        due.extend(&elsewhere);
+        // Postponed operations may concern sessions that this node must adopt.
+        due.retain(|&node| {
+            !self.takeovers.puts_off(node) && self.replica.owners().all(|owner| owner != node)
+        });
+        if due.is_empty() {
+            return;
+        }
+        due.sort_unstable();
+        due.dedup();
+        let topics = self.replica.topics().keeping(&due);
+        let needed = self.needed_origins(&topics, &elsewhere);
+        due.retain(|node| !needed.contains(node));
+        let first = due.iter().filter(|node| !elsewhere.contains(node));
+        let ends: Position = first.map(|&node| (node, self.replica.applied().get(node))).collect();
+        if !due.is_empty() {
+            self.retire(&due, now);
+        }
+        if ends != Position::new() && !self.live.is_empty() {
+            self.commit(Op::Retired { ends }, now);
+        }
+    }
+
+    /// Reinstates a retired origin that has turned out to be alive, or to have done more.
+    pub(super) fn recall_origin(&mut self, origin: NodeId) {
+        if self.replica.recall(origin) {
+            self.large.own.clear();
+            let topics = self.replica.topics().keys();
+            topics.into_iter().for_each(|topic| self.report(topic));
+        }
+    }
+
+    /// Reinstates the retired origins of which a peer has more. They went on beyond a partition.
+    pub(super) fn recall_those_in(&mut self, have: &Position) {
+        if self.replica.has_retired() && self.restoring.is_none() {
+            for (origin, next) in have.iter() {
+                let known = self.replica.known().get(origin);
+                if next > known && known > Seq::FIRST && self.replica.is_recently_retired(origin) {
+                    self.recall_origin(origin);
+                }
+            }
+        }
+    }
+
+    /// Returns whether peers ignore this node's operations, because they remember too many nodes.
+    pub fn is_ignored(&self) -> bool {
+        let is_full = |have: &Position| have.iter().count() > Position::MAX_OTHERS;
+        let ignores = |peer: &Peer| {
+            peer.linked && is_full(&peer.have) && peer.have.get(self.id) == Seq::FIRST
+        };
+        self.peers.values().any(ignores)
+    }
+
+    /// Returns the origins whose messages in these topics cannot move to the past yet.
+    fn needed_origins(&mut self, topics: &[TopicKey], elsewhere: &[NodeId]) -> BTreeSet<NodeId> {
+        // A node of an earlier version knows no past, and would take it for unread.
+        let has_old_peer = self.live.iter().any(|node| self.peers[node].needs_all.is_none());
+        let mut needed = BTreeSet::new();
+        for &key in topics {
+            if self.replica.topics().get(key).log.history.messages == 0 {
+                // The node that retires an origin first knows the latest positions of exclusive subscriptions.
+                let had = self.had_by_all(key);
+                let origins =
+                    self.replica.topics_mut().get_mut(key).log.needed_origins(had.as_ref());
+                needed.extend(origins.into_iter().filter(|origin| !elsewhere.contains(origin)));
+            }
+            let read = if has_old_peer { Some(Position::new()) } else { self.read_by_all(key) };
+            needed.extend(self.replica.topics_mut().get_mut(key).log.needed_origins(read.as_ref()));
+        }
+        needed
+    }
+
+    fn is_stored_everywhere(&self, origin: NodeId) -> bool {
+        let end = self.replica.applied().get(origin);
+        // A peer that says nothing of the origin has retired it long ago, or will get a snapshot.
+        let stored = self.live.iter().map(|node| self.peers[node].have.get(origin));
+        stored.into_iter().all(|stored| stored == end || stored.get() == 0)
+    }
+
+    fn retire(&mut self, nodes: &[NodeId], now: Instant) {
+        let retired = self.replica.retire(nodes);
+        self.subscriptions.retire(&retired, self.replica.topics());
+        self.attachments.retire(&retired);
+        self.forget_nodes(nodes, now);
+    }
+
+    /// Drops what is kept for nodes that have been retired.
+    pub(super) fn forget_nodes(&mut self, nodes: &[NodeId], now: Instant) {
+        self.large.own.clear();
+        for &node in nodes {
+            self.dead.remove(&node);
+            self.strangers.remove(&node);
+            self.tails.remove(&node);
+            self.peers.remove(&node);
+            self.pulls.remove(&node);
+            self.forget_followed(node);
+            self.peers.values_mut().for_each(|peer| peer.forget(node));
+        }
+        self.release_reports(None, now); // Reports no longer wait for their operations.
+        self.check_doubts(now);
+    }
+}

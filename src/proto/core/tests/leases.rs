@@ -1,0 +1,157 @@
+//! Tests of what the cluster keeps for readers that are away, and of nodes that must not act alone.
+
+use std::time::Duration;
+
+use super::{ALL, Core, CoreLimits, Nodes, topic};
+use crate::{
+    id::{Cause, NodeId, PushKey, SessionId},
+    proto::{
+        CoreEvent, Durability, Ended, History, HistoryReader, LeaseState, LimitKind, Position,
+        Push, Reading, Recipients, Selection, StartAt, SubscriptionKey,
+        durable_readers::DurableReaders,
+    },
+};
+
+const STEP: Duration = Duration::from_millis(50);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn subscribe(nodes: &mut Nodes, id: u64, name: &str) -> SubscriptionKey {
+    let now = nodes.now;
+    nodes.get(id).subscribe_exclusively(name, Selection::Topic(topic()), &StartAt::Now, now).0
+}
+
+/// Returns how many messages and gaps a subscription reads.
+fn read(nodes: &mut Nodes, id: u64, key: SubscriptionKey) -> (usize, usize) {
+    let next = || nodes.get(id).read_subscription(key, ALL).filter(|read| !read.is_empty());
+    let all: Vec<_> = std::iter::from_fn(next).flatten().collect();
+    let messages = all.iter().filter(|it| matches!(it, Reading::Message { .. })).count();
+    (messages, all.len() - messages)
+}
+
+fn holds(nodes: &mut Nodes, id: u64, key: SubscriptionKey) -> bool {
+    matches!(nodes.get(id).lease_state(key), LeaseState::Holding { .. })
+}
+
+#[test]
+fn two_nodes_that_claim_before_they_hear_of_each_other_do_not_both_read() {
+    let mut nodes = Nodes::new([1, 2]);
+    let keys = [1, 2].map(|id| (id, subscribe(&mut nodes, id, "a")));
+    for _ in 0..20 {
+        nodes.now += STEP;
+        let now = nodes.now;
+        nodes.cores.values_mut().for_each(|core| core.handle_timeout(now));
+        assert!(keys.iter().all(|&(id, key)| !holds(&mut nodes, id, key)));
+    }
+    nodes.pass(SECOND, STEP);
+    assert_eq!(keys.iter().filter(|&&(id, key)| holds(&mut nodes, id, key)).count(), 1);
+}
+
+#[test]
+fn messages_wait_for_an_absent_reader_until_its_name_is_removed() {
+    let mut nodes = Nodes::new([1, 2]);
+    subscribe(&mut nodes, 2, "a");
+    nodes.pass(SECOND, STEP);
+    nodes.kill(2);
+    nodes.publish(1);
+    nodes.pass(60 * SECOND, SECOND);
+    assert_eq!(nodes.get(1).replica().topics().messages(), 1);
+    let (topics, now) = (Selection::Topic(topic()), nodes.now);
+    assert_eq!(nodes.get(1).remove_exclusive("a", &topics, now), Ok(true));
+    nodes.pass(SECOND, STEP);
+    assert_eq!(nodes.get(1).replica().topics().messages(), 0);
+}
+
+#[test]
+fn a_reader_that_was_away_for_too_long_gets_a_gap_although_the_publisher_is_forgotten() {
+    for is_lost in [false, true] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        let key = subscribe(&mut nodes, 2, "a");
+        nodes.pass(SECOND, STEP);
+        nodes.publish(3);
+        assert_eq!(read(&mut nodes, 2, key), (1, 0));
+        nodes.pass(SECOND, STEP);
+        nodes.kill(2);
+        if is_lost {
+            nodes.publish(3);
+        }
+        nodes.kill(3);
+        nodes.pass(CoreLimits::default().dead_kept + 9 * SECOND, SECOND);
+        nodes.start(4);
+        let key = subscribe(&mut nodes, 4, "a");
+        nodes.pass(SECOND, STEP);
+        assert_eq!(read(&mut nodes, 4, key), (0, usize::from(is_lost)));
+    }
+}
+
+#[test]
+fn at_the_limit_of_names_one_without_a_reader_gives_way() {
+    let mut nodes = Nodes::new([1]);
+    let keys: Vec<_> =
+        (0..DurableReaders::MAX).map(|name| subscribe(&mut nodes, 1, &name.to_string())).collect();
+    let further = subscribe(&mut nodes, 1, "further");
+    assert!(!holds(&mut nodes, 1, further));
+    assert_eq!(nodes.get(1).near_limits()[0].kind, LimitKind::ExclusiveNames);
+    nodes.get(1).unsubscribe(keys[7]);
+    nodes.pass(4 * STEP, 2 * STEP);
+    assert!(holds(&mut nodes, 1, further));
+    assert_eq!(nodes.get(1).exclusive_readers_after("").count(), DurableReaders::MAX);
+}
+
+#[test]
+fn a_subscription_gets_the_first_message_of_a_second_node() {
+    let mut nodes = Nodes::new([1]);
+    let now = nodes.now;
+    let key = nodes.get(1).subscribe(Selection::Topic(topic()), &StartAt::Now).0;
+    nodes.get(1).publish_later((&topic(), "a"), &"m".into(), 99 * SECOND, None, now).unwrap();
+    nodes.start(2);
+    (0..3).for_each(|_| nodes.publish(2));
+    assert_eq!(read(&mut nodes, 1, key), (3, 0));
+}
+
+#[test]
+fn a_push_that_two_nodes_have_handled_is_once_in_the_history() {
+    let mut nodes = Nodes::new([1, 2]);
+    let now = nodes.now;
+    let cause = Cause::new(SessionId::from_bits(9), PushKey::Counted { epoch: 1, number: 1 }, 0);
+    for core in nodes.cores.values_mut() {
+        core.set_history(vec![("/a".parse().unwrap(), History::default())], now);
+        core.publish_because(&topic(), Recipients::Everyone, "m".into(), Some(cause.clone()), now)
+            .unwrap();
+    }
+    nodes.settle();
+    let ids = |core: &Core| {
+        let page = core.history(&topic(), HistoryReader::Application, None, 9);
+        page.entries.iter().map(|entry| entry.id().origin).collect::<Vec<_>>()
+    };
+    assert!(nodes.cores.values().all(|core| ids(core) == [NodeId::from_bits(1)]));
+}
+
+#[test]
+fn with_strict_durability_a_node_that_is_cut_off_sends_its_client_away() {
+    let mut nodes = Nodes::new([2]);
+    let limits = CoreLimits { durability: Durability::Strict(1), ..CoreLimits::default() };
+    nodes.add(Core::new(NodeId::from_bits(1), limits));
+    let key = |number| PushKey::Counted { epoch: 1, number };
+    let (attachment, now) = (nodes.attach(1), nodes.now);
+    assert_eq!(nodes.get(1).push(attachment, &key(1), &"m".into(), now), Push::Accepted);
+    nodes.kill(2);
+    nodes.pass(9 * SECOND, STEP);
+    let ended = CoreEvent::AttachmentEnded { key: attachment, why: Ended::Resumed };
+    let events = format!("{:?}", nodes.get(1).outputs().events);
+    assert!(events.contains(&format!("{ended:?}")), "{events}");
+    let (attachment, now) = (nodes.attach(1), nodes.now);
+    assert_eq!(nodes.get(1).push(attachment, &key(1), &"m".into(), now), Push::Later);
+    assert_eq!(nodes.get(1).session_of(attachment), None);
+}
+
+#[test]
+fn a_node_knows_that_a_peer_has_no_room_for_its_operations() {
+    let mut nodes = Nodes::new([1]);
+    let now = nodes.now;
+    let full = (2..)
+        .take(Position::MAX_OTHERS + 1)
+        .map(|node| (NodeId::from_bits(node), crate::id::Seq::new(1)));
+    assert!(!nodes.get(1).is_ignored());
+    nodes.get(1).handle_link_up(NodeId::from_bits(2), full.collect(), now);
+    assert!(nodes.get(1).is_ignored());
+}

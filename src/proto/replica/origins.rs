@@ -1,0 +1,276 @@
+//! The origins of a replica: in which order they were last active, and which are retired.
+//!
+//! A retired origin is dead, and positions no longer name it. Its messages stay in
+//! [the past](crate::proto::topic_log) of their topics. Snapshots carry all this, so a restart does not make a
+//! retired origin new again.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use super::{Change, Replica};
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{Position, TopicKey, TopicState, position::PAST, topics::Retired},
+};
+
+/// How many retired origins are remembered. Operations of an older one would count as new.
+const MAX_RETIRED: usize = 4_096;
+
+/// Of how many retired origins the end of the journal is remembered, in case they are alive after all.
+const MAX_KNOWN_RETIRED: usize = 64;
+
+/// What a replica knows about its origins, besides their positions.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Origins {
+    /// This node, and those that are believed to be alive.
+    alive: BTreeSet<NodeId>,
+    /// The origins that are not retired. The one whose operation was applied last comes last.
+    active: Vec<NodeId>,
+    /// The retired origins in the order of their retirement, and the same as a set.
+    order: VecDeque<NodeId>,
+    retired: BTreeSet<NodeId>,
+    /// The origins that only other nodes have retired so far, and where their journals end.
+    elsewhere: Position,
+}
+
+impl Origins {
+    pub(super) fn new(own: NodeId) -> Self {
+        Self { alive: BTreeSet::from([own]), ..Self::default() }
+    }
+
+    pub(in crate::proto) fn is_alive(&self, node: NodeId) -> bool {
+        self.alive.contains(&node)
+    }
+
+    pub(in crate::proto) fn is_retired(&self, origin: NodeId) -> bool {
+        self.retired.contains(&origin)
+    }
+}
+
+impl Replica {
+    /// Notes that an operation of `origin` was applied.
+    pub(super) fn note_active(&mut self, origin: NodeId) {
+        let active = &mut self.origins.active;
+        match active.iter().rposition(|&active| active == origin) {
+            Some(at) => active[at..].rotate_left(1),
+            None => {
+                active.push(origin);
+                self.limit_known();
+            }
+        }
+    }
+
+    /// Retires a dead origin of which no reader needs a message. Returns false and changes nothing if it still owns
+    /// sessions, or if any of its messages is kept.
+    pub fn forget(&mut self, origin: NodeId) -> bool {
+        let is_free =
+            !self.owners.contains_key(&origin) && self.topics.keeping(&[origin]).is_empty();
+        if is_free {
+            self.retire(&[origin]);
+        }
+        is_free
+    }
+
+    /// Retires dead origins that own no sessions, and whose kept messages all readers have.
+    pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
+        for known in self.sessions.values_mut().filter(|known| known.inbox.has_handled()) {
+            let inbox = &mut Arc::make_mut(known).inbox;
+            origins.iter().for_each(|&origin| inbox.forget(origin));
+        }
+        let mut in_order = origins.to_vec();
+        in_order
+            .sort_by_key(|origin| self.origins.active.iter().position(|active| active == origin));
+        in_order.into_iter().for_each(|origin| self.note_retired(origin));
+        self.topics.retire(origins)
+    }
+
+    /// Notes that another node has retired origins whose journals end at `ends`.
+    pub(super) fn note_retired_elsewhere(&mut self, ends: &Position) {
+        let mut ends = ends.clone();
+        ends.retain(|origin| self.applied.get(origin) > Seq::FIRST && !self.is_alive(origin));
+        if self.origins.elsewhere.merge(&ends) {
+            self.changes.push_back(Change::RetiredElsewhere);
+        }
+    }
+
+    /// Returns the origins that other nodes have retired, and of which this node has the same operations.
+    pub(in crate::proto) fn retired_elsewhere(&self) -> impl Iterator<Item = NodeId> {
+        let same =
+            self.origins.elsewhere.iter().filter(|&(origin, end)| self.applied.get(origin) == end);
+        same.map(|(origin, _)| origin)
+    }
+
+    /// Notes whether a node is believed to be alive.
+    pub(in crate::proto) fn set_alive(&mut self, node: NodeId, is_alive: bool) {
+        if is_alive {
+            self.origins.alive.insert(node);
+            self.origins.elsewhere.forget(node);
+        } else {
+            self.origins.alive.remove(&node);
+        }
+    }
+
+    /// Reinstates a retired origin that has turned out to be alive, or to have done more. Its journal continues
+    /// where it was at its retirement. Returns whether the origin was retired.
+    pub fn recall(&mut self, origin: NodeId) -> bool {
+        let was_retired = self.origins.retired.remove(&origin);
+        if was_retired {
+            self.origins.order.retain(|&retired| retired != origin);
+            self.note_active(origin);
+            let next = self.known.get(origin);
+            self.applied.advance(origin, next);
+            self.topics.recall(origin, next);
+        }
+        was_retired
+    }
+
+    /// Returns whether any origins are retired. Other nodes may still refer to their decisions.
+    pub fn has_retired(&self) -> bool {
+        !self.origins.retired.is_empty()
+    }
+
+    /// Returns whether an origin is dead and forgotten.
+    pub fn is_retired(&self, origin: NodeId) -> bool {
+        self.origins.is_retired(origin)
+    }
+
+    /// Returns the place of an origin in the order of retirement, if it is retired.
+    pub(in crate::proto) fn retired_as(&self, origin: NodeId) -> Option<usize> {
+        self.is_retired(origin).then(|| self.origins.order.iter().rposition(|&it| it == origin))?
+    }
+
+    /// Removes the retired origins from a position, because nothing more will come from them.
+    pub fn strip(&self, position: &mut Position) {
+        if self.has_retired() {
+            position.retain(|origin| !self.is_retired(origin));
+        }
+    }
+
+    /// Makes a reader's position from another node, or from an earlier time, mean the same in a topic here.
+    pub(in crate::proto) fn translate(&self, topic: TopicKey, position: &mut Position) {
+        if let Some(topic) = self.topics.try_get(topic) {
+            topic.log.translate(position, &self.origins);
+        }
+        self.strip(position);
+    }
+
+    /// Does the same as [`translate`](Self::translate) for a topic that may not be open.
+    pub(crate) fn translate_in(&self, topic: &TopicName, position: &mut Position) {
+        match self.topics.find(topic) {
+            Some(key) => self.translate(key, position),
+            None => {
+                self.strip(position);
+                position.merge(&self.topics.end_of(topic, &Position::new()));
+            }
+        }
+    }
+
+    /// Returns the place in positions of a message of a topic.
+    pub(in crate::proto) fn place_of(&self, topic: &TopicState, id: MessageId) -> MessageId {
+        if self.is_alive(id.origin) { id } else { topic.log.place_of(id) }
+    }
+
+    /// Returns whether a position has to be [translated](Self::translate) before it is merged into one that was.
+    pub(in crate::proto) fn is_foreign(&self, position: &Position) -> bool {
+        self.has_retired() && position.iter().any(|(origin, _)| self.is_retired(origin))
+    }
+
+    pub(in crate::proto) fn origins(&self) -> &Origins {
+        &self.origins
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.origins.is_alive(node)
+    }
+
+    /// Returns the origins that are neither alive nor retired. The one that was active first comes first.
+    pub(in crate::proto) fn inactive(&self) -> Vec<NodeId> {
+        self.origins.active.iter().copied().filter(|&origin| !self.is_alive(origin)).collect()
+    }
+
+    /// Encodes the retired and the active origins for a snapshot.
+    pub(in crate::proto) fn encode_origins(&self) -> Bytes {
+        let origins = (&self.origins.order, &self.origins.active);
+        rmp_serde::to_vec(&origins).expect("writing to memory does not fail").into()
+    }
+
+    /// Takes over the origins of a snapshot that brings the operations `news`. Those that its sender has retired are
+    /// retired here, too, unless this node has anything of them. They are removed from `news`, and returned.
+    pub(super) fn merge_origins(
+        &mut self,
+        encoded: &[u8],
+        news: &mut Position,
+    ) -> BTreeSet<NodeId> {
+        let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
+            rmp_serde::from_slice(encoded).unwrap_or_default();
+        let mut new = BTreeSet::new();
+        // The oldest may be missing here because they have given way, and must not push out the latest.
+        let taken =
+            if self.origins.order.len() < MAX_RETIRED / 2 { MAX_RETIRED } else { MAX_RETIRED / 2 };
+        for origin in retired.into_iter().rev().take(taken).rev() {
+            let is_new = self.applied.get(origin) == Seq::FIRST && !self.is_retired(origin);
+            if is_new && !self.is_alive(origin) && !self.owners.contains_key(&origin) {
+                news.forget(origin);
+                self.note_retired(origin);
+                new.insert(origin);
+            } else if self.applied.get(origin) > Seq::FIRST {
+                let end = Some(news.get(origin)).filter(|&end| end > Seq::FIRST);
+                let end = end.unwrap_or_else(|| self.applied.get(origin));
+                self.note_retired_elsewhere(&Position::from_iter([(origin, end)]));
+            }
+        }
+        let unlisted =
+            news.iter().map(|(origin, _)| origin).filter(|origin| !active.contains(origin));
+        for origin in unlisted.chain(active.iter().copied()).collect::<Vec<_>>() {
+            if news.get(origin) > self.applied.get(origin) {
+                self.note_active(origin);
+            }
+        }
+        new
+    }
+
+    fn note_retired(&mut self, origin: NodeId) {
+        self.told.forget(origin);
+        self.origins.elsewhere.forget(origin);
+        self.applied.forget(origin);
+        let Origins { active, order, retired, .. } = &mut self.origins;
+        active.retain(|&active| active != origin);
+        if origin != PAST && retired.insert(origin) {
+            order.push_back(origin);
+        }
+        if let Some(&old) = order.iter().nth_back(MAX_KNOWN_RETIRED) {
+            self.known.forget(old);
+        }
+        if order.len() > MAX_RETIRED
+            && let Some(first) = order.pop_front()
+        {
+            retired.remove(&first);
+        }
+    }
+
+    /// Forgets where the journals of retired origins end, as far as peers would refuse `known` otherwise.
+    pub(super) fn limit_known(&mut self) {
+        let mut recent = self.origins.order.iter().rev().take(MAX_KNOWN_RETIRED).rev();
+        while self.known.iter().count() >= Position::MAX_OTHERS
+            && let Some(&origin) = recent.next()
+        {
+            self.known.forget(origin);
+        }
+    }
+
+    /// Returns whether the end of a retired origin's journal is remembered.
+    pub(in crate::proto) fn is_recently_retired(&self, origin: NodeId) -> bool {
+        self.is_retired(origin)
+            && self
+                .origins
+                .order
+                .iter()
+                .rev()
+                .take(MAX_KNOWN_RETIRED)
+                .any(|&retired| retired == origin)
+    }
+}

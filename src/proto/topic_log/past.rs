@@ -1,0 +1,129 @@
+//! The past of a topic: the messages that it keeps of origins that are retired.
+//!
+//! A position cannot name every node that has ever run. So when an origin is retired, its messages move to the
+//! made-up origin [`PAST`], in which their numbers are their times. They keep their ids.
+//!
+//! Nodes retire an origin at different moments, and tokens outlast that. So a position from elsewhere is
+//! [translated](TopicLog::translate) for the log that it is used in.
+//!
+//! # Invariants
+//!
+//! 1. A position with the number `t` for `PAST` also has each earlier message of the dead origins that it does not name.
+//! 2. Messages move to the past only once all sessions and this node's subscriptions have them, and all earlier ones.
+//!    Without a history, they also wait for the exclusive subscriptions of other nodes.
+
+use std::sync::Arc;
+
+use super::TopicLog;
+use crate::{
+    id::{MessageId, NodeId, Seq},
+    proto::{Entry, Position, position::PAST, replica::Origins},
+};
+
+impl TopicLog {
+    /// Returns the number in [`PAST`] of a reader that has everything.
+    pub(crate) fn past_end(&self) -> Seq {
+        self.past_end.max(self.gone.past_end())
+    }
+
+    /// Returns the origins whose messages cannot move to the past yet, if readers have everything before `read`.
+    pub(in crate::proto) fn needed_origins(&mut self, read: Option<&Position>) -> Vec<NodeId> {
+        let count = self.sort(read);
+        let first_unread = self.iter().skip(count).map(|entry| entry.time).min();
+        let later =
+            self.iter().filter(|entry| first_unread.is_some_and(|first| entry.time >= first));
+        let mut origins: Vec<_> = later.map(|entry| entry.place().origin).collect();
+        origins.sort_unstable();
+        origins.dedup();
+        origins
+    }
+
+    /// Moves the messages of `origins` to the past, and forgets them otherwise. Returns the number in [`PAST`] that
+    /// all readers have reached by that.
+    pub(in crate::proto) fn retire(&mut self, origins: &[NodeId]) -> Seq {
+        let mut reached = Seq::FIRST;
+        let has_any = self.has_any_of(origins);
+        for (_, entry) in self.entries.iter_mut().take_while(|_| has_any) {
+            if origins.contains(&entry.place().origin) {
+                Arc::make_mut(entry).is_past = true;
+                reached = reached.max(entry.time.seq().next());
+            }
+        }
+        self.past_end = self.past_end.max(reached);
+        if origins.iter().any(|&origin| self.gone.has_passed(origin))
+            && self.history.messages > 0
+            && let Some(first) = self.iter().map(|entry| entry.time).min()
+        {
+            // A reader from before the first message must still get its gap.
+            let before = if self.past_end > first.seq() { first.seq() } else { Seq::new(1) };
+            if self.gone.settled.advance(PAST, before) {
+                reached = reached.max(before);
+            }
+        }
+        for &origin in origins {
+            self.gone.forget(origin);
+            self.order.forget(origin);
+        }
+        reached
+    }
+
+    /// Returns whether the log has a message in its past.
+    pub(in crate::proto) fn has_in_past(&self, entry: &Entry) -> bool {
+        let is_found =
+            || self.entries.binary_search_by_key(&entry.rank(), |(_, kept)| kept.rank()).is_ok();
+        entry.time.seq() < self.past_end
+            && (is_found() || self.is_mixed() && self.find(entry.id).is_some())
+    }
+
+    /// Returns the place of a kept message in positions.
+    pub(in crate::proto) fn place_of(&self, id: MessageId) -> MessageId {
+        let has_past = self.past_end > Seq::FIRST;
+        let may_be_past =
+            |entry: &&Arc<Entry>| entry.time.seq() < self.past_end || has_past && self.is_mixed();
+        let found = self.iter().take_while(may_be_past).find(|entry| entry.id == id);
+        found.map_or(id, |entry| entry.place())
+    }
+
+    /// Makes a position from elsewhere cover the same messages here. Where that is not possible, it covers fewer.
+    pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
+        let past = position.get(PAST);
+        // Without a history, messages move to the past only once all readers have them.
+        if self.history.messages == 0 || past.max(self.past_end()) == Seq::FIRST {
+            position.advance(PAST, self.past_end());
+            return;
+        }
+        let named = position.clone();
+        let is_named = |entry: &Entry| named.get(entry.id.origin) > Seq::FIRST;
+        // The other node has retired these origins, and this one has not yet.
+        let may_be_earlier =
+            |entry: &&Arc<Entry>| entry.time.seq() < past || past > Seq::FIRST && self.is_mixed();
+        for entry in self.iter().take_while(may_be_earlier) {
+            let origin = entry.id.origin;
+            if entry.time.seq() < past
+                && !entry.is_past
+                && !is_named(entry)
+                && !origins.is_alive(origin)
+            {
+                position.advance(origin, entry.id.seq.next());
+            }
+        }
+        // This node has retired origins that the other one had not.
+        if past >= self.past_end() && named.iter().all(|(origin, _)| !origins.is_retired(origin)) {
+            return;
+        }
+        let has =
+            |entry: &Entry| position.covers(if is_named(entry) { entry.id } else { entry.place() });
+        let lacked = self.iter().filter(|entry| !has(entry) && (entry.is_past || !is_named(entry)));
+        let until = lacked.map(|entry| entry.time.seq()).min().unwrap_or(Seq::new(u64::MAX));
+        // A reader without the first message may lack some that are gone, too.
+        let has_gone = self.gone.last.is_some_and(|last| position.covers(last))
+            || self.iter().min_by_key(|entry| entry.rank()).is_none_or(|first| has(first));
+        if has_gone {
+            position.advance(PAST, until.min(self.past_end()));
+        }
+        // The time of a message may be earlier than its origin's clock should have made it.
+        let early =
+            self.iter().filter(|entry| entry.is_past && is_named(entry) && !named.covers(entry.id));
+        early.for_each(|entry| position.retreat(entry.place()));
+    }
+}
