@@ -1,6 +1,6 @@
 //! Reads topics for a bridge that sends them to a broker.
 
-use std::{future::poll_fn, sync::Arc, time::Duration};
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use futures_util::FutureExt;
 use tokio::time::timeout;
@@ -48,10 +48,11 @@ impl Outbox {
 
     /// Waits for the next messages. Waits for ever once the node has failed.
     async fn read(&self) -> Vec<Reading> {
-        match poll_fn(|cx| self.hub.poll_subscription(self.key, cx)).await {
-            Some(read) => read,
-            None => std::future::pending().await,
-        }
+        poll_fn(|cx| match self.hub.read_subscription(self.key, cx) {
+            Some((read, _)) if !read.is_empty() => Poll::Ready(read),
+            _ => Poll::Pending,
+        })
+        .await
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     future::Future,
     mem::{swap, take},
     sync::{Arc, Weak},
-    task::{Context, Poll, Waker},
+    task::{Context, Waker},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -241,19 +241,6 @@ impl Hub {
             }
             Some((read, state.core.lease_state(key)))
         })
-    }
-
-    /// Waits until a subscription has something to read, and returns it. Returns `None` once the node has
-    /// failed.
-    pub(crate) fn poll_subscription(
-        &self,
-        key: SubscriptionKey,
-        cx: &Context<'_>,
-    ) -> Poll<Option<Vec<Reading>>> {
-        match self.read_subscription(key, cx) {
-            Some((read, _)) if read.is_empty() => Poll::Pending,
-            read => Poll::Ready(read.map(|(read, _)| read)),
-        }
     }
 
     /// Ends a subscription.
