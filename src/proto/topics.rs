@@ -352,10 +352,10 @@ impl Topics {
         usize::try_from(self.ledger.total.stored.pending).unwrap_or(usize::MAX)
     }
 
-    /// Returns the topics that keep messages, or have just changed. Those that keep messages for later readers only
+    /// Returns the topics after `after` that keep messages, or have just changed. Those that keep messages for later readers only
     /// are left out.
-    pub(super) fn unsettled(&self) -> impl Iterator<Item = TopicKey> {
-        self.due.iter().copied()
+    pub(super) fn unsettled(&self, after: Option<TopicKey>) -> impl Iterator<Item = TopicKey> {
+        self.due.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).copied()
     }
 
     /// Returns the topic at `key`.

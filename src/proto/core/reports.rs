@@ -21,6 +21,8 @@ use crate::{
 pub(super) struct LargeTopics {
     /// The positions of this node's sessions. Must be cleared when many change at once.
     pub(super) own: BTreeMap<TopicKey, ProgressIndex>,
+    /// The last topic whose report was repeated, if others are still to come.
+    pub(super) repeated: Option<TopicKey>,
     /// The peers that have reported since the last sweep, each with its report that is not applied yet.
     deferred: BTreeMap<(TopicKey, NodeId), Option<Report>>,
 }

@@ -30,6 +30,9 @@ pub(super) const PAUSE: Duration = Duration::from_millis(1);
 /// The interval of retransmissions to peers, in case frames were lost.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
+/// On how many topics reports are repeated at a time. With more, a busy node would do little else.
+const MAX_REPEATED: usize = 1_024;
+
 /// How long an origin may stay unknown to membership before it counts as dead. Such a node must have died
 /// before this one started.
 const STRANGER_FOR: Duration = Duration::from_secs(5);
@@ -344,7 +347,9 @@ impl Core {
 
     /// Sends again what peers may have missed, and cleans up after dead nodes.
     fn repeat(&mut self, now: Instant) {
-        let unsettled: Vec<_> = self.replica.topics().unsettled().collect();
+        let unsettled = self.replica.topics().unsettled(self.large.repeated);
+        let unsettled: Vec<_> = unsettled.take(MAX_REPEATED).collect();
+        self.large.repeated = unsettled.get(MAX_REPEATED - 1).copied();
         let own_end = self.replica.applied().get(self.id);
         for peer in self.peers.values_mut().filter(|peer| peer.linked) {
             peer.have_due = true;
