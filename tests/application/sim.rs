@@ -413,3 +413,16 @@ fn a_client_that_joins_a_room_with_both_join_formats_gets_each_message_once_unti
     let count = |word| texts(&ada).iter().filter(|text| text.contains(word)).count();
     assert_eq!((count("before"), count("after")), (1, 0), "{:?}", texts(&ada));
 }
+
+#[test]
+fn a_room_beyond_the_limit_of_topics_is_not_reported_as_joined() {
+    let cluster = Cluster::builder(1).route("/rooms", Rooms::new).start().unwrap();
+    let ada = cluster.client(0, "/rooms");
+    for room in 1..=64 {
+        ada.push(format!(r#"{{"type":"join","room":"r{room}","member":{{"id":"ada"}}}}"#));
+        cluster.run_for(Duration::from_millis(50));
+    }
+    let texts = texts(&ada);
+    assert!(texts.iter().any(|text| text.contains("r63")), "{texts:?}");
+    assert!(texts.iter().all(|text| !text.contains("r64") || text.contains("error")), "{texts:?}");
+}

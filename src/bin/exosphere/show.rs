@@ -244,6 +244,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn json_has_no_control_characters_and_keeps_its_value() {
+        let value = Value::from("\u{9b}2J \u{e9}");
+        assert_eq!(json(&value), "\"\\u009b2J \u{e9}\"\n");
+        assert_eq!(json(&value).parse::<Value>().unwrap(), value);
+    }
+
+    #[test]
     fn columns_align_and_control_characters_are_replaced() {
         let mut table = Table::new(&["name", "n"]);
         table.row(["/a\u{1b}[2J".to_owned(), "1".to_owned()]);

@@ -77,7 +77,9 @@ impl Core {
     ) -> Page {
         let mut end = self.replica.topics().end_of(topic, self.replica.applied());
         if let Some(mut before) = before.cloned() {
-            self.replica.translate_in(topic, &mut before);
+            if self.replica.topics().history_of(topic) != History::NONE {
+                self.replica.translate_in(topic, &mut before);
+            }
             end.meet(&before); // Messages that are not applied yet will arrive as new ones.
         }
         self.replica.topics().page(topic, reader, end, (at_most, PAGE_BYTES))
