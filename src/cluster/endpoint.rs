@@ -279,12 +279,12 @@ pub(crate) const PORTS: u16 = 100;
 
 /// How long a peer may be silent before its connection ends. The peer is dialed again if it reappears.
 ///
-/// Gossip shows who is alive, but may be late or say nothing for a peer that it has only just met. This
-/// timeout detects the death of such a peer, which should take no more than two seconds either.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(1_600);
+/// A peer is dead once gossip and this timeout both say so, which should take less than two seconds. QUIC counts from
+/// the first unanswered packet, so up to `KEEP_ALIVE` comes on top.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_450);
 
 /// The keep-alive interval. It lets an idle connection survive three lost packets.
-const KEEP_ALIVE: Duration = Duration::from_millis(400);
+const KEEP_ALIVE: Duration = Duration::from_millis(350);
 
 /// The assumed round-trip time until the first is measured: that of a local network.
 const INITIAL_RTT: Duration = Duration::from_millis(20);

@@ -26,7 +26,7 @@ const MAX_RANK: u32 = 5;
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
-const STILL_FROM: Duration = Duration::from_millis(1_200);
+const STILL_FROM: Duration = Duration::from_millis(1_100);
 
 /// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -132,9 +132,9 @@ impl Topics {
         }
     }
 
-    /// Returns whether any messages are kept, and some topics have a history.
-    pub(super) fn has_histories(&self) -> bool {
-        !self.history.is_empty() && self.messages() > 0
+    /// Returns whether any topic keeps only history, which may be old.
+    pub(super) fn has_resting(&self) -> bool {
+        !self.resting.is_empty()
     }
 
     /// Sets the topics whose latest message each new reader gets.

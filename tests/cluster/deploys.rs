@@ -95,7 +95,7 @@ impl Source {
     async fn read(&mut self, http: SocketAddr, end: usize) {
         let id = format!("Last-Event-ID: {}", self.id);
         let mut stream = Stream::open(http, "/chat", &["Accept: text/event-stream", &id]).await;
-        self.read_from(&mut stream, end).await;
+        within(PATIENCE, "the events arrive", self.read_from(&mut stream, end)).await;
     }
 
     async fn read_from(&mut self, stream: &mut Stream, end: usize) {
@@ -129,7 +129,6 @@ async fn a_hundred_rolling_restarts_leave_no_trace() {
     let first = join(&mut nodes).await[0];
     let mut stream = Stream::open(first, "/chat", &["Accept: text/event-stream"]).await;
     let mut source = Source { id: String::new(), next: 0 };
-    stream.event().await.expect("the stream is open");
     nodes[0].ask("publish 0").await;
     source.read_from(&mut stream, 1).await;
     drop(stream);

@@ -213,13 +213,15 @@ async fn streaming(http: SocketAddr, transport: &str) -> BTreeSet<String> {
     publish_all(http, transport).await;
     let mut heard = BTreeSet::new();
     while heard.len() < COUNT {
-        heard.insert(match transport {
+        let text = match transport {
             "streaming" => stream.framed().await.unwrap(),
             _ => {
                 let data = stream.event().await.unwrap().data;
                 data.split_once('|').expect("a length").1.to_owned()
             }
-        });
+        };
+        // The last message for the transport before may reach this node only now.
+        heard.extend(Some(text).filter(|text| text.starts_with(transport)));
     }
     heard
 }
@@ -237,7 +239,7 @@ async fn polling(http: SocketAddr) -> BTreeSet<String> {
             assert_eq!(poll.id(), session);
             while let Some(text) = poll.framed().await {
                 // A client that moves gets another handshake.
-                if !text.ends_with("|X|") && text != "X" {
+                if text.starts_with(transport) {
                     heard.insert(text);
                 }
             }

@@ -423,7 +423,7 @@ impl Core {
             // scheduled messages and histories, because a journal does not record their age.
             let is_newcomer = next == Seq::FIRST
                 && (self.replica.has_retired()
-                    || (self.scheduled() > 0 || self.replica.topics().has_histories())
+                    || (self.scheduled() > 0 || self.replica.topics().has_resting())
                         && self.peers[&peer].have.iter().all(|(origin, _)| origin == peer));
             let is_missing = tail.and_then(|tail| tail.get(next)).is_none();
             if next < end && (is_missing || is_newcomer) {
