@@ -219,6 +219,8 @@ pub(super) struct Attachment {
     /// The position at which the session begins to read a topic that it has not joined yet, as its
     /// client requested.
     pub(super) resumes: Option<Box<(TopicName, Position)>>,
+    /// The gap after that position, if no position can show it because its origins are retired.
+    pub(super) missed: Option<Box<Gap>>,
     /// Until when the pushes of a reconnected client wait for missing earlier pushes.
     pub(super) patient_until: Option<Instant>,
 }
@@ -257,6 +259,7 @@ impl Attachment {
             parting: None,
             series: None,
             resumes: None,
+            missed: None,
             patient_until: None,
         }
     }
@@ -356,6 +359,9 @@ impl Attachment {
     ) {
         let mut left = budget;
         let count = self.readers.len();
+        let is_joined =
+            |gap: &mut Box<Gap>| self.readers.iter().any(|it| topic(it.topic).name == gap.topic);
+        batch.gaps.extend(self.missed.take_if(is_joined).map(|gap| *gap));
         for at in (0..count).map(|step| (self.first + step) % count) {
             let reader = &mut self.readers[at];
             if only_told && !reader.is_told {

@@ -294,10 +294,12 @@ impl Topics {
 
     /// Returns whether messages of a topic were dropped, for whatever reason, as far as this is remembered.
     pub(super) fn is_cut(&self, topic: &TopicName) -> bool {
-        match self.find(topic) {
-            Some(key) => self.get(key).log.gone.is_cut,
-            None => self.forgotten.get(topic).is_some_and(|gone| gone.is_cut),
-        }
+        self.gone(topic).is_some_and(|gone| gone.is_cut)
+    }
+
+    /// Returns what a topic has dropped, as far as this is remembered.
+    pub(super) fn gone(&self, topic: &TopicName) -> Option<&Gone> {
+        self.by_name(topic).map(|topic| &topic.log.gone).or_else(|| self.forgotten.get(topic))
     }
 
     /// Drops a topic's oldest messages until they take `bytes` or less, because all topics together

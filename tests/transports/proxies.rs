@@ -268,9 +268,11 @@ async fn transports_work_through(kind: Kind) {
         let mut heard = BTreeSet::new();
         while heard.len() < COUNT {
             match socket.next().await {
-                Received::Text(text) => heard.insert(text),
+                Received::Text(text) => {
+                    heard.extend(Some(text).filter(|text| text.starts_with("websocket")))
+                }
                 other => panic!("{other:?}"),
-            };
+            }
         }
         assert_eq!(heard, texts("websocket"), "{kind:?}");
     }

@@ -7,7 +7,7 @@
 //! The failure detector is slow for a member that it has only just met: it has few samples, and the last
 //! heartbeat may arrive late, through a third node. So a member also counts as dead while it is unheard: its
 //! link has timed out, and nobody has passed on a new heartbeat for [`UNHEARD_FOR`]. The next
-//! heartbeat ends that state, and the failure detector decides alone again.
+//! heartbeat ends that state, and the failure detector decides alone again, for up to [`SILENT_FOR`].
 //!
 //! # Invariants
 //!
@@ -113,11 +113,11 @@ impl Roster {
         self.check();
     }
 
-    /// Returns whether the link to `node` has timed out, and its latest heartbeat is old.
+    /// Returns whether the latest heartbeat of `node` is too old.
     fn is_unheard(&self, node: NodeId) -> bool {
-        self.latest
-            .get(&node)
-            .is_some_and(|it| it.has_timed_out && self.awake >= it.since + UNHEARD_FOR)
+        self.latest.get(&node).filter(|_| node != self.own).is_some_and(|last| {
+            self.awake >= last.since + if last.has_timed_out { UNHEARD_FOR } else { SILENT_FOR }
+        })
     }
 
     /// Returns whether no other member is shown.
@@ -143,6 +143,10 @@ impl Roster {
 
 /// How long deaths are ignored after a process pause: as long as the failure detector takes to declare one.
 pub(super) const HOLD: Duration = Duration::from_secs(2);
+
+/// How long any member may go without a new heartbeat. A pause among its first samples makes the failure detector
+/// wait for half a minute.
+const SILENT_FOR: Duration = Duration::from_secs(4);
 
 /// How long a member whose link has timed out may go without a new heartbeat: four rounds of gossip. If only
 /// that link is broken, other members pass on its heartbeats in most rounds.
@@ -219,6 +223,13 @@ mod tests {
         assert_eq!(*roster.shown(), members(&[1]));
         beat(&mut roster, TICK, || 8);
         assert_eq!(*roster.shown(), members(&[1, 2]));
+    }
+
+    #[test]
+    fn a_silent_member_is_dead_although_the_failure_detector_still_waits() {
+        let mut roster = with_a_peer();
+        beat(&mut roster, SILENT_FOR + TICK, || 7);
+        assert_eq!(*roster.shown(), members(&[1]));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_F
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
-        Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
+        Attributes, Batch, Budget, Detachment, Gap, Holder, Mark, NodeEvent, Position, Presence,
         SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What, attachment::Attachment,
     },
 };
@@ -353,12 +353,17 @@ impl Core {
     /// joins. If its session was on another node, it reads `topic` at once, because that node cannot know
     /// better.
     pub fn resume_at(&mut self, session: SessionId, topic: &TopicName, position: &Position) {
-        let is_told = *position != Position::new();
-        let mut position = position.clone();
+        let (from, mut position) = (position, position.clone());
         self.replica.translate_in(topic, &mut position);
         position.meet(&self.replica.topics().end_of(topic, self.replica.applied()));
         if self.replica.membership(session, topic).is_none() {
+            let gone =
+                self.replica.topics().gone(topic).filter(|gone| position.includes(&gone.passed()));
+            let is_missed = gone
+                .is_some_and(|gone| gone.is_missed_in_past(from, |it| self.replica.retired_as(it)));
             if let Some(attachment) = self.attachment_mut(session) {
+                let gap = || Gap { topic: topic.clone(), from: from.clone(), to: position.clone() };
+                attachment.missed = is_missed.then(|| Box::new(gap()));
                 attachment.resumes = Some(Box::new((topic.clone(), position)));
             }
             return;
@@ -368,7 +373,7 @@ impl Core {
         };
         // An empty position does not count as the client's report: the client may have received messages all the
         // same.
-        if is_told
+        if *from != Position::new()
             && position != Position::new()
             && let Some(attachment) = self.attachment_of(session)
         {

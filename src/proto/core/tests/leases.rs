@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ALL, Core, CoreLimits, Nodes, topic};
+use super::{ALL, Core, CoreLimits, Nodes, session, topic};
 use crate::{
     id::{Cause, NodeId, PushKey, SessionId},
     proto::{
@@ -69,6 +69,7 @@ fn a_reader_that_was_away_for_too_long_gets_a_gap_although_the_publisher_is_forg
         nodes.pass(SECOND, STEP);
         nodes.publish(3);
         assert_eq!(read(&mut nodes, 2, key), (1, 0));
+        let token = nodes.get(2).replica().applied().clone();
         nodes.pass(SECOND, STEP);
         nodes.kill(2);
         if is_lost {
@@ -80,6 +81,12 @@ fn a_reader_that_was_away_for_too_long_gets_a_gap_although_the_publisher_is_forg
         let key = subscribe(&mut nodes, 4, "a");
         nodes.pass(SECOND, STEP);
         assert_eq!(read(&mut nodes, 4, key), (0, usize::from(is_lost)));
+
+        let (client, now) = (nodes.attach(4), nodes.now);
+        let core = nodes.get(4);
+        core.resume_at(session(), &topic(), &token);
+        core.join(session(), &topic(), now).unwrap();
+        assert_eq!(core.read(client, ALL).gaps.len(), usize::from(is_lost));
     }
 }
 
