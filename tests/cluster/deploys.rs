@@ -123,8 +123,13 @@ async fn a_hundred_rolling_restarts_leave_no_trace() {
     let place = Place::new("deploys");
     let orders = place.dir().join("orders");
     File::create(&orders).unwrap();
-    let start =
-        |at: usize| Program::start(&place, place.dir().join(at.to_string()).to_str().unwrap());
+    let start = |at: usize| {
+        Program::start(
+            "a_hundred_rolling_restarts",
+            &place,
+            place.dir().join(at.to_string()).to_str().unwrap(),
+        )
+    };
     let mut nodes = [0, 1, 2].map(start);
     let first = join(&mut nodes).await[0];
     let mut stream = Stream::open(first, "/chat", &["Accept: text/event-stream"]).await;

@@ -103,7 +103,8 @@ async fn an_auction_whose_reader_stands_still_has_one_winner_for_each_price() {
     let address = listener.local_addr().unwrap();
     spawn(database(listener, Arc::clone(&auction)));
     let bidder = place.node().start().await.unwrap();
-    let nodes = [0, 1, 2].map(|at| Program::start(&place, &format!("{at} {address}")));
+    let nodes = [0, 1, 2]
+        .map(|at| Program::start("an_auction_whose_reader", &place, &format!("{at} {address}")));
     until("a node reads", || !auction.lock().unwrap().acquired.is_empty()).await;
     let first = auction.lock().unwrap().acquired[0];
 

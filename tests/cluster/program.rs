@@ -22,11 +22,10 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Runs the current test in a new process, in which [`Role::of_this_process`] returns `argument`.
-    pub(crate) fn start(place: &Place, argument: &str) -> Self {
-        let test = std::thread::current().name().expect("a test's thread has its name").to_owned();
+    /// Runs the test whose name contains `test` in a new process, in which [`Role::of_this_process`] returns `argument`.
+    pub(crate) fn start(test: &str, place: &Place, argument: &str) -> Self {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args([&test, "--exact", "--include-ignored", "--nocapture", "--quiet"])
+            .args([test, "--include-ignored", "--nocapture", "--quiet"])
             .env("ROLE_CLUSTER", place.cluster())
             .env("ROLE_SECRET", place.secret())
             .env("ROLE_ARGUMENT", argument)
