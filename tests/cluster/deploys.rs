@@ -22,7 +22,7 @@ async fn application(Role { builder, argument }: Role) {
     let store = Path::new(&argument);
     let mut limits = Limits::default();
     limits.session_kept = Duration::from_secs(1);
-    let builder = builder.store(store).limits(limits).forget_dead_after(Duration::from_secs(3));
+    let builder = builder.store(store).limits(limits).forget_dead_after(Duration::from_secs(8));
     let builder = builder.history("/chat", History::default()).last_value("/price");
     let node = builder.route("/{topic}", publish).start().await.unwrap();
     let http = serve(&node);
@@ -88,7 +88,8 @@ fn history(node: &Node) -> String {
 #[derive(Clone)]
 struct Source {
     id: String,
-    next: usize,
+    /// The numbers that it has read. Those of different publishers may come in any order.
+    read: BTreeSet<usize>,
 }
 
 impl Source {
@@ -101,12 +102,11 @@ impl Source {
     async fn read_from(&mut self, stream: &mut Stream, end: usize) {
         loop {
             let event = stream.event().await.expect("the stream goes on");
-            assert_ne!(event.kind, "gap", "before {}", self.next);
+            assert_ne!(event.kind, "gap", "after {:?}", self.read.last());
             if let Ok(number) = event.data.parse::<usize>() {
-                assert_eq!(number, self.next);
-                self.next += 1;
+                assert!(self.read.insert(number), "{number} comes twice");
             }
-            if let Some(id) = event.id.filter(|_| self.next == end) {
+            if let Some(id) = event.id.filter(|_| self.read.len() == end) {
                 self.id = id;
                 return;
             }
@@ -133,7 +133,7 @@ async fn a_hundred_rolling_restarts_leave_no_trace() {
     let mut nodes = [0, 1, 2].map(start);
     let first = join(&mut nodes).await[0];
     let mut stream = Stream::open(first, "/chat", &["Accept: text/event-stream"]).await;
-    let mut source = Source { id: String::new(), next: 0 };
+    let mut source = Source { id: String::new(), read: BTreeSet::new() };
     nodes[0].ask("publish 0").await;
     source.read_from(&mut stream, 1).await;
     drop(stream);
@@ -169,7 +169,7 @@ async fn a_hundred_rolling_restarts_leave_no_trace() {
     sleeper.read(join(&mut nodes).await[1], count).await;
     let handled =
         || fs::read_to_string(&orders).unwrap().lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    until("the last order is handled", || handled().contains(&all[count - 1])).await;
+    until("all orders are handled", || handled().len() >= count).await;
     assert_eq!(handled(), BTreeSet::from_iter(all));
 }
 

@@ -217,7 +217,8 @@ async fn lists_and_the_audit_log_name_a_node_that_does_not_answer() {
     let id: SessionId = client.id.parse().unwrap();
     until("the session is known", || tower.node.locate(id).is_some()).await;
     let dead = dying.node.id().to_string();
-    runtime.shutdown_background();
+    // This returns once the node's thread for its peers has ended, too.
+    tokio::task::spawn_blocking(|| drop(runtime)).await.unwrap();
     let (sessions, set) = tokio::join!(
         tower.get("/api/v1/sessions"),
         tower.act("PUT", "/api/v1/heartbeat", Some(json!({"ms": 2_000})))

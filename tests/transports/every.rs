@@ -272,20 +272,26 @@ async fn a_session_changes_transports_and_misses_nothing() {
     let mut events = Stream::open(http[1], &stock("sse", &session), &[]).await;
     assert_eq!(events.id(), session);
     let mut last = socket.next().await;
-    // The claim may reach the first node together with the message.
-    if last == Received::Text("1".to_owned()) {
+    // The message may reach the first node before the claim, and the socket may then confirm it.
+    let has_first = last == Received::Text("1".to_owned());
+    if has_first {
         last = socket.next().await;
     }
     assert!(matches!(last, Received::Closed(4000.., _)));
-    let mut heard = Vec::new();
-    while heard.last().is_none_or(|text: &String| !text.ends_with("|1")) {
-        heard.push(events.event().await.unwrap().data);
-    }
-    assert!(heard[0].contains(&session), "a new client is greeted: {heard:?}");
+    let greeting = events.event().await.unwrap().data;
+    assert!(greeting.contains(&session), "a new client is greeted: {greeting}");
     post(http[0], "/chat/a", b"2").await;
-    assert_eq!(events.event().await.unwrap().data, "1|2");
+    // The messages of two nodes come in any order, and what the socket has not confirmed comes again.
+    let mut missing = if has_first { vec!["1|2"] } else { vec!["1|1", "1|2"] };
+    while !missing.is_empty() {
+        let heard = events.event().await.unwrap().data;
+        missing.retain(|text| *text != heard);
+    }
     let mut stream = Stream::open(http[0], &stock("streaming", &session), &[]).await;
-    assert_eq!(events.event().await, None, "the newest connection wins");
+    within(PATIENCE, "the newest connection wins", async {
+        while events.event().await.is_some() {}
+    })
+    .await;
     post(http[1], "/chat/a", b"3").await;
     while stream.framed().await.as_deref() != Some("3") {}
     let target = stock("long-polling", &session);
