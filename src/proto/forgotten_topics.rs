@@ -132,11 +132,27 @@ impl Gone {
 
     /// Records that other nodes have dropped settled messages below `before`.
     pub(super) fn handle_passed(&mut self, before: &Position) {
+        self.handle_past_dropped(before.get(PAST));
         // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
         self.settled.advance(PAST, before.get(PAST));
         self.absent.merge(before);
         self.absent.forget(PAST);
         self.is_cut = true;
+    }
+
+    /// Records that other nodes have lost the messages of `origin` below `before`.
+    pub(super) fn handle_lost(&mut self, origin: NodeId, before: Seq) {
+        if origin == PAST {
+            self.handle_past_dropped(before);
+        }
+        self.lost.advance(origin, before);
+    }
+
+    /// Forgets the last dropped message if another node has dropped later ones. That node names its own next.
+    fn handle_past_dropped(&mut self, before: Seq) {
+        if before > self.past_end() {
+            self.last = None;
+        }
     }
 
     /// Returns whether a local reader at position `given` misses a message. Either the message was
@@ -179,6 +195,19 @@ mod tests {
         let mut gone = Gone::default();
         gone.lost.advance(ORIGIN, Seq::new(upto));
         gone
+    }
+
+    /// Goal: a node that starts from its store, and then gets a snapshot, reports no gap to a reader that has all.
+    #[test]
+    fn the_last_dropped_message_of_a_snapshot_replaces_an_older_one() {
+        let [old, new] =
+            [2, 3].map(|origin| MessageId::new(NodeId::from_bits(origin), Seq::new(7)));
+        let reader = Position::from_iter([(PAST, Seq::new(100)), (new.origin, Seq::new(8))]);
+        let mut gone = Gone { last: Some(old), ..Gone::default() };
+        gone.handle_passed(&Position::from_iter([(PAST, Seq::new(200))]));
+        gone.last.get_or_insert(new);
+        assert!(!gone.is_missed_in_past(&reader, |_| Some(0)));
+        assert!(gone.is_missed_in_past(&Position::from_iter([(PAST, Seq::new(100))]), |_| Some(0)));
     }
 
     #[test]

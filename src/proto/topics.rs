@@ -216,11 +216,11 @@ impl Topics {
     /// that they are lost here too.
     pub(super) fn handle_lost(&mut self, topic: &TopicName, origin: NodeId, before: Seq) {
         if self.find(topic).is_none() && topic.private_session().is_none() {
-            self.forgotten.update(topic, |gone| _ = gone.lost.advance(origin, before));
+            self.forgotten.update(topic, |gone| gone.handle_lost(origin, before));
             return;
         }
         let key = self.open(topic);
-        self.get_mut(key).log.gone.lost.advance(origin, before);
+        self.get_mut(key).log.gone.handle_lost(origin, before);
     }
 
     /// Returns, for each forgotten topic with losses, the position below which messages were lost.
