@@ -17,6 +17,7 @@ mod jetstream;
 mod nats;
 mod outbox;
 mod plan;
+mod reads;
 #[cfg(feature = "redis")]
 mod redis;
 mod task;

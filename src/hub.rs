@@ -1,9 +1,17 @@
 //! The runtime of a node: the core behind its lock, and the node's gate, tasks, handlers, filters, store
 //! thread and statistics.
 //!
-//! The Rust client uses only [`OnDrop`] and the `clock` and `pem` modules.
+//! The Rust client uses only [`OnDrop`] and the `clock`, `dial` and `pem` modules.
 
+#[cfg(feature = "node")]
+mod arrival;
 pub(crate) mod clock;
+#[cfg(any(feature = "client", feature = "nats", feature = "redis"))]
+#[cfg_attr(
+    not(any(feature = "client", feature = "redis")),
+    allow(dead_code, reason = "NATS dials by itself")
+)]
+pub(crate) mod dial;
 #[cfg(feature = "socketio")]
 mod event;
 #[cfg(feature = "node")]
@@ -34,15 +42,18 @@ mod statistics;
 mod tasks;
 #[cfg(feature = "node")]
 pub(crate) mod traces;
+#[cfg(feature = "node")]
+mod warning_limiter;
 
 #[cfg(feature = "node")]
 pub(crate) use self::{
+    arrival::Arrival,
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     front::{Bare, Front},
     gate::{
-        Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, GuardedRoute, Intent, Pass,
-        RouteGuards, Share, Subject, Trial, Visit, counting_topics,
+        Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, Granted, GuardedRoute,
+        Intent, Pass, RouteGuards, Share, Subject, Trial, Visit, counting_topics,
     },
     line::{Happening, Line, Over, Saying, Subprotocol},
     load::{Load, LoadFigures},
@@ -57,6 +68,7 @@ pub(crate) use self::{
     pem::{LOOK_EVERY, Stamps},
     scribe::Scribe,
     tasks::{Failure, Tasks, message_of},
+    warning_limiter::WarningLimiter,
 };
 #[cfg(feature = "node")]
 pub use self::{

@@ -109,6 +109,21 @@ impl SessionId {
     pub const fn to_bits(self) -> u128 {
         self.0
     }
+
+    /// Returns this id for a session that no client can resume. It is a UUID of version 8, so every node that has
+    /// the session knows that.
+    #[cfg(any(test, feature = "socketio"))]
+    pub(crate) const fn for_one_connection(self) -> Self {
+        Self(self.0 & !Self::MARKED_BITS | Self::ONE_CONNECTION)
+    }
+
+    /// Returns whether the session ends with its connection.
+    pub(crate) const fn is_for_one_connection(self) -> bool {
+        self.0 & Self::MARKED_BITS == Self::ONE_CONNECTION
+    }
+
+    const MARKED_BITS: u128 = 0xffff_ffff << 48;
+    const ONE_CONNECTION: u128 = 0x8510_8510 << 48;
 }
 
 impl fmt::Display for SessionId {

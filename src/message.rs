@@ -1,5 +1,8 @@
 //! Messages: the payloads that are published, sent and received, and the span of a trace that each belongs to.
 
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) mod surrogates;
+
 use std::{
     fmt,
     str::{self, FromStr},

@@ -395,7 +395,8 @@ fn parse<T: std::str::FromStr>(field: Option<String>) -> Result<T, InvalidFrame>
 
 /// Returns the text of a JSON string, or the JSON text of any other value.
 fn text_of(value: &RawValue) -> String {
-    serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
+    let json = crate::message::surrogates::well_formed(value.get());
+    serde_json::from_str(&json).unwrap_or_else(|_| json.into_owned())
 }
 
 fn to_text(frame: &impl Serialize) -> String {

@@ -32,6 +32,7 @@
 mod arguments;
 mod broadcast;
 mod namespace;
+mod room;
 mod socket;
 
 use std::time::Duration;
@@ -100,6 +101,24 @@ impl SocketIo {
     /// Sets how long a client may take until it connects to its first namespace. Defaults to 45 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.settings.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets how many bytes a packet or a post of a client may have. A larger one ends its connection. Defaults to
+    /// 1 MiB. Keep it well below [`Limits::posted_bytes`](crate::Limits), which all clients share.
+    ///
+    /// Events that are stored, which are those for `on_keyed` and those that the server emits, have at most 1 MiB.
+    #[doc(alias = "maxHttpBufferSize")]
+    pub fn max_payload(mut self, bytes: usize) -> Self {
+        self.settings.max_payload = Some(bytes);
+        self
+    }
+
+    /// Serves the stock client's script as `/socket.io/socket.io.js`. Pass the text of
+    /// `socket.io-client/dist/socket.io.min.js` from your own npm package, for example with `include_str!`.
+    #[doc(alias = "serveClient")]
+    pub fn client_script(mut self, script: impl Into<String>) -> Self {
+        self.settings.script = Some(script.into().into());
         self
     }
 

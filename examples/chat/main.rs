@@ -210,10 +210,8 @@ async fn start(
         builder = builder.public_url(format!("http://{http}"));
     }
     // A page of one node of this machine may go on with another when its own is gone.
-    for port in HTTP_PORT..HTTP_PORT + HTTP_PORTS {
-        for host in ["127.0.0.1", "localhost"] {
-            builder = builder.allow_origin(format!("http://{host}:{port}"));
-        }
+    for host in ["127.0.0.1", "localhost"] {
+        builder = builder.allow_origin(format!("http://{host}:*"));
     }
     Ok(builder.start().await?)
 }

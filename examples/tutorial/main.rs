@@ -64,6 +64,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .authenticate(authenticate)
         .authorize("/chat/staff", members_only)
         .rate_limit("/chat/{room}", rates)
+        .public_url(format!("http://127.0.0.1:{port}"))
+        .allow_origin("http://127.0.0.1:*")
         .start()
         .await?;
     let page = Router::new()

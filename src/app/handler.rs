@@ -210,11 +210,11 @@ pub(crate) trait AnyHandler: Send + Sync {
     /// Asks that guard.
     fn ask_guard<'a>(
         &'a self,
-        applicant: &'a Applicant,
-        topic: &'a TopicName,
-    ) -> BoxFuture<'a, Result<(), Denial>> {
-        let _ = (applicant, topic);
-        Box::pin(async { Ok(()) })
+        _: &'a Applicant,
+        _: &'a TopicName,
+        _: super::session::ClusterHandle,
+    ) -> BoxFuture<'a, Result<crate::hub::Granted, Denial>> {
+        Box::pin(async { Ok(Default::default()) })
     }
 
     /// Returns whether [`Call::Ready`] runs code of the application, which may refuse a client.

@@ -16,17 +16,22 @@ use std::{
     time::SystemTime,
 };
 
+use tracing::Span;
+
 use self::protocol::{Action, ClientFrame, Member, RoomsDialect, ServerFrame};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
     hub::clock,
     id::{SessionId, TopicName},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Core, Position, Refused, SessionState},
+    proto::{Close, CloseCode, CloseReason, Core, Detachment, Position, Refused, SessionState},
 };
 
 /// The attribute with the rooms of a session.
 const ATTRIBUTE: &str = "atmosphere.rooms";
+
+/// The attribute of a session whose client has been away for so long that the others were told it has left.
+const AWAY: &str = "atmosphere.away";
 
 /// The largest room, in members, whose members are all listed and announced. Each announcement goes to all
 /// members, so the cost grows with the square of the room's size.
@@ -47,7 +52,8 @@ type Authorize = Box<dyn Fn(&Session, &str, &str) -> bool + Send + Sync>;
 /// that speak the protocol of Atmosphere's servers. Both kinds of client share the same rooms, on any node.
 ///
 /// Members join and leave, see each other, talk to all or to one, and see who is typing. A member leaves
-/// when its session ends, and not when its connection is lost. A client that joins gets the messages since its
+/// when its session ends, or when its client has been away for [`presence_grace`](crate::Limits). It joins again if
+/// the client comes back. A client that joins gets the messages since its
 /// `sinceId`, or the last 50, if the topics of the room still keep them. The names of these topics begin with
 /// the route's path, followed by `/messages/`.
 ///
@@ -181,6 +187,7 @@ impl Handler for Rooms {
     }
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
+        set_away(session, false).await;
         let (done, room) = match ClientFrame::decode(message.as_text().unwrap_or_default()) {
             Ok(ClientFrame::Join { room, member, since }) => {
                 (self.join(session, &room, member, since).await, room)
@@ -202,11 +209,49 @@ impl Handler for Rooms {
         done
     }
 
-    async fn disconnect(&self, session: &Session, _: CloseReason) {
-        for (room, member) in rooms_of(session) {
-            if let Ok(room) = Room::new(session, &room) {
-                let _ = room.announce_leave(&member).await; // The node may be shutting down.
+    async fn detached(&self, session: &Session, _: Detachment) {
+        let (hub, absent) = (Arc::clone(session.hub()), session.clone());
+        let grace = hub.look(|core| core.limits().presence_grace);
+        hub.tasks().clone().spawn(Span::current(), async move {
+            let waited = hub.tasks().until_cancelled(tokio::time::sleep(grace)).await;
+            if waited.is_some() && hub.absence(absent.id()).is_some() {
+                set_away(&absent, true).await;
             }
+        });
+    }
+
+    async fn resumed(&self, session: &Session) {
+        set_away(session, false).await;
+    }
+
+    /// The client may have come back to this node just before its last node gave it up.
+    async fn heartbeat(&self, session: &Session) {
+        set_away(session, false).await;
+    }
+
+    async fn disconnect(&self, session: &Session, _: CloseReason) {
+        if !is_away(session) {
+            announce(session, false).await;
+        }
+    }
+}
+
+fn is_away(session: &Session) -> bool {
+    session.attribute(AWAY) == Ok(Some(true))
+}
+
+/// Records whether a session's client is away, and tells its rooms of a change.
+async fn set_away(session: &Session, away: bool) {
+    if is_away(session) != away && session.set_attribute(AWAY, &away).await.is_ok() {
+        announce(session, !away).await;
+    }
+}
+
+/// Tells all rooms of a session that it has joined or left.
+async fn announce(session: &Session, has_joined: bool) {
+    for (room, member) in rooms_of(session) {
+        if let Ok(room) = Room::new(session, &room) {
+            let _ = room.announce(&member, has_joined).await; // The node may be shutting down.
         }
     }
 }
@@ -272,7 +317,11 @@ impl<'a> Room<'a> {
             let topics = names.into_iter().filter_map(|name| replica.topics().find(name));
             let sessions = topics.flat_map(|topic| replica.topics().get(topic).members.keys());
             let found = sessions.filter_map(|&id| {
-                let attribute = replica.attributes(id)?.get(ATTRIBUTE)?;
+                let attributes = replica.attributes(id)?;
+                let is_away = attributes.get(AWAY).is_some_and(|away| &**away == "true");
+                // A direct message waits for a member that is away.
+                let attribute =
+                    attributes.get(ATTRIBUTE).filter(|_| !is_away || named.is_some())?;
                 Some((id, Arc::clone(attribute)))
             });
             found.take(at_most).collect()
@@ -304,7 +353,7 @@ impl<'a> Room<'a> {
         rooms.remove(self.name);
         self.session.set_attribute(ATTRIBUTE, &rooms).await?;
         self.leave_topics(member.dialect).await?;
-        self.announce_leave(member).await
+        self.announce(member, false).await
     }
 
     async fn leave_topics(&self, dialect: RoomsDialect) -> Result<(), Close> {
@@ -334,14 +383,14 @@ impl<'a> Room<'a> {
         Ok(())
     }
 
-    /// Announces that a member has left, unless it is still there with another session.
-    async fn announce_leave(&self, member: &Member) -> Result<(), Close> {
+    /// Announces that a member has come back or left, unless it is there with another session.
+    async fn announce(&self, member: &Member, has_joined: bool) -> Result<(), Close> {
         let members = self.members(None);
         let mut others = members.iter().filter(|(id, _)| *id != self.session.id());
         if members.len() > MAX_ANNOUNCED || others.any(|(_, other)| other.id == member.id) {
             return Ok(());
         }
-        self.broadcast(EVENTS, &ServerFrame::Presence(member, false)).await
+        self.broadcast(EVENTS, &ServerFrame::Presence(member, has_joined)).await
     }
 
     /// Subscribes the session to the room's messages: the retained ones after number `since`, and new ones.

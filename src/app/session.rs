@@ -249,18 +249,31 @@ impl Session {
         self.topic().publish_except([self.inner.id], message).await
     }
 
-    /// Returns the topics that the session reads, as far as this node knows.
+    /// Returns the topics that the session has joined besides that of its path, also after its end.
     #[cfg(feature = "socketio")]
-    pub(crate) fn topics(&self) -> Vec<TopicName> {
-        self.hub().with(|core, _| {
-            let replica = core.replica();
-            let topics = core.replica().topics();
-            let read = replica.topics_of(self.inner.id).iter().map(|&key| topics.get(key));
-            let is_open = |topic: &&crate::proto::TopicState| {
-                topic.members.get(&self.inner.id).is_some_and(|it| it.until.is_none())
-            };
-            read.filter(is_open).map(|topic| topic.name.clone()).collect()
-        })
+    pub(crate) fn further_topics(&self) -> Vec<TopicName> {
+        self.hub().look(|core| core.replica().further_topics(self.inner.id))
+    }
+
+    /// Returns whether the client is connected to any node, as far as this one knows.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn is_connected(&self) -> bool {
+        let presence =
+            self.hub().look(|core| Some(core.replica().session(self.inner.id)?.presence));
+        presence == Some(crate::proto::Presence::Attached)
+    }
+
+    /// Waits while a connected client has so many unread messages that further ones might replace them.
+    #[cfg(feature = "socketio")]
+    pub(crate) async fn until_room(&self) {
+        let topic = TopicName::private(self.inner.id);
+        let is_backlogged = |core: &Core| {
+            let topic = core.replica().topics().by_name(&topic);
+            topic.is_some_and(|topic| topic.log.is_backlogged(crate::hub::clock::now()))
+        };
+        while self.hub().look(is_backlogged) && self.is_connected() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
     }
 
     /// Warns once if `name` is the session's path without the leading slash, which is a different topic.
@@ -299,8 +312,8 @@ impl Session {
         Ok(self.hub().effect(|core, now| core.resume(&topic, now))?)
     }
 
-    /// Ends the session. Its client gets the code and the reason, on whichever node it is connected. Harmless if
-    /// the session has ended already.
+    /// Ends the session. Its client gets what was sent before, and then the code and the reason, on whichever node
+    /// it is connected. Harmless if the session has ended already.
     pub fn close(&self, close: Close) {
         if let Some(trial) = Trial::of(self.id()) {
             trial.closed.lock().get_or_insert(close);
@@ -405,7 +418,7 @@ fn push_id(session: SessionId, key: &PushKey) -> String {
 const PUSH_ID_BYTES: usize = 16;
 
 /// The longest name of an attribute, in bytes.
-const MAX_NAME_BYTES: usize = 64;
+pub(crate) const MAX_NAME_BYTES: usize = 64;
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -13,6 +13,7 @@ use ::redis::{Msg, aio::PubSubSink};
 use futures_util::StreamExt;
 use serde::{Deserialize, Deserializer};
 use tokio::time::sleep;
+use tracing::Span;
 
 use self::packed::{Packed, PackedArguments};
 use super::{
@@ -21,9 +22,9 @@ use super::{
 };
 use crate::{
     app::topic::Topic,
-    cluster::backplane::redis::{Redis, in_time},
+    cluster::backplane::redis::{CLOSED, Redis, in_time, role},
     server::socketio::{Started, path_of},
-    socketio::Broadcast,
+    socketio::{Arguments, Broadcast, Socket},
 };
 
 /// An emitted event: its sender, its packet, and its recipients.
@@ -33,6 +34,20 @@ type Emitted = (String, Packet, BroadcastOptions);
 struct Packet {
     nsp: String,
     data: Vec<Packed>,
+}
+
+impl Packet {
+    /// Returns the name and the arguments of the event.
+    fn into_event(self) -> Result<(String, Arguments), Failure> {
+        let mut data = self.data.into_iter();
+        let name = match data.next() {
+            Some(Packed::Text(name)) => name,
+            Some(Packed::Integer(number)) => number.to_string(),
+            Some(Packed::Large(number)) => number.to_string(),
+            _ => return Err("the event has no name".into()),
+        };
+        Ok((name, Arguments::new(&PackedArguments(data.collect()))?))
+    }
 }
 
 /// Selects the clients that a broadcast or request applies to.
@@ -50,6 +65,8 @@ struct BroadcastOptions {
 #[serde(default)]
 struct Flags {
     volatile: bool,
+    /// How many milliseconds the sender waits for acknowledgements.
+    timeout: Option<u64>,
 }
 
 /// A request about the rooms and connections of clients.
@@ -61,12 +78,18 @@ struct Request {
     opts: BroadcastOptions,
     #[serde(default, deserialize_with = "names")]
     rooms: Vec<String>,
+    /// Whether to disconnect clients from their other namespaces, too.
+    #[serde(default)]
+    close: Option<bool>,
+    #[serde(default)]
+    packet: Option<Packet>,
 }
 
 impl Request {
     const JOIN: u8 = 2;
     const LEAVE: u8 = 3;
     const DISCONNECT: u8 = 4;
+    const EMIT_WITH_ACK: u8 = 7;
 }
 
 /// Reads the names of rooms. Backends often name a room by a number, such as the id of a user.
@@ -82,7 +105,13 @@ fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::E
 pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let prefix = task.stream();
     let patterns = [format!("{prefix}#*"), format!("{prefix}-request#*")];
-    let (mut sink, mut messages) = in_time(redis.subscriber()).await?.split();
+    let (subscriber, (mut client, driver)) = tokio::try_join!(redis.subscriber(), redis.client())?;
+    // A replica passes on what is published to its primary. A Sentinel accepts subscriptions, too, but gets nothing.
+    tokio::select! {
+        role = role(&mut client) => drop(role?),
+        () = driver => return Err(CLOSED.into()),
+    }
+    let (mut sink, mut messages) = subscriber.split();
     in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
     task.handle_connected();
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
@@ -93,7 +122,7 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
         }
     };
     tokio::select! {
-        () = receiving => Err("the connection was closed".into()),
+        () = receiving => Err(CLOSED.into()),
         error = watch(sink, &patterns) => Err(error),
         ended = emit_all(task, &waiting) => ended,
     }
@@ -126,17 +155,16 @@ impl BridgeTask {
         let requests = format!("{}-request#", self.stream());
         let payload = message.get_payload_bytes();
         if let Some(namespace) = message.get_channel_name().strip_prefix(&requests) {
-            let request = serde_json::from_slice(payload)?;
+            let request = match payload.first() {
+                Some(b'{') => serde_json::from_slice(payload)?,
+                _ => rmp_serde::from_slice(payload)?,
+            };
             return self.handle_request(namespace.trim_end_matches('#'), request).await;
         }
         let (_, packet, chosen): Emitted = rmp_serde::from_slice(payload)?;
-        let mut data = packet.data.into_iter();
-        let Some(Packed::Text(event)) = data.next() else {
-            return Err("the event has no name".into());
-        };
-        let arguments = PackedArguments(data.collect());
         let is_volatile = chosen.flags.volatile;
         let clients = self.clients(&packet.nsp, chosen)?;
+        let (event, arguments) = packet.into_event()?;
         if is_volatile {
             clients.emit_volatile(&event, arguments)?;
         } else {
@@ -146,6 +174,8 @@ impl BridgeTask {
     }
 
     async fn handle_request(&self, namespace: &str, request: Request) -> Result<(), Failure> {
+        let timeout = Duration::from_millis(request.opts.flags.timeout.unwrap_or(0))
+            .clamp(MIN_ACK_WAIT, MAX_ACK_WAIT);
         let clients = self.clients(namespace, request.opts)?;
         match request.kind {
             Request::JOIN => {
@@ -158,7 +188,19 @@ impl BridgeTask {
                     clients.leave(room).await?;
                 }
             }
+            Request::DISCONNECT if request.close == Some(true) => {
+                clients.sockets()?.iter().for_each(Socket::disconnect_everywhere);
+            }
             Request::DISCONNECT => clients.disconnect()?,
+            // The clients' listeners expect a callback. The sender does not wait for their answers.
+            Request::EMIT_WITH_ACK => {
+                let (event, arguments) =
+                    request.packet.ok_or("the request has no event")?.into_event()?;
+                let tasks = self.hub.tasks().clone();
+                self.hub.tasks().spawn(Span::current(), async move {
+                    tasks.until_cancelled(clients.emit_with_ack(&event, arguments, timeout)).await;
+                });
+            }
             _ => {} // A question among servers of Socket.IO.
         }
         Ok(())
@@ -172,6 +214,10 @@ impl BridgeTask {
         Ok(chosen.except.iter().fold(some, |clients, room| clients.except(room)))
     }
 }
+
+/// The bounds for how long an event that asks for acknowledgements is tried.
+const MIN_ACK_WAIT: Duration = Duration::from_secs(1);
+const MAX_ACK_WAIT: Duration = Duration::from_secs(10);
 
 /// The interval between liveness checks of the Redis server.
 const CHECK_EVERY: Duration = Duration::from_secs(5);

@@ -85,6 +85,7 @@ impl BridgeTask {
     pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
         let mut receipts = Vec::with_capacity(messages.len());
         let mut done = 0;
+        let mut repeated = 0;
         let mut result = Ok(());
         let mut gap = None;
         let mut are_all_told = false;
@@ -97,7 +98,10 @@ impl BridgeTask {
                     matches!(&self.plan.direction, Direction::Into(it) if it.contains(TOPIC));
             }
             match self.publish(incoming).await {
-                Ok(Some(receipt)) => receipts.push(receipt),
+                Ok(Some((receipt, is_repeated))) => {
+                    receipts.push(receipt);
+                    repeated += usize::from(is_repeated);
+                }
                 Ok(None) => {}
                 Err(error) if is_transient(&error) => {
                     let from = incoming.topic.as_deref().unwrap_or_else(|| self.stream());
@@ -116,7 +120,7 @@ impl BridgeTask {
             return Err("the node is shutting down".into()); // The receipts were not waited for.
         }
         messages.drain(..done);
-        self.handle_carried(receipts.len());
+        self.handle_carried(receipts.len() - repeated);
         result
     }
 
@@ -147,8 +151,8 @@ impl BridgeTask {
     }
 
     /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
-    /// from that same topic, because the topic already has it.
-    async fn publish(&self, incoming: &Incoming) -> Result<Option<Receipt>, PublishError> {
+    /// from that same topic, because the topic already has it. Also returns whether this node has had it before.
+    async fn publish(&self, incoming: &Incoming) -> Result<Option<(Receipt, bool)>, PublishError> {
         let Direction::Into(template) = &self.plan.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;
         let target = topic_of(template, topic.as_deref())?;
@@ -164,12 +168,12 @@ impl BridgeTask {
         };
         let known = self.recent.lock().get(&key);
         if let Some(id) = known {
-            return Ok(Some(Receipt::new(id, Arc::clone(&self.hub))));
+            return Ok(Some((Receipt::new(id, Arc::clone(&self.hub)), true)));
         }
         let topic = Topic::new(target, Arc::clone(&self.hub));
         let receipt = topic.publish_once(&key, message.clone()).await?;
         self.recent.lock().insert(&key, receipt.id());
-        Ok(Some(receipt))
+        Ok(Some((receipt, false)))
     }
 }
 

@@ -6,14 +6,13 @@
 //! An outbound bridge sends each message with its id, by which the stream deduplicates.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     convert::Infallible,
-    pin::pin,
     time::{Duration, SystemTime},
 };
 
 use async_nats::{
-    Client,
+    Client, StatusCode,
     jetstream::{
         self, Context, ContextBuilder, ErrorCode,
         consumer::{AckPolicy, Consumer, DeliverPolicy, pull},
@@ -22,35 +21,43 @@ use async_nats::{
         stream::RetentionPolicy,
     },
 };
-use futures_util::{StreamExt, future::Either};
+use futures_util::{StreamExt, future::Either, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::{
+    sync::watch,
+    time::{error::Elapsed, sleep, timeout},
+};
 use tracing::warn;
 
 use super::{
     BridgeTask, Failure,
     intake::Incoming,
-    nats::{MAX_READ, consumer, has_subject, headers, incoming, subject_of},
+    nats::{FORBIDDEN, consumer, has_subject, headers, incoming, subject_of},
     outbox::{BrokerBatch, Outgoing},
     plan::Direction,
+    reads::{MAX_READ_BYTES, next_count},
 };
 use crate::{
     cluster::backplane::nats::{Connection, Nats},
+    hub::clock,
     proto::Selection,
 };
 
 /// Carries messages to or from a stream, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, .. } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, forbidden, .. } = nats.connect(|it| it).await?;
     let carrying = match &task.plan.direction {
-        Direction::From(topics) => Either::Left(write(task, &client, topics)),
+        Direction::From(topics) => Either::Left(write(task, &client, &forbidden, topics)),
         _ => Either::Right(follow(task, &client)),
     };
     tokio::select! {
-        Some(event) = ended.recv() => Err(event.to_string().into()),
+        error = ended.wait() => Err(error),
         ended = carrying => ended,
     }
 }
+
+/// The subjects for which the server has refused a message.
+type Forbidden = watch::Sender<BTreeSet<String>>;
 
 /// How far a bridge has read a stream.
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -132,6 +139,14 @@ async fn consumer_of(
         let from = if read.is_some() { "at the last position" } else { "at the oldest message" };
         warn!(bridge = task.name(), "the consumer or its stream was deleted; resuming {from}");
     }
+    if !info.config.inactive_threshold.is_zero() {
+        let (bridge, after) = (task.name(), info.config.inactive_threshold);
+        warn!(
+            bridge,
+            ?after,
+            "NATS deletes the consumer if no node reads, and the messages of that time are lost without a gap: remove `inactive_threshold` from the stream's `consumer_limits`"
+        );
+    }
     let cursor = Cursor { stream: made, consumer: info.created.into(), last };
     task.remember(&cursor);
     let mut losses =
@@ -153,12 +168,18 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
         // Wait for the redelivery of unacknowledged messages, which must precede later ones.
         sleep(ACK_WAIT + ACK_WAIT / 4).await;
     }
-    let messages = consumer.stream().max_messages_per_batch(MAX_READ).heartbeat(HEARTBEAT);
-    let messages = messages.expires(PULL_EXPIRY).messages().await?;
-    let mut messages = pin!(messages.ready_chunks(MAX_READ));
+    let mut count = 1;
     loop {
-        let read = messages.next().await.ok_or("the consumer has ended")?;
-        let read = read.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let since = clock::now();
+        let mut read = pull(task, client, &consumer, Some(count)).await?;
+        count = next_count(
+            count,
+            read.iter().map(|message| message.length).sum(),
+            clock::now() - since,
+        );
+        while read.is_empty() {
+            read = pull(task, client, &consumer, None).await?;
+        }
         let mut batch = VecDeque::with_capacity(read.len());
         for message in &read {
             let info = message.info()?;
@@ -194,10 +215,71 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
     }
 }
 
+/// Takes up to `count` messages that are there, or else waits a while for one of any size.
+///
+/// Nothing is asked for in advance. So the server never has much to send, and cannot deliver a message again that is
+/// still on its way.
+async fn pull(
+    task: &BridgeTask,
+    client: &Client,
+    consumer: &Consumer<pull::Config>,
+    count: Option<usize>,
+) -> Result<Vec<jetstream::Message>, Failure> {
+    let limits = &consumer.cached_info().config;
+    let within = |wanted: usize, limit: i64| {
+        usize::try_from(limit)
+            .ok()
+            .filter(|&limit| limit > 0)
+            .map_or(wanted, |limit| wanted.min(limit))
+    };
+    let request = match count {
+        Some(count) => pull::BatchConfig {
+            batch: within(count, limits.max_batch),
+            max_bytes: within(MAX_READ_BYTES, limits.max_bytes),
+            no_wait: true,
+            ..Default::default()
+        },
+        None => {
+            let expires = if limits.max_expires.is_zero() {
+                PULL_EXPIRY
+            } else {
+                PULL_EXPIRY.min(limits.max_expires)
+            };
+            pull::BatchConfig { batch: 1, expires: Some(expires), ..Default::default() }
+        }
+    };
+    let (wanted, inbox) = (request.batch, client.new_inbox());
+    let mut answers = client.subscribe(inbox.clone()).await?;
+    consumer.request_batch(request, inbox.into()).await?;
+    let mut read = Vec::new();
+    while read.len() < wanted {
+        let message = timeout(PULL_EXPIRY + task.patience(), answers.next())
+            .await?
+            .ok_or("the consumer has ended")?;
+        let description = message.description.as_deref().unwrap_or_default();
+        match message.status {
+            None | Some(StatusCode::OK) => {
+                read.push(jetstream::Message { message, context: context(task, client) })
+            }
+            Some(StatusCode::NOT_FOUND | StatusCode::TIMEOUT) => break,
+            Some(_)
+                if description.contains("MaxBytes") || description.contains("Batch Completed") =>
+            {
+                break;
+            }
+            Some(status) => {
+                return Err(format!("the consumer answers {status} {description}").into());
+            }
+        }
+    }
+    Ok(read)
+}
+
 /// Publishes the messages of topics to a stream.
 async fn write(
     task: &BridgeTask,
     client: &Client,
+    forbidden: &Forbidden,
     topics: &Selection,
 ) -> Result<Infallible, Failure> {
     let context = context(task, client);
@@ -206,55 +288,86 @@ async fn write(
     task.handle_connected();
     loop {
         let batch = outbox.next(task).await;
-        let sent = send(task, &context, &batch).await?;
-        task.handle_sent(sent, &batch.position);
+        forbidden.send_modify(BTreeSet::clear); // The user may have more rights by now.
+        send(task, &context, forbidden, &batch).await?;
+        task.handle_sent(0, &batch.position);
+        task.with_done(|done| {
+            batch.messages.iter().for_each(|message| _ = done.remove(&message.id))
+        });
     }
 }
 
-/// Sends messages, and waits until the stream has them. Returns how many were accepted.
-async fn send(task: &BridgeTask, context: &Context, batch: &BrokerBatch) -> Result<usize, Failure> {
-    let mut answers = Vec::with_capacity(batch.messages.len());
-    for message in &batch.messages {
+/// Sends messages, and waits until the stream has them. Skips those that an earlier try has settled.
+async fn send(
+    task: &BridgeTask,
+    context: &Context,
+    forbidden: &Forbidden,
+    batch: &BrokerBatch,
+) -> Result<(), Failure> {
+    let mut answers = FuturesUnordered::new();
+    for message in
+        batch.messages.iter().filter(|message| !task.with_done(|done| done.contains(&message.id)))
+    {
         let subject = subject_of(&task.plan.bridge.subject, &message.topic);
         let payload = message.message.as_bytes().clone();
         let publish = PublishMessage::build().payload(payload).headers(headers(task, message));
-        let publish = publish.expected_stream(task.stream());
-        answers.push((message, context.send_publish(subject, publish).await));
-    }
-    let mut accepted = 0;
-    let mut misplaced = Vec::new();
-    for (message, answer) in answers {
-        let answer = match answer {
-            Ok(answer) => answer.await,
-            Err(error) => Err(error),
-        };
-        match answer {
-            Ok(_) => accepted += 1,
-            Err(error) if is_too_large(&error) => {
-                task.handle_refused(&message.id.to_string(), &error);
+        let answer =
+            context.send_publish(subject.clone(), publish.expected_stream(task.stream())).await;
+        let mut forbidden = forbidden.subscribe();
+        answers.push(async move {
+            // The server does not answer a forbidden message.
+            let is_forbidden =
+                async { forbidden.wait_for(|subjects| subjects.contains(&subject)).await.is_ok() };
+            tokio::select! {
+                answer = async { answer?.await } => (message, Some(answer)),
+                true = is_forbidden => (message, None),
             }
-            Err(error) if is_misplaced(&error) => misplaced.push(message),
-            Err(error) => return Err(error.into()),
+        });
+    }
+    let (mut misplaced, mut refused, mut failure) = (Vec::new(), Vec::new(), None);
+    while let Some((message, answer)) = answers.next().await {
+        match answer {
+            Some(Ok(_)) => {
+                task.with_done(|done| done.insert(message.id));
+                task.handle_carried(1);
+            }
+            Some(Err(error)) if is_refused(&error) => leave_out(task, message, &error),
+            Some(Err(error)) if is_misplaced(&error) => misplaced.push(message),
+            Some(Err(error)) => failure = Some(error),
+            None => refused.push((message, Failure::from(FORBIDDEN))),
         }
     }
-    if !misplaced.is_empty() {
-        leave_out(task, context, misplaced, accepted > 0 || task.has_carried()).await?;
+    if let Some(error) = failure {
+        return Err(error.into());
     }
-    Ok(accepted)
+    if !misplaced.is_empty() {
+        refused.extend(explain_misplaced(task, context, misplaced).await?);
+    }
+    for (message, error) in refused {
+        // If the stream takes no message at all, something is misconfigured. The messages wait until that is fixed.
+        if !task.has_carried() {
+            return Err(format!("the messages of {} wait: {error}", message.topic).into());
+        }
+        leave_out(task, message, &*error);
+    }
+    Ok(())
 }
 
-/// Skips the messages that the stream rejected because it does not cover their subjects.
+fn leave_out(task: &BridgeTask, message: &Outgoing, error: &dyn std::error::Error) {
+    task.with_done(|done| done.insert(message.id));
+    task.handle_refused(&format!("{} of {}", message.id, message.topic), error);
+}
+
+/// Returns why the stream has rejected messages whose subjects it does not cover.
 ///
 /// # Errors
 ///
-/// The stream covers a subject, so a retry can succeed. Or the stream accepts no message at all: then the
-/// stream or the bridge is misconfigured, and the messages wait until that is fixed.
-async fn leave_out(
+/// The stream covers a subject, so a retry can succeed.
+async fn explain_misplaced<'a>(
     task: &BridgeTask,
     context: &Context,
-    messages: Vec<&Outgoing>,
-    takes_others: bool,
-) -> Result<(), Failure> {
+    messages: Vec<&'a Outgoing>,
+) -> Result<Vec<(&'a Outgoing, Failure)>, Failure> {
     let name = task.stream();
     let stream = context.get_stream(name).await?;
     let subjects = &stream.cached_info().config.subjects;
@@ -266,15 +379,9 @@ async fn leave_out(
         }
         let helps = "add it to the stream, or set `Bridge::subject`";
         let error = format!("the stream {name} does not have the subject {subject}: {helps}");
-        errors.push((message.id, Failure::from(error)));
+        errors.push((message, Failure::from(error)));
     }
-    for (id, error) in errors {
-        if !takes_others {
-            return Err(error);
-        }
-        task.handle_refused(&id.to_string(), &*error);
-    }
-    Ok(())
+    Ok(errors)
 }
 
 /// Returns whether a publish failed because its subject belongs to no stream, or to another stream.
@@ -285,13 +392,14 @@ fn is_misplaced(error: &PublishError) -> bool {
 
 /// Returns whether JetStream has not answered in time.
 pub(super) fn is_timeout(error: &Failure) -> bool {
-    let error = error.downcast_ref::<PublishError>();
-    error.is_some_and(|it| it.kind() == PublishErrorKind::TimedOut)
+    let published = error.downcast_ref::<PublishError>();
+    error.is::<Elapsed>() || published.is_some_and(|it| it.kind() == PublishErrorKind::TimedOut)
 }
 
-/// Returns whether the stream will never accept a message.
-fn is_too_large(error: &PublishError) -> bool {
-    error.kind() == PublishErrorKind::MaxPayloadExceeded
+/// Returns whether the stream refuses this message, and would take others.
+fn is_refused(error: &PublishError) -> bool {
+    error.to_string().contains("maximum messages per subject")
+        || error.kind() == PublishErrorKind::MaxPayloadExceeded
         || code(error) == Some(ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
 }
 
@@ -310,10 +418,7 @@ fn context(task: &BridgeTask, client: &Client) -> Context {
 const ACK_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a pull request waits at the server for messages. After that, the bridge sends a new one.
-const PULL_EXPIRY: Duration = Duration::from_secs(30);
-
-/// The interval of the server's idle heartbeats. Two missed heartbeats end the connection.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const PULL_EXPIRY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

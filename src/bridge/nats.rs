@@ -1,6 +1,11 @@
 //! Bridges to plain NATS subjects. NATS stores no messages, so a message without a subscriber is lost.
 
-use std::{borrow::Cow, collections::VecDeque, convert::Infallible, sync::atomic::Ordering};
+use std::{
+    borrow::Cow,
+    collections::{BTreeSet, VecDeque},
+    convert::Infallible,
+    sync::atomic::Ordering,
+};
 
 use async_nats::{Client, HeaderMap, client::PublishErrorKind};
 use futures_util::StreamExt;
@@ -12,6 +17,7 @@ use super::{
     intake::{Incoming, Origin, message_from},
     outbox::{BrokerBatch, Outgoing},
     plan::{Direction, TOPIC},
+    reads::MAX_READ,
     waiting::{Arrived, Waiting},
 };
 use crate::{
@@ -30,7 +36,7 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 
 /// Subscribes to a subject, and publishes its messages to topics.
 async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, dropped } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, dropped, .. } = nats.connect(|it| it).await?;
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
         // NATS delivers each message to one member of a queue group, so two nodes may briefly overlap.
@@ -46,7 +52,7 @@ async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
         Err::<Infallible, Failure>("the subscription has ended".into())
     };
     tokio::select! {
-        Some(event) = ended.recv() => Err(event.to_string().into()),
+        error = ended.wait() => Err(error),
         ended = reading => ended,
         ended = publish_all(task, &waiting) => ended,
     }
@@ -77,25 +83,38 @@ async fn publish_all(
 
 /// Publishes the messages of topics under a subject.
 async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, .. } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, forbidden, .. } = nats.connect(|it| it).await?;
     let outbox = task.outbox(topics, None);
     task.handle_connected();
-    loop {
-        let sending = async {
+    let sending = async {
+        loop {
             let batch = outbox.next(task).await;
-            let count = send(task, &client, &batch).await?;
-            Ok::<_, Failure>((count, batch))
-        };
-        let (count, batch) = tokio::select! {
-            Some(event) = ended.recv() => return Err(event.to_string().into()),
-            sent = sending => sent?,
-        };
-        if let Ok(event) = ended.try_recv() {
-            return Err(event.to_string().into());
+            task.handle_sent(send(task, &client, &batch).await?, &batch.position);
         }
-        task.handle_sent(count, &batch.position);
+    };
+    let reporting = async {
+        let mut changes = forbidden.subscribe();
+        while changes.changed().await.is_ok() {
+            let mut subjects = BTreeSet::new();
+            forbidden.send_if_modified(|refused| {
+                std::mem::swap(refused, &mut subjects);
+                false
+            });
+            for subject in subjects {
+                task.handle_refused(&format!("for {subject}"), &*Failure::from(FORBIDDEN));
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        error = ended.wait() => Err(error),
+        ended = sending => ended,
+        () = reporting => unreachable!("this function has a sender"),
     }
 }
+
+/// Why a message is left out.
+pub(super) const FORBIDDEN: &str = "NATS does not allow this user to publish to its subject";
 
 /// Sends messages, skipping oversized ones. Returns how many were sent.
 async fn send(task: &BridgeTask, client: &Client, batch: &BrokerBatch) -> Result<usize, Failure> {
@@ -212,9 +231,6 @@ const ONCE: &str = "Nats-Msg-Id";
 /// The characters that are invalid or unsafe in a subject token.
 const SPECIAL: &AsciiSet =
     &CONTROLS.add(b' ').add(b'.').add(b'*').add(b'>').add(b'%').add(b'$').add(b'/').add(b'\\');
-
-/// The maximum number of broker messages that a bridge publishes to topics in one batch.
-pub(super) const MAX_READ: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -5,7 +5,7 @@ use thiserror::Error;
 #[cfg(feature = "nats")]
 use crate::cluster::backplane::nats::Nats;
 #[cfg(feature = "redis")]
-use crate::cluster::backplane::redis::Redis;
+use crate::cluster::backplane::redis::{Redis, SCHEMES};
 use crate::{
     cluster::Backplane,
     id::{InvalidTopicName, TopicName},
@@ -130,22 +130,27 @@ impl Plan {
 
 impl Server {
     fn new(broker: Broker, url: &str) -> Result<Self, Failure> {
-        let expect = |plain: &str, tls: &str| {
-            if url.starts_with(plain) || url.starts_with(tls) {
+        let expect = |schemes: &[&str]| {
+            if schemes.iter().any(|scheme| url.starts_with(scheme)) {
                 return Ok(());
             }
-            Err(format!("unknown URL {}: expected {plain}HOST or {tls}HOST", Backplane::url(url)))
+            Err(format!(
+                "unknown URL {}: expected {}HOST or {}HOST",
+                Backplane::url(url),
+                schemes[0],
+                schemes[1]
+            ))
         };
         match broker {
             #[cfg(feature = "nats")]
             Broker::JetStream | Broker::Nats => {
-                expect("nats://", "tls://")?;
+                expect(&["nats://", "tls://"])?;
                 let nats = Nats::new(url)?;
                 Ok(if broker == Broker::Nats { Self::Nats(nats) } else { Self::JetStream(nats) })
             }
             #[cfg(feature = "redis")]
             _ => {
-                expect("redis://", "rediss://")?;
+                expect(&SCHEMES)?;
                 Ok(Self::Redis(Redis::new(url)?))
             }
         }

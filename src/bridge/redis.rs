@@ -13,7 +13,6 @@ use ::redis::{
     RedisError, RedisResult, Value, aio::MultiplexedConnection as Connection, cmd,
     from_redis_value, pipe,
 };
-use futures_util::future::Either;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use tracing::warn;
@@ -23,9 +22,10 @@ use super::{
     intake::{Incoming, Origin, message_from},
     outbox::{BrokerBatch, Outgoing},
     plan::Direction,
+    reads::{MAX_READ_BYTES, next_count},
 };
 use crate::{
-    cluster::backplane::redis::Redis,
+    cluster::backplane::redis::{CLOSED, Redis, check_role},
     hub::clock,
     message::Message,
     proto::{Position, Selection},
@@ -33,6 +33,8 @@ use crate::{
 
 /// The reason that the bridge reports when stream entries are lost.
 const TRIMMED: &str = "Redis trimmed the stream before the bridge had read them. Keep more entries";
+
+const RECREATED: &str = "the stream was recreated, or restored from an older copy. The bridge goes on with the next entry";
 
 /// The fields of an entry. Names and values can be any bytes.
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
@@ -47,12 +49,16 @@ type Streams = Option<Vec<(String, Entries)>>;
 pub(super) async fn run(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let (mut client, driver) = redis.client().await?;
     client.set_response_timeout(task.patience());
-    let carrying = match &task.plan.direction {
-        Direction::From(topics) => Either::Left(append_all(task, topics, &mut client)),
-        _ => Either::Right(follow(task, &mut client)),
+    let carrying = async {
+        // A server that becomes a replica later refuses the next write.
+        check_role(&mut client).await?;
+        match &task.plan.direction {
+            Direction::From(topics) => append_all(task, topics, &mut client).await,
+            _ => follow(task, &mut client).await,
+        }
     };
     tokio::select! {
-        () = driver => Err("the connection was closed".into()),
+        () = driver => Err(CLOSED.into()),
         ended = carrying => ended,
     }
 }
@@ -62,9 +68,21 @@ fn key(task: &BridgeTask) -> String {
     format!("exosphere:{}:{}", task.cluster, task.name())
 }
 
+/// Returns the key of a bridge that writes. In cluster mode, a transaction can only have keys of one slot.
+async fn writers_key(task: &BridgeTask, redis: &mut Connection) -> Result<String, Failure> {
+    let (stream, key) = (task.stream(), key(task));
+    match cmd("EXISTS").arg(stream).arg(&key).exec_async(redis).await {
+        Err(error) if error.code() == Some("CROSSSLOT") && stream.contains('{') => {
+            Ok(format!("{stream}:{key}"))
+        }
+        Err(error) if error.code() == Some("CROSSSLOT") => Ok(format!("{{{stream}}}:{key}")),
+        Err(error) if error.is_io_error() => Err(error.into()),
+        _ => Ok(key),
+    }
+}
+
 /// Reports that Redis has something other than a cursor at the key of a bridge.
-fn handle_unreadable(task: &BridgeTask, error: &serde_json::Error) {
-    let key = key(task);
+fn handle_unreadable(task: &BridgeTask, key: &str, error: &serde_json::Error) {
     task.handle_gap(
         0,
         &format!("the key {key} has no valid place ({error}), so the bridge begins anew"),
@@ -77,13 +95,16 @@ pub(super) fn is_timeout(error: &Failure) -> bool {
 }
 
 /// How far a bridge has read a stream.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct Cursor {
     /// The id of the last entry that was stored.
     id: String,
     /// How many entries had been added to the stream, up to and including `id`. `None` before Redis 7, which
     /// does not count them.
     count: Option<u64>,
+    /// How often the stream was made anew. Writers that choose ids may then use the same ones again.
+    #[serde(default)]
+    generation: u64,
 }
 
 impl Cursor {
@@ -95,7 +116,7 @@ impl Cursor {
             Some(info) if task.plan.bridge.starts_at_oldest => {
                 Self { count: info.removed(), ..Self::start() }
             }
-            Some(info) => Self { id: info.last_id.clone(), count: info.added },
+            Some(info) => Self { id: info.last_id.clone(), count: info.added, generation: 0 },
         };
         // Store the cursor at once, so that a node that takes over starts at the same entry.
         let mut commands = pipe();
@@ -106,19 +127,24 @@ impl Cursor {
         let mut cursor = match &stored {
             Ok(stored) => stored.clone(),
             Err(error) => {
-                handle_unreadable(task, error);
+                handle_unreadable(task, &key(task), error);
                 task.publish_gap(&first.id);
                 first
             }
         };
         // Redis may have lost the cursor, or missed its last update.
         if let Some(known) = task.remembered::<Self>()
-            && (is_new || known.order() > cursor.order())
+            && (is_new || (known.generation, known.order()) > (cursor.generation, cursor.order()))
         {
             cursor = known;
         }
         // Reload the stream info: another node may have moved the cursor past a newer entry meanwhile.
-        cursor.fit(task, StreamInfo::load(task.stream(), redis).await?);
+        let info = StreamInfo::load(task.stream(), redis).await?;
+        if info.is_none() && cursor.order() > (0, 0) {
+            task.handle_gap(0, "the stream has expired or was deleted while the bridge was away, perhaps with unread entries");
+            task.publish_gap(&cursor.name(&cursor.id));
+        }
+        cursor.fit(task, info);
         if stored.ok().as_ref() != Some(&cursor) {
             cursor.save(task, redis).await?;
         }
@@ -128,7 +154,12 @@ impl Cursor {
 
     /// Returns the cursor before the first entry of a stream.
     fn start() -> Self {
-        Self { id: "0-0".into(), count: Some(0) }
+        Self { id: "0-0".into(), count: Some(0), generation: 0 }
+    }
+
+    /// Returns a name for an entry that no entry of another generation has.
+    fn name(&self, id: &str) -> String {
+        if self.generation == 0 { id.to_owned() } else { format!("{id}/{}", self.generation) }
     }
 
     /// Returns the two numbers of the id, by which entries are ordered.
@@ -142,12 +173,22 @@ impl Cursor {
         match info {
             None if self.order() > (0, 0) => {
                 warn!(bridge = task.name(), "the stream was deleted; waiting for a new one");
-                *self = Self::start();
+                *self = Self { generation: self.generation + 1, ..Self::start() };
             }
             Some(info) if order(&info.last_id) < self.order() => {
                 (self.id, self.count) = (info.last_id, info.added);
-                task.handle_gap(0, "the stream was recreated, or restored from an older copy. The bridge goes on with the next entry");
-                task.publish_gap(&self.id);
+                self.generation += 1;
+                task.handle_gap(0, RECREATED);
+                task.publish_gap(&self.name(&self.id));
+            }
+            Some(info) if self.is_beyond(&info) => {
+                self.count = info
+                    .first_id
+                    .as_deref()
+                    .filter(|first| order(first) > self.order())
+                    .and(Some(0));
+                task.handle_gap(0, RECREATED);
+                task.publish_gap(&self.name(&self.id));
             }
             // Report the gap now: the next entry, which would reveal it, may not come for a long time.
             Some(StreamInfo { length: 0, added, last_id, .. })
@@ -163,6 +204,12 @@ impl Cursor {
             }
             _ => {}
         }
+    }
+
+    /// Returns whether a stream has had fewer entries than it should, if the cursor belongs to it.
+    fn is_beyond(&self, info: &StreamInfo) -> bool {
+        let unread = u64::from(order(&info.last_id) > self.order());
+        info.added.zip(self.count).is_some_and(|(added, read)| added < read + unread)
     }
 
     async fn save(&self, task: &BridgeTask, redis: &mut Connection) -> Result<(), Failure> {
@@ -195,7 +242,7 @@ fn order(id: &str) -> (u64, u64) {
 }
 
 /// The answer of Redis to `XINFO STREAM`.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 struct StreamInfo {
     /// How many entries were ever added to the stream.
     added: Option<u64>,
@@ -268,21 +315,16 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
             continue;
         }
         count = count.min(MAX_READ_BYTES / bytes_of(&news).max(1) + 1);
-        // Read the entries and the stream info atomically, to detect missing entries.
-        let mut commands = pipe();
-        commands.atomic().cmd("XINFO").arg("STREAM").arg(stream);
-        commands.cmd("XREAD").arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&cursor.id);
         let since = clock::now();
-        let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
-        let info = StreamInfo::new(info)?;
-        let entries = entries_of(read);
+        let (info, entries) = read(task, &mut cursor, count, redis).await?;
         count = next_count(count, bytes_of(&entries), clock::now() - since);
         let ids: Vec<_> = entries.iter().map(|(id, _)| id.clone()).collect();
-        let messages =
-            entries.into_iter().map(|(id, fields)| incoming(id, fields, &task.plan.bridge.field));
+        let messages = entries
+            .into_iter()
+            .map(|(id, fields)| incoming(cursor.name(&id), fields, &task.plan.bridge.field));
         let mut messages: VecDeque<_> = messages.collect();
         if let Some(first) = messages.front_mut() {
-            first.lost = cursor.lost_before(&first.id, &info);
+            first.lost = cursor.lost_before(&ids[0], &info);
         }
         let stored = task.store(&mut messages).await;
         let done = &ids[..ids.len() - messages.len()];
@@ -297,6 +339,37 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
     }
 }
 
+/// Reads the next entries. Also returns the stream's info if entries may be missing before them, else an empty one.
+async fn read(
+    task: &BridgeTask,
+    cursor: &mut Cursor,
+    count: usize,
+    redis: &mut Connection,
+) -> Result<(StreamInfo, Entries), Failure> {
+    let stream = task.stream();
+    let mut next = cmd("XREAD");
+    next.arg("COUNT").arg(count).arg("STREAMS").arg(stream).arg(&cursor.id);
+    // Redis trims the oldest entries first, so nothing is missing if the last one that was read is still there. The
+    // info would cost more: it has the oldest entry in full. A user may lack the right to `XRANGE`.
+    let mut commands = pipe();
+    commands.add_command(next.clone()).cmd("XRANGE").arg(stream).arg(&cursor.id).arg(&cursor.id);
+    match commands.query_async::<(Streams, Entries)>(redis).await {
+        Ok((read, last)) if !last.is_empty() => {
+            return Ok((StreamInfo::default(), entries_of(read)));
+        }
+        Err(error) if error.is_io_error() => return Err(error.into()),
+        _ => {}
+    }
+    let mut commands = pipe();
+    commands.atomic().cmd("XINFO").arg("STREAM").arg(stream).add_command(next);
+    let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
+    let info = StreamInfo::new(info)?;
+    if cursor.is_beyond(&info) {
+        cursor.fit(task, Some(info.clone()));
+    }
+    Ok((info, entries_of(read)))
+}
+
 fn entries_of(streams: Streams) -> Entries {
     streams.into_iter().flatten().flat_map(|(_, entries)| entries).collect()
 }
@@ -305,15 +378,6 @@ fn entries_of(streams: Streams) -> Entries {
 fn bytes_of(entries: &Entries) -> usize {
     let fields = entries.iter().flat_map(|(_, fields)| fields);
     fields.map(|(name, value)| name.len() + value.len()).sum()
-}
-
-/// Returns the size of the next read, given that the last one returned `count` entries of `bytes` in `took`.
-fn next_count(count: usize, bytes: usize, took: Duration) -> usize {
-    if bytes > MAX_READ_BYTES || took > SLOW {
-        (count / 2).max(1)
-    } else {
-        (count * 2).min(MAX_READ)
-    }
 }
 
 /// Converts a stream entry into an `Incoming`.
@@ -357,14 +421,15 @@ async fn append_all(
     if !["none", "stream"].contains(&&*kind) {
         return Err(format!("the key {} has a {kind}, not a stream", task.stream()).into());
     }
+    let key = writers_key(task, redis).await?;
     let mut commands = pipe();
-    commands.cmd("WATCH").arg(key(task)).ignore().cmd("GET").arg(key(task));
+    commands.cmd("WATCH").arg(&key).ignore().cmd("GET").arg(&key);
     let (mut stored,): (Option<Vec<u8>>,) = commands.query_async(redis).await?;
     task.handle_connected();
     loop {
         let sent = stored.as_deref().map(serde_json::from_slice::<SentPosition>).transpose();
         let sent = sent.unwrap_or_else(|error| {
-            handle_unreadable(task, &error);
+            handle_unreadable(task, &key, &error);
             None
         });
         let mut batches = sent.as_ref().map_or(0, |sent| sent.batches);
@@ -376,10 +441,18 @@ async fn append_all(
             batches += 1;
             let sent = SentPosition { batches, position: batch.position.clone() };
             let sent = serde_json::to_vec(&sent)?;
-            let (is_done, now) = append(task, &batch, &sent, redis).await?;
-            if !is_done || now.as_ref() != Some(&sent) {
-                stored = now; // Another node has written meanwhile. Go on behind it.
-                break;
+            let (is_done, now) = match append(task, &batch, (&key, &sent), redis).await {
+                // A transaction goes on after a command has failed, so the place has moved without the messages.
+                Err(error) if error.to_string().contains("WRONGTYPE") => {
+                    let mut undo = cmd(if stored.is_some() { "SET" } else { "DEL" });
+                    undo.arg(&key).arg(stored).exec_async(redis).await?;
+                    return Err(error);
+                }
+                appended => appended?,
+            };
+            stored = now;
+            if !is_done || stored.as_ref() != Some(&sent) {
+                break; // Another node has written meanwhile. Go on behind it.
             }
             task.handle_sent(batch.messages.len(), &batch.position);
         }
@@ -391,7 +464,7 @@ async fn append_all(
 async fn append(
     task: &BridgeTask,
     batch: &BrokerBatch,
-    sent: &[u8],
+    (key, sent): (&str, &[u8]),
     redis: &mut Connection,
 ) -> Result<(bool, Option<Vec<u8>>), Failure> {
     let mut commands = pipe();
@@ -409,8 +482,8 @@ async fn append(
         }
         commands.ignore();
     }
-    commands.cmd("SET").arg(key(task)).arg(sent).ignore();
-    commands.cmd("EXEC").cmd("WATCH").arg(key(task)).ignore().cmd("GET").arg(key(task));
+    commands.cmd("SET").arg(key).arg(sent).ignore();
+    commands.cmd("EXEC").cmd("WATCH").arg(key).ignore().cmd("GET").arg(key);
     let (done, now): (Value, Option<Vec<u8>>) = commands.query_async(redis).await?;
     Ok((done != Value::Nil, now))
 }
@@ -427,16 +500,6 @@ const WAIT: Duration = Duration::from_secs(1);
 
 /// After how many empty reads the bridge checks that its cursor still fits the stream.
 const CHECK_AFTER: u32 = 5;
-
-/// How many entries are read at once. A connection begins with one, and doubles that for as long as the entries
-/// are small and come fast.
-const MAX_READ: usize = 256;
-
-/// How many bytes are read at once, about.
-const MAX_READ_BYTES: usize = 4 << 20;
-
-/// If a read takes this long, the next one asks for fewer entries.
-const SLOW: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
@@ -460,25 +523,15 @@ mod tests {
 
     #[test]
     fn only_entries_trimmed_before_they_were_read_count_as_lost() {
-        let mut cursor = Cursor { id: "10-0".into(), count: Some(10) };
+        let mut cursor = Cursor { id: "10-0".into(), count: Some(10), generation: 0 };
         assert_eq!(cursor.advance(&entries(11..=20), &info(20, 5)), 0, "some older ones are there");
         assert_eq!(cursor.advance(&entries(21..=25), &info(25, 21)), 0, "all older ones were read");
         assert_eq!(cursor.advance(&entries(31..=40), &info(50, 31)), 5);
-        assert_eq!(cursor, Cursor { id: "40-0".into(), count: Some(40) });
+        assert_eq!(cursor, Cursor { id: "40-0".into(), count: Some(40), generation: 0 });
         assert_eq!(cursor.advance(&entries(41..=50), &info(50, 41)), 0, "the loss was counted");
-        let mut cursor = Cursor { id: "1-0".into(), count: None };
+        let mut cursor = Cursor { id: "1-0".into(), count: None, generation: 0 };
         let old = StreamInfo { added: None, ..info(9, 9) };
         assert_eq!(cursor.advance(&entries(9..=9), &old), 0, "nobody knows before Redis 7");
-    }
-
-    #[test]
-    fn fewer_entries_are_read_at_once_if_they_are_large_or_slow() {
-        let fast = Duration::from_millis(1);
-        assert_eq!(next_count(1, 100, fast), 2);
-        assert_eq!(next_count(MAX_READ, 100, fast), MAX_READ);
-        assert_eq!(next_count(64, MAX_READ_BYTES + 1, fast), 32);
-        assert_eq!(next_count(64, 100, SLOW * 2), 32);
-        assert_eq!(next_count(1, 100, SLOW * 2), 1);
     }
 
     #[test]

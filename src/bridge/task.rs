@@ -55,6 +55,9 @@ struct Status {
     read: Option<String>,
     /// The position up to which any node has sent the topics. `None` if this node does not know it yet.
     sent: Option<Position>,
+    /// The messages behind `sent` that the broker has acknowledged, or that were left out.
+    #[cfg(feature = "nats")]
+    done: std::collections::BTreeSet<crate::id::MessageId>,
     /// The counts and the last error.
     report: BridgeReport,
 }
@@ -176,6 +179,8 @@ impl BridgeTask {
     fn begin_running(&self) {
         let mut status = self.status.lock();
         (status.is_running, status.read) = (true, None);
+        #[cfg(feature = "nats")]
+        status.done.clear();
         if let Direction::From(_) = self.plan.direction {
             status.sent.get_or_insert_with(|| self.begin.clone());
         }
@@ -262,6 +267,15 @@ impl BridgeTask {
     #[cfg(feature = "nats")]
     pub(super) fn has_carried(&self) -> bool {
         self.status.lock().report.messages > 0
+    }
+
+    /// Looks at or changes the set of messages that must not be sent again, although their batch is not complete.
+    #[cfg(feature = "nats")]
+    pub(super) fn with_done<T>(
+        &self,
+        act: impl FnOnce(&mut std::collections::BTreeSet<crate::id::MessageId>) -> T,
+    ) -> T {
+        act(&mut self.status.lock().done)
     }
 
     /// Logs why a connection has ended or was never made, unless the same error was just logged. Returns whether

@@ -2,22 +2,18 @@
 
 use std::{
     fmt, io,
+    net::SocketAddr,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{Arc, LazyLock, OnceLock},
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body_util::Full;
-use rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring::default_provider,
-    pki_types::{CertificateDer, ServerName},
-};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use percent_encoding::percent_decode_str;
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::{
     WebSocketStream, client_async_with_config,
@@ -27,14 +23,17 @@ use tokio_tungstenite::{
         handshake::client::Request,
         http::{
             self, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri,
-            header::{CONTENT_LENGTH, HOST},
+            header::{AUTHORIZATION, CONTENT_LENGTH, HOST},
         },
         protocol::WebSocketConfig,
     },
 };
 
 use super::{handle::ConnectError, machine::Dial};
-use crate::{hub::pem, postman};
+use crate::{
+    hub::{dial, pem},
+    postman,
+};
 
 /// The size of the read buffer. It is small because each connection touches all of this memory.
 const READ_BUFFER_BYTES: usize = 16 << 10;
@@ -61,13 +60,27 @@ pub(super) struct Address {
     authority: String,
     /// The name that the node's certificate must have. `None` without TLS.
     certified: Option<ServerName<'static>>,
+    /// The user and the password of the URL, as an `Authorization` header.
+    basic: Option<HeaderValue>,
 }
 
 impl Address {
     /// Parses a URL.
     pub(super) fn parse(url: &str) -> Result<Self, ConnectError> {
-        let invalid = || ConnectError::InvalidUrl { url: url.to_owned() };
-        let uri: Uri = url.parse().map_err(|_| invalid())?;
+        let invalid = || ConnectError::InvalidUrl { url: without_password(url) };
+        let mut uri: Uri = url.parse().map_err(|_| invalid())?;
+        let mut basic = None;
+        if let Some((user, _)) =
+            uri.authority().and_then(|authority| authority.as_str().rsplit_once('@'))
+        {
+            let colon = if user.contains(':') { "" } else { ":" };
+            let pair: Vec<u8> = percent_decode_str(user).chain(colon.bytes()).collect();
+            let mut value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair)))
+                .map_err(|_| invalid())?;
+            value.set_sensitive(true);
+            basic = Some(value);
+            uri = url.replacen(&format!("{user}@"), "", 1).parse().map_err(|_| invalid())?;
+        }
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid)?;
         // An IPv6 address has brackets in a URL, and none in a certificate.
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -76,8 +89,18 @@ impl Address {
             Some("wss") => (443, Some(ServerName::try_from(name).map_err(|_| invalid())?)),
             _ => return Err(invalid()),
         };
-        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(port));
-        Ok(Self { uri, authority, certified })
+        let port = match uri.authority().and_then(|authority| authority.as_str().strip_prefix(host))
+        {
+            Some("" | ":") => port,
+            _ => uri.port_u16().ok_or_else(invalid)?,
+        };
+        let authority = format!("{host}:{port}");
+        Ok(Self { uri, authority, certified, basic })
+    }
+
+    /// Returns the addresses of the host.
+    pub(super) async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
+        dial::look_up(&self.authority).await
     }
 
     /// Returns the address of the same path at the redirect target `url`. `None` if that would downgrade from
@@ -86,13 +109,21 @@ impl Address {
         let authority = url.strip_prefix("http")?;
         let path = self.uri.path_and_query()?.as_str();
         let address = Self::parse(&format!("ws{authority}{path}")).ok()?;
-        (address.is_secure() || !self.is_secure()).then_some(address)
+        (address.is_secure() || !self.is_secure())
+            .then(|| Self { basic: self.basic.clone(), ..address })
     }
 
     /// Returns whether connections to this address use TLS.
     pub(super) const fn is_secure(&self) -> bool {
         self.certified.is_some()
     }
+}
+
+/// Returns a URL for an error, without anything that may be a user and a password.
+fn without_password(url: &str) -> String {
+    let Some((before, place)) = url.rsplit_once('@') else { return url.to_owned() };
+    let scheme = before.split_once("://").map_or("", |(scheme, _)| scheme);
+    format!("{scheme}://{place}")
 }
 
 impl fmt::Display for Address {
@@ -185,14 +216,17 @@ impl Connector {
         self.tls.get_or_init(|| client_config(self.ca_file.as_deref())).clone()
     }
 
-    /// Opens a connection to a node.
-    pub(super) async fn open(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect(&address.authority).await?;
-        stream.set_nodelay(true)?;
+    /// Opens a connection to a node, whose host has these addresses.
+    pub(super) async fn open(
+        &self,
+        address: &Address,
+        found: &[SocketAddr],
+    ) -> io::Result<Box<dyn Stream>> {
+        let stream = dial::connect(found).await?;
         Ok(match &address.certified {
             Some(name) => {
                 let connector = TlsConnector::from(self.tls().map_err(io::Error::other)?);
-                Box::new(connector.connect(name.clone(), stream).await?)
+                Box::new(connector.connect(name.clone(), stream).await.map_err(dial::explained)?)
             }
             None => Box::new(stream),
         })
@@ -202,12 +236,13 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         address: &Address,
+        found: &[SocketAddr],
         dial: &Dial,
     ) -> Result<Option<Socket>, tungstenite::Error> {
         if self.only_polls {
             return Ok(None);
         }
-        let stream = self.open(address).await?;
+        let stream = self.open(address, found).await?;
         let request = self.upgrade(address, dial)?;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -226,7 +261,7 @@ impl Connector {
         let mut request = address.uri.clone().into_client_request()?;
         let session = dial.session.map(|session| session.to_string());
         let own = [(TRACKING_ID, session), (POSITION, dial.position.clone())];
-        request.headers_mut().extend(self.headers(&own)?);
+        request.headers_mut().extend(self.headers(address, &own)?);
         Ok(request)
     }
 
@@ -243,9 +278,8 @@ impl Connector {
         let request = http::Request::builder().method(method).uri(target);
         let body = Full::from(body.unwrap_or_default());
         let mut request = request.body(body).map_err(io::Error::other)?;
-        *request.headers_mut() = self.headers(own)?;
-        let authority = address.uri.authority().map_or("", |authority| authority.as_str());
-        let host = authority.rsplit('@').next().unwrap_or_default();
+        *request.headers_mut() = self.headers(address, own)?;
+        let host = address.uri.authority().map_or("", |authority| authority.as_str());
         let host = HeaderValue::from_str(host).map_err(io::Error::other)?;
         request.headers_mut().insert(HOST, host);
         if let Some(length) = length {
@@ -256,8 +290,9 @@ impl Connector {
     }
 
     /// Returns the headers of the application, and the client's own.
-    fn headers(&self, own: &[OwnHeader]) -> io::Result<HeaderMap> {
-        let mut headers = HeaderMap::new();
+    fn headers(&self, address: &Address, own: &[OwnHeader]) -> io::Result<HeaderMap> {
+        let mut headers =
+            HeaderMap::from_iter(address.basic.clone().map(|basic| (AUTHORIZATION, basic)));
         for (name, header) in &self.headers {
             headers.insert(name, header.value()?);
         }
@@ -292,36 +327,19 @@ fn is_reserved(name: &HeaderName) -> bool {
 /// Returns settings for TLS that trust the authorities in `ca_file`, or else those of the system.
 fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectError> {
     /// All clients of a process share the certificates of the system.
-    static SYSTEM: LazyLock<Result<Arc<ClientConfig>, String>> = LazyLock::new(|| {
-        let found = rustls_native_certs::load_native_certs();
-        trusting(found.certs).ok_or_else(|| match found.errors.first() {
-            Some(error) => error.to_string(),
-            None => "this system has no certificate authorities: install the package \
-                     ca-certificates, or name a file with `ClientBuilder::ca_file`"
-                .to_owned(),
-        })
-    });
+    static SYSTEM: LazyLock<Result<Arc<ClientConfig>, String>> =
+        LazyLock::new(|| dial::trusting_the_system("ClientBuilder::ca_file").map(Arc::new));
     let of_file = |path: &Path| {
         let found = pem::certificates(path).map_err(|error| error.to_string());
         let config = found.and_then(|found| {
-            trusting(found).ok_or_else(|| "it has no certificate that can be used".to_owned())
+            dial::trusting(found)
+                .map(Arc::new)
+                .ok_or_else(|| "it has no certificate that can be used".to_owned())
         });
         config.map_err(|error| format!("{}: {error}", path.display()))
     };
     let config = ca_file.map_or_else(|| SYSTEM.clone(), of_file);
     config.map_err(|reason| ConnectError::NoCertificates { reason })
-}
-
-/// Returns settings for TLS that trust these authorities. `None` if none of them can be used.
-fn trusting(authorities: Vec<CertificateDer<'static>>) -> Option<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    let (usable, _) = roots.add_parsable_certificates(authorities);
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions of TLS");
-    let config = builder.with_root_certificates(roots).with_no_client_auth();
-    (usable > 0).then(|| Arc::new(config))
 }
 
 #[cfg(test)]
@@ -344,6 +362,18 @@ mod tests {
             let address = Address::parse(url).unwrap();
             assert_eq!((&*address.to_string(), address.is_secure()), (authority, is_secure));
         }
+    }
+
+    #[test]
+    fn a_url_may_have_credentials_but_no_invalid_port() {
+        let address = Address::parse("ws://me:p%40ss@chat.example/chat").unwrap();
+        let request =
+            Connector::new(&[], Vec::new(), None).unwrap().upgrade(&address, &DIAL).unwrap();
+        assert_eq!(request.headers()["authorization"], "Basic bWU6cEBzcw==");
+        assert_eq!(request.headers()["host"], "chat.example");
+        let error =
+            Address::parse("ws://me:secret@chat.example:80800/chat").unwrap_err().to_string();
+        assert!(error.contains(":80800") && !error.contains("secret"), "{error}");
     }
 
     #[test]

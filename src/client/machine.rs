@@ -155,6 +155,13 @@ impl Machine {
         }
     }
 
+    /// Sets when the current attempt to connect is given up.
+    pub(super) fn dial_until(&mut self, end: Instant) {
+        if let State::Dialing { until } = &mut self.state {
+            *until = end;
+        }
+    }
+
     /// Handles a new connection.
     pub(super) fn handle_open(&mut self) {
         if let State::Dialing { until } = self.state {

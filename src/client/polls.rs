@@ -4,7 +4,11 @@
 //! these requests may reach another node, which then takes the session over. Its answer begins with a hello,
 //! which names a new *series*: the requests whose marks belong together. `postman.rs` describes the frames.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -55,6 +59,8 @@ pub(super) struct Polls<'a> {
     series: Mutex<Option<Series>>,
     /// Notified when a node has accepted a confirmation.
     confirmed: Notify,
+    /// How long a post with several pushes may be. It shrinks if a proxy refuses one.
+    batch_bytes: AtomicUsize,
 }
 
 /// The name of a series, and how many poll responses the client has received in it.
@@ -91,7 +97,14 @@ impl Post {
 
 impl<'a> Polls<'a> {
     pub(super) fn new(shared: &'a Shared, connector: &'a Connector, address: &'a Address) -> Self {
-        Self { shared, connector, address, series: Mutex::new(None), confirmed: Notify::new() }
+        Self {
+            shared,
+            connector,
+            address,
+            series: Mutex::new(None),
+            confirmed: Notify::new(),
+            batch_bytes: BATCH_BYTES.into(),
+        }
     }
 
     /// Polls, and passes the received frames to the machine. Pauses while the inbox is full.
@@ -135,7 +148,7 @@ impl<'a> Polls<'a> {
                 self.shared.transmit.notified().await;
                 continue;
             };
-            let is_confirming = series.is_some();
+            let (is_confirming, bytes) = (series.is_some(), body.len());
             let own = [self.session(), (SERIES, series)];
             match requests.send(&own, Some(body), ANSWER_WITHIN).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
@@ -154,6 +167,12 @@ impl<'a> Polls<'a> {
                     let refused = |key| FromNode::Refused { key, error: answer.status.to_string() };
                     let refused = pushes.into_iter().map(refused).map(|said| said.encode());
                     self.handle_posted(refused);
+                }
+                Ok(answer)
+                    if answer.status == StatusCode::PAYLOAD_TOO_LARGE && pushes.len() > 1 =>
+                {
+                    self.batch_bytes.store(bytes / 2, Ordering::Relaxed);
+                    self.handle_posted([""; 0]);
                 }
                 Ok(answer) if !answer.status.is_server_error() => return Lost::Refused(answer),
                 Ok(_) | Err(_) => {
@@ -232,6 +251,7 @@ impl<'a> Polls<'a> {
     fn take(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
         let mut post = Post::default();
         let mut is_ping = false;
+        let batch_bytes = self.batch_bytes.load(Ordering::Relaxed);
         while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
             let Transmit::Frame(said) = transmit else {
                 is_ping = true;
@@ -244,7 +264,7 @@ impl<'a> Polls<'a> {
                 }
                 FromClient::Fleeting { .. } => post.add(&frame),
                 FromClient::Push { .. }
-                    if !post.pushes.is_empty() && post.body.len() + frame.len() > BATCH_BYTES =>
+                    if !post.pushes.is_empty() && post.body.len() + frame.len() > batch_bytes =>
                 {
                     break;
                 }
@@ -255,7 +275,7 @@ impl<'a> Polls<'a> {
             }
         }
         if let Some(Confirmation { series, frame }) = unconfirmed
-            && post.body.len() <= BATCH_BYTES
+            && post.body.len() <= batch_bytes
         {
             post.add(frame);
             post.series = Some(series.clone());

@@ -72,7 +72,7 @@ impl<'a> Requests<'a> {
         {
             return Ok(idle);
         }
-        let stream = self.connector.open(self.address).await?;
+        let stream = self.connector.open(self.address, &self.address.look_up().await?).await?;
         let (sender, io) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         Ok(Connection { sender, io })

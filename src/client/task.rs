@@ -18,13 +18,13 @@ use tracing::{Instrument, debug, debug_span};
 
 use super::{
     connector::{Address, Connector, Socket},
-    machine::{Dial, Transmit},
+    machine::{Dial, Machine, Transmit},
     polls::Polls,
     questions::Answering,
     requests::HttpResponse,
     shared::Shared,
 };
-use crate::hub::clock;
+use crate::hub::{clock, dial::LOOKUP_TIMEOUT};
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
@@ -89,9 +89,18 @@ impl Task {
         let listed = &self.addresses[dial.node];
         let sent_to = dial.destination.as_deref().and_then(|url| listed.at(url));
         let address = sent_to.as_ref().unwrap_or(listed);
+        let opening = async {
+            // A silent name server is not the node's fault, so the time for connecting begins afterwards.
+            self.shared.with_quietly(|machine, now| machine.dial_until(now + 2 * LOOKUP_TIMEOUT));
+            let found = address.look_up().await?;
+            self.shared
+                .with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
+            self.shared.timer.notify_one();
+            self.connector.connect(address, &found, dial).await
+        };
         let opened = tokio::select! {
             biased;
-            opened = self.connector.connect(address, dial) => opened,
+            opened = opening => opened,
             () = self.run_timers() => return,
         };
         let lost = match opened {

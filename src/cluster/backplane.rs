@@ -52,7 +52,7 @@ impl Backplane {
     /// | URL | broker | cargo feature |
     /// |---|---|---|
     /// | `nats://host:4222`, `tls://host:4222` | NATS | `nats` |
-    /// | `redis://host:6379`, `rediss://host:6379` | Redis or Valkey | `redis` |
+    /// | `redis://host:6379`, `rediss://host:6379`, also `valkey://` and `valkeys://` | Redis or Valkey | `redis` |
     ///
     /// The URL may have a user and a password: `nats://user:password@host`. `tls` and `rediss` connect over
     /// TLS, and trust the authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names.
@@ -78,9 +78,9 @@ impl Backplane {
             #[cfg(not(feature = "nats"))]
             "nats" | "tls" => Err(BackplaneError::Feature { broker: "NATS", feature: "nats" }),
             #[cfg(feature = "redis")]
-            "redis" | "rediss" => Ok(Arc::new(redis::Redis::new(url)?)),
+            "redis" | "rediss" | "valkey" | "valkeys" => Ok(Arc::new(redis::Redis::new(url)?)),
             #[cfg(not(feature = "redis"))]
-            "redis" | "rediss" => {
+            "redis" | "rediss" | "valkey" | "valkeys" => {
                 Err(BackplaneError::Feature { broker: "Redis", feature: "redis" })
             }
             _ => Err(BackplaneError::Scheme { url: self.to_string() }),
@@ -91,8 +91,11 @@ impl Backplane {
     fn is_local(&self) -> bool {
         let Broker::Url(url) = &self.0 else { return false };
         // Only a NATS URL lists several servers. In a Redis URL, a comma may be part of the password.
-        let servers: Vec<_> =
-            if url.starts_with("redis") { vec![url.as_str()] } else { url.split(',').collect() };
+        let servers: Vec<_> = if url.starts_with("redis") || url.starts_with("valkey") {
+            vec![url.as_str()]
+        } else {
+            url.split(',').collect()
+        };
         servers.into_iter().all(|server| {
             let server = host_and_port(server.rsplit_once('@').map_or(server, |(_, rest)| rest));
             let with_port = server.rsplit_once(':').filter(|_| !server.ends_with(']'));
@@ -208,7 +211,7 @@ pub trait Carrier: Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// The future is dropped when the node ends, and when the node's own announcements have not come back
-    /// from the broker for 12 seconds.
+    /// from the broker for 12 seconds, or for 20 after the call.
     fn carry(
         &self,
         line: &mut Datagrams,

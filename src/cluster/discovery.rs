@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{address::Interfaces, network::Network, warnings::Warnings};
 use crate::{
-    hub::{Tasks, message_of},
+    hub::{Arrival, Tasks, message_of},
     id::NodeId,
 };
 
@@ -161,6 +161,9 @@ pub(crate) struct Scout {
     /// The live members, including this node.
     pub(super) members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
     pub(super) warnings: Arc<Warnings>,
+    pub(super) arrival: Arc<Arrival>,
+    /// The address at which peers reach this node.
+    pub(super) addr: SocketAddr,
     pub(super) tasks: Tasks,
     /// The simulated network that replaces the system's, if there is one.
     pub(super) network: Option<Arc<dyn Network>>,
@@ -188,7 +191,16 @@ impl Scout {
         let warnings = Arc::default();
         let tasks = Tasks::default();
         let members_seen = members.subscribe();
-        let scout = Self { sightings, members: members_seen, warnings, tasks, network: None };
+        let (arrival, addr) = (Arc::default(), ([127, 0, 0, 1], 0).into());
+        let scout = Self {
+            sightings,
+            members: members_seen,
+            warnings,
+            arrival,
+            addr,
+            tasks,
+            network: None,
+        };
         (scout, heard, members)
     }
 }

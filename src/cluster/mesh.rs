@@ -35,7 +35,7 @@ use super::{
     address::{Address, Interfaces},
     backplane::{Backplane, BackplaneError, Plane},
     beacon,
-    discovery::{Method, Scout},
+    discovery::{Method, Scout, Sighting},
     endpoint::{Binder, FIRST_PORT, PORTS, first_free},
     gossip::{Gossip, GossipTraffic},
     identity::Identity,
@@ -114,7 +114,7 @@ impl MeshConfig {
                         sources.push(Source::Seed(parse_seed(seed)?));
                     }
                 }
-                Method::Dns(name) => sources.push(Source::Seed(parse_seed(name)?.or_first_port())),
+                Method::Dns(name) => sources.push(Source::Dns(parse_seed(name)?.or_first_port())),
                 Method::Own(own) => sources.push(Source::Own(Arc::clone(own))),
             }
         }
@@ -147,7 +147,7 @@ impl MeshConfig {
             return Err(MeshError::NoSecret { addr });
         }
         let seeds = sources.iter().filter_map(|source| match source {
-            Source::Seed(seed) => Some(seed.clone()),
+            Source::Seed(seed) | Source::Dns(seed) => Some(seed.clone()),
             Source::Own(_) => None,
         });
         let seeds: Vec<_> = seeds.collect();
@@ -291,15 +291,12 @@ impl Mesh {
         }
         let gossip =
             start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
-        let scout = Scout {
-            sightings,
-            members: gossip.members(),
-            warnings: Arc::default(),
-            tasks: hub.tasks().essential("discovery"),
-            network: config.network,
-        };
+        let scout = scout(&hub, addr, sightings, &gossip, config.network);
         for on in interfaces {
             beacon::start(id, addr, keys.clone(), on, scout.clone());
+        }
+        if plane.is_some() || !sources.is_empty() {
+            hub.arrival().begin(plane.is_none().then(clock::now));
         }
         seeds::start(seeds::system, sources, &scout);
         let plane = Mutex::new(plane.map(|plane| plane.start(scout.clone(), &runtime.handle)));
@@ -457,6 +454,25 @@ async fn start_gossip(
         let _ = started.send(gossip); // The caller may have given up.
     });
     gossip.await.map_err(transport)
+}
+
+/// Returns what the ways of discovery need to report their sightings.
+fn scout(
+    hub: &Hub,
+    addr: SocketAddr,
+    sightings: mpsc::Sender<Sighting>,
+    gossip: &Gossip,
+    network: Option<Arc<dyn Network>>,
+) -> Scout {
+    Scout {
+        sightings,
+        members: gossip.members(),
+        warnings: Arc::default(),
+        arrival: Arc::clone(hub.arrival()),
+        addr,
+        tasks: hub.tasks().essential("discovery"),
+        network,
+    }
 }
 
 /// Gives a starting node a moment to find its cluster.

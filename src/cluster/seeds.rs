@@ -8,7 +8,7 @@
 use std::{
     error::Error,
     fmt, io,
-    net::{Ipv6Addr, SocketAddr},
+    net::{Ipv6Addr, SocketAddr, UdpSocket},
     ops::RangeInclusive,
     pin::Pin,
     str::FromStr,
@@ -32,6 +32,8 @@ use crate::{cluster::endpoint::FIRST_PORT, hub::clock, proto::saved_text::is_bla
 #[derive(Clone)]
 pub(crate) enum Source {
     Seed(Seed),
+    /// A name that has the addresses of the nodes that run now.
+    Dns(Seed),
     Own(Arc<dyn DynDiscover>),
 }
 
@@ -82,13 +84,30 @@ async fn run(source: Source, resolver: Resolver, scout: Scout) {
 
 async fn look_up(source: &Source, resolver: Resolver, scout: &Scout) {
     let found = match source {
-        Source::Seed(seed) => timeout(RESOLVER_PATIENCE, addrs_of(seed, resolver)).await,
+        Source::Seed(seed) | Source::Dns(seed) => {
+            timeout(RESOLVER_PATIENCE, addrs_of(seed, resolver)).await
+        }
         Source::Own(own) => timeout(OWN_PATIENCE, Arc::clone(own).addresses()).await,
     };
     match found.map_err(Into::into).flatten() {
-        Ok(found) => found.into_iter().take(MAX_ADDRS).for_each(|addr| scout.tell(addr)),
+        Ok(found) => {
+            for addr in found.into_iter().take(MAX_ADDRS) {
+                if !is_own(addr, scout) {
+                    scout.arrival.handle_named(clock::now());
+                } else if let Source::Seed(_) = source {
+                    scout.arrival.handle_own_seed(clock::now());
+                }
+                scout.tell(addr);
+            }
+        }
         Err(error) => scout.warnings.note(Offence::Lookup, source, error),
     }
+}
+
+/// Returns whether an address is this node's. Its host may have several, such as one of IPv4 and one of IPv6.
+fn is_own(addr: SocketAddr, scout: &Scout) -> bool {
+    let is_of_this_host = || scout.network.is_none() && UdpSocket::bind((addr.ip(), 0)).is_ok();
+    addr == scout.addr || addr.port() == scout.addr.port() && is_of_this_host()
 }
 
 async fn addrs_of(
@@ -106,7 +125,7 @@ async fn addrs_of(
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Seed(seed) => seed.fmt(f),
+            Self::Seed(seed) | Self::Dns(seed) => seed.fmt(f),
             Self::Own(_) => f.write_str("the application's own discovery"),
         }
     }

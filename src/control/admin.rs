@@ -216,9 +216,15 @@ fn broadcaster_of(topic: &TopicReport) -> Value {
     })
 }
 
+/// Returns the name that Atmosphere has for a transport.
+fn transport_of(name: &str) -> String {
+    if name == "event_stream" { "SSE".to_owned() } else { name.to_uppercase() }
+}
+
 fn resource_of(session: &SessionReport) -> Value {
     let is_attached = session.state == "attached";
-    let transport = session.connection.as_ref().map(|it| &it.transport);
+    let transport =
+        session.connection.as_ref().map(|connection| transport_of(&connection.transport));
     json!({
         "uuid": session.id,
         "transport": transport,

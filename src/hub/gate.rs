@@ -26,7 +26,13 @@ mod refusals;
 mod template;
 mod trial;
 
-use std::{fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -49,7 +55,7 @@ use super::{EXPIRED, Hub, Refusal, clock, message_of};
 use crate::{
     id::{Principal, SessionId, TopicName},
     path,
-    proto::{Close, Holder},
+    proto::{Close, Core, Holder},
 };
 
 /// How long a guard may take.
@@ -72,6 +78,9 @@ pub(crate) type Authenticate =
 type Authenticated = Result<(Option<Principal>, HeaderMap), Response<Bytes>>;
 
 type Guard = Box<dyn Fn(Access) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
+
+/// The attributes that a route's own guard sets for the client's session: names, and values as JSON.
+pub(crate) type Granted = BTreeMap<String, String>;
 
 /// What a client wants of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -106,7 +115,7 @@ pub(crate) trait RouteGuards: Sync {
         &'a self,
         applicant: &'a Applicant,
         topic: &'a TopicName,
-    ) -> BoxFuture<'a, Result<(), Denial>>;
+    ) -> BoxFuture<'a, Result<Granted, Denial>>;
 
     /// Calls the handler's `ready` in a trial. The handler's `disconnect` follows when the result is dropped.
     fn try_ready<'a>(
@@ -217,6 +226,7 @@ impl Gate {
             route: route.map(|route| route.template),
             writing: Writing::NotAsked,
             visitor: None,
+            granted: Granted::new(),
         };
         match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
             Ok(()) => Ok(pass),
@@ -243,7 +253,7 @@ impl Gate {
             pass.applicant.set_identity(principal, Some(topic.clone()));
         }
         if has_guard && intent.asks_route() {
-            in_time(routes.ask_guard(&pass.applicant, &topic)).await??;
+            pass.granted = in_time(routes.ask_guard(&pass.applicant, &topic)).await??;
         }
         if intent.reads() {
             self.authorize(&pass.applicant, &topic, false).await?;
@@ -356,6 +366,7 @@ pub(crate) struct Pass {
     writing: Writing,
     /// The id under which a client without a session has passed `ready`, and its visit.
     visitor: Option<(SessionId, Visit)>,
+    granted: Granted,
 }
 
 /// Whether the holder of a pass may write.
@@ -374,7 +385,14 @@ impl Pass {
     pub(crate) fn unchecked(path: &str) -> Self {
         let applicant = Applicant::without_request(None);
         let topic = TopicName::parse(path).unwrap();
-        Self { applicant, topic, route: None, writing: Writing::Allowed, visitor: None }
+        Self {
+            applicant,
+            topic,
+            route: None,
+            writing: Writing::Allowed,
+            visitor: None,
+            granted: Granted::new(),
+        }
     }
 
     pub(crate) fn applicant(&self) -> &Applicant {
@@ -396,6 +414,14 @@ impl Pass {
     /// Returns the id and the visit of a client without a session, if its handler's `ready` has seen it.
     pub(crate) fn visitor(&self) -> Option<&(SessionId, Visit)> {
         self.visitor.as_ref()
+    }
+
+    /// Gives a session the attributes that the route's guard has set.
+    pub(super) fn grant(&self, core: &mut Core, session: SessionId, now: Instant) {
+        for (name, value) in &self.granted {
+            // This fails only if the node is leaving, and the client then passes the gate of another one.
+            let _ = core.set_attribute(session, name, Some(value), now);
+        }
     }
 
     /// Returns what statistics and logs say about the holder of this pass.

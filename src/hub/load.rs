@@ -6,14 +6,18 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
+use tracing::Span;
 
-use super::{Tasks, clock};
+use super::{Hub, Tasks, clock};
 
 /// How often a task measures how long it waits for the runtime.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
@@ -47,6 +51,17 @@ pub(crate) struct Load {
     probes: Mutex<Probes>,
 }
 
+impl Hub {
+    /// Starts to measure the delay of the caller's runtime.
+    pub(crate) fn start_probes(self: &Arc<Self>, span: Span) {
+        // Set before the task runs, so that a runtime that is stuck from the start counts as stuck.
+        let late_at = self.load().nanos(clock::now() + PROBE_EVERY + LATE_FROM);
+        self.load().late_at.store(late_at, Relaxed);
+        let hub = Arc::clone(self);
+        self.tasks().spawn(span, async move { hub.load().probe(hub.tasks()).await });
+    }
+}
+
 impl Load {
     pub(super) fn new() -> Self {
         Self {
@@ -74,7 +89,7 @@ impl Load {
     }
 
     /// Measures the delay of the caller's runtime, until the node ends.
-    pub(crate) async fn probe(&self, tasks: &Tasks) {
+    async fn probe(&self, tasks: &Tasks) {
         let mut delay = Duration::ZERO;
         loop {
             let due = clock::now() + PROBE_EVERY;
@@ -203,11 +218,8 @@ impl Probes {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures_util::{FutureExt, poll};
     use tokio::time::{advance, sleep};
-    use tracing::Span;
 
     use super::*;
 

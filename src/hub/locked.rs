@@ -30,7 +30,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll, Waker},
+    task::Waker,
     thread,
     time::{Duration, Instant},
 };
@@ -41,15 +41,16 @@ use tracing::Span;
 
 use self::turns::KeyHasher;
 use super::{
-    Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe, Tasks, clock,
-    gate::note_opened, statistics::Counters,
+    Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe, Tasks,
+    clock, gate::note_opened, statistics::Counters,
 };
 use crate::{
     connection::{ClientRequest, Connection},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Close, CloseCode, Core, CoreLimits, Detachment,
-        NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey, Verdict, WatchKey,
+        Attached, AttachmentKey, AudienceKey, Batch, Close, CloseCode, Core, CoreLimits,
+        Detachment, NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey, Verdict,
+        WatchKey,
     },
 };
 use figures::Samples;
@@ -107,6 +108,7 @@ pub(crate) struct Hub {
     heartbeat_millis: AtomicU64,
     filters: Filters,
     gate: Gate,
+    arrival: Arc<Arrival>,
     /// The thread that writes the store, if there is one.
     scribe: OnceLock<Scribe>,
 }
@@ -155,6 +157,8 @@ struct Slot {
     /// The loan of its reader to a busy topic, which the core may have ended.
     loan: Option<Arc<SharedLoan>>,
     ended: Option<Close>,
+    /// The messages to write before `ended`. Once they are taken, it stays empty until the close is taken, too.
+    last_words: Option<Box<Batch>>,
     connection: Connection,
     request: Option<ClientRequest>,
     /// When the client attached.
@@ -202,6 +206,7 @@ impl Hub {
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
             filters: Filters::default(),
             gate: Gate::default(),
+            arrival: Arc::default(),
             scribe: OnceLock::new(),
         }
     }
@@ -305,6 +310,7 @@ impl Hub {
                 writable: None,
                 loan: None,
                 ended: state.closing.clone(),
+                last_words: None,
                 connection,
                 request,
                 since: now,
@@ -312,6 +318,7 @@ impl Hub {
                 view: None,
             };
             state.slots.insert(attached.key, slot);
+            pass.grant(&mut state.core, attached.session, now);
             self.counters.opened(Some(connection.transport));
             if !attached.resumed {
                 self.counters.begun();
@@ -334,6 +341,11 @@ impl Hub {
             Some((session.clone(), Call::Detached(why)))
         });
         self.call(call.unwrap_or_default());
+    }
+
+    /// Returns whether this node has found its cluster.
+    pub(crate) fn arrival(&self) -> &Arc<Arrival> {
+        &self.arrival
     }
 
     /// Returns the filters that messages pass through.
@@ -360,25 +372,6 @@ impl Hub {
     /// Returns the request with which a session's client connected here, if it is connected here.
     pub(crate) fn request_of(&self, session: SessionId) -> Option<ClientRequest> {
         self.locked(|state| state.slot_of(session)?.request.clone())
-    }
-
-    /// Returns why this node ended an attachment, if it did.
-    pub(crate) fn ended(&self, key: AttachmentKey) -> Option<Close> {
-        self.locked(|state| state.slots.get(&key)?.ended.clone())
-    }
-
-    /// Waits until this node ends an attachment.
-    pub(crate) fn poll_ended(&self, key: AttachmentKey, cx: &Context<'_>) -> Poll<Close> {
-        self.locked(|state| {
-            let Some(slot) = state.slots.get_mut(&key) else {
-                return Poll::Ready(failing::close());
-            };
-            if let Some(close) = &slot.ended {
-                return Poll::Ready(close.clone());
-            }
-            slot.waker = Some(cx.waker().clone());
-            Poll::Pending
-        })
     }
 
     /// Waits until a takeover needs an answer from a session's previous owner: see [`Core::asked`].

@@ -240,6 +240,13 @@ impl<W: Word> Mailbox<W> {
         Poll::Pending
     }
 
+    /// Returns whether a call may exceed the limits, because the handler waits for something that comes behind it.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn has_reserve(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.letters.len() < 64 * MAX_WAITING && queue.bytes < 8 * MAX_WAITING_BYTES
+    }
+
     /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is
     /// empty.
     fn put(self: &Arc<Self>, letter: Letter<W>, span: &Span) {

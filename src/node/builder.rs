@@ -188,7 +188,8 @@ impl Builder {
     /// Adds an origin, such as `https://chat.example`, whose pages may connect, in addition to the pages
     /// that this node's own host serves. May be called several times. Defaults to none.
     ///
-    /// `http://localhost:*` allows every port of a host, as during development.
+    /// `http://localhost:*` allows every port of a host, as during development. `*` allows all origins, but ignores
+    /// their cookies.
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
         self.admission.origins.push(origin.into());
         self
@@ -471,8 +472,7 @@ impl Builder {
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let reception = reception(&mesh, self.gives_cookies, &self.admission)?;
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
-        let probed = Arc::clone(&hub);
-        tasks.spawn(span.clone(), async move { probed.load().probe(probed.tasks()).await });
+        hub.start_probes(span.clone());
         let swept = Arc::clone(&hub);
         tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
         #[cfg(feature = "grpc")]
@@ -527,7 +527,7 @@ fn reception(
     gives_cookies: bool,
     admission: &Admission,
 ) -> Result<Arc<Reception>, StartError> {
-    let are_foreign = !admission.origins.is_empty();
+    let are_foreign = admission.origins.iter().any(|origin| origin != "*");
     // Cookies are read even if this node gives none, because another node may have given them.
     let cookies = Cookies::new(mesh.cookie_keys(), are_foreign);
     if gives_cookies && cookies.is_none() {

@@ -89,7 +89,7 @@ pub struct Gap {
 }
 
 /// The data that a transport must write next.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Batch {
     /// Messages, in the order in which they are to be written.
@@ -430,6 +430,11 @@ impl Attachment {
     /// Records that the reader of `topic` was lent.
     pub(super) fn lend(&mut self, topic: TopicKey) {
         self.readers.iter_mut().for_each(|reader| reader.is_lent = reader.topic == topic);
+    }
+
+    /// Lets a lent reader go on from where it was lent.
+    pub(super) fn forget_loan(&mut self) {
+        self.readers.iter_mut().for_each(|reader| reader.is_lent = false);
     }
 
     /// Ends the loan of a reader, which has read these messages meanwhile.

@@ -19,6 +19,7 @@ mod exclusive;
 mod explain;
 mod fleeting;
 mod journaling;
+mod last_words;
 mod lending;
 mod limits;
 mod links;
@@ -339,6 +340,9 @@ impl Core {
         if let Some(epoch) = self.replica.session(session).map(|session| session.claim.epoch) {
             self.commit(Op::SessionDetached { session, epoch, why }, now);
             self.set_deadline(session, now + kept);
+            if session.is_for_one_connection() {
+                self.close_abandoned(session, now);
+            }
         }
     }
 

@@ -180,6 +180,16 @@ impl<W: Clone> LiveTopic<W> {
         Some(Loan { key: reader.key, place })
     }
 
+    /// [Interrupts](Self::interrupt) a loan, and removes the messages that its reader has read from `batch`.
+    pub fn finish(&mut self, loan: Loan, batch: &mut Batch) {
+        self.interrupt(loan);
+        if let Some((_, read)) = self.progress(loan) {
+            let read: std::collections::BTreeSet<_> =
+                read.map(|supplied| supplied.entry.id()).collect();
+            batch.entries.retain(|entry| !read.contains(&entry.id()));
+        }
+    }
+
     /// Returns the reader of a loan that has not ended, and the messages that it has read.
     pub(super) fn progress(&self, loan: Loan) -> Option<(LentReader, Iter<'_, Supplied>)> {
         let (reader, _) = self.readers.get(loan.place)?.as_ref()?;

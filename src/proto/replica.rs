@@ -67,6 +67,8 @@ struct Tombstone {
     session: Option<SessionRecord>,
     /// Its attributes, for its handler.
     attributes: Attributes,
+    /// The topics that it was in, except for its own and that of its path.
+    topics: Box<[TopicName]>,
     since: Instant,
 }
 

@@ -318,6 +318,16 @@ impl TopicLog {
             || self.bytes > (bytes / 2).max(self.history.bytes)
     }
 
+    /// Returns whether a publisher that can wait should: the log is three quarters full, and its readers have not
+    /// been stuck for long.
+    pub fn is_backlogged(&self, now: Instant) -> bool {
+        const STUCK_AFTER: Duration = Duration::from_secs(20);
+        let (messages, bytes) = self.capacity();
+        let is_moving = self.entries.front().is_some_and(|(stored, _)| now < *stored + STUCK_AFTER);
+        is_moving
+            && (self.entries.len() > messages - messages / 4 || self.bytes > bytes - bytes / 4)
+    }
+
     /// Returns whether the newest message has filled the log to seven eighths.
     pub(super) fn has_become_nearly_full(&self) -> bool {
         let (messages, bytes) = self.capacity();

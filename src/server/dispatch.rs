@@ -13,7 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Feed, Negotiation, Origin, Purpose, Slot, opening,
+    Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot, opening,
     origin::answer_preflight,
     poller::Polls,
     reception::Reception,
@@ -93,7 +93,8 @@ impl Server {
     {
         self.hub.counters().requested();
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        self.admission.withhold_cookies(&mut parts);
         let parts = Arc::new(parts);
         let mut added = HeaderMap::new();
         let mut response = match self.try_answer(&parts, upgrade, body, &mut added).await {
@@ -129,6 +130,8 @@ impl Server {
         is_asked.then(|| {
             if self.tasks.is_cancelled() || self.hub.turned_away().is_some() {
                 responses::elsewhere("this node accepts no new clients")
+            } else if let Some(obstacle) = self.hub.arrival().obstacle(crate::hub::clock::now()) {
+                responses::elsewhere(obstacle)
             } else if self.hub.look(|core| core.lacks_peers()) {
                 responses::elsewhere("this node has too few peers for its durability")
             } else if self.hub.look(|core| core.is_ignored()) {
@@ -163,6 +166,12 @@ impl Server {
         if let Some(endpoint) = self.admission.socket_io.serving(parts) {
             return self.answer_socket_io(endpoint, parts, upgrade, body, added).await;
         }
+        #[cfg(feature = "socketio")]
+        if let Some(settings) = self.admission.socket_io.of_script(parts.uri.path())
+            && !self.front.has_route(parts.uri.path())
+        {
+            return Ok(socketio::client_script(settings));
+        }
         let path = path::read(parts.uri.path()).map_err(|invalid| match invalid {
             InvalidPath::Root => responses::not_found(),
             invalid => responses::error(StatusCode::BAD_REQUEST, &invalid.to_string()),
@@ -172,9 +181,7 @@ impl Server {
             let script = script::answer(&parts.method, path.as_str(), &parts.headers);
             return Err(script.unwrap_or_else(responses::not_found));
         }
-        if Origin::read(&parts.uri, &parts.headers) == Origin::Foreign
-            && !responses::is_listed(&parts.headers, &self.admission.origins)
-        {
+        if !self.admission.allows_origin(parts) {
             return Err(responses::foreign_origin());
         }
         if parts.method == Method::OPTIONS {
@@ -356,7 +363,13 @@ impl Server {
     async fn poll(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
         let path = pass.topic();
         let parts = pass.applicant().head();
-        let asked = self.session_of(negotiation, path);
+        // The session may have ended, with messages that its client is yet to fetch.
+        let asked = negotiation.asked.session().filter(|&session| {
+            self.hub.look(|core| {
+                let known = core.replica().session_or_closed(session);
+                known.is_some_and(|known| known.holder.admits(&negotiation.holder))
+            })
+        });
         let found = asked.and_then(|session| self.polls.find(session, path));
         let begun = found
             .as_ref()

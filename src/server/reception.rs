@@ -8,7 +8,10 @@ use http::{Response, header, request::Parts};
 use super::{
     Body, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, parameters::check_head, responses,
 };
-use crate::{hub::Applicant, proto::Holder};
+use crate::{
+    hub::{Applicant, WarningLimiter, clock, logging::warn},
+    proto::Holder,
+};
 
 /// Reads and gives the cookies of browsers.
 #[derive(Debug, Default)]
@@ -53,6 +56,7 @@ pub(crate) fn lasting(applicant: &Applicant, is_guarded: bool) -> Applicant {
 pub(crate) struct Admission {
     /// The origins whose pages may connect, in addition to the node's own.
     pub(crate) origins: Vec<String>,
+    pub(crate) refused_origins: WarningLimiter,
     /// The hosts that the node serves.
     pub(crate) hosts: Hosts,
     /// The subprotocols that WebSockets may use.
@@ -78,6 +82,7 @@ impl Admission {
     pub(crate) fn new(posted_bytes: usize, partial_bytes: usize, parked_polls: usize) -> Self {
         Self {
             origins: Vec::new(),
+            refused_origins: WarningLimiter::default(),
             hosts: Hosts::default(),
             subprotocols: Subprotocols::default(),
             gone_give_way: false,
@@ -88,6 +93,37 @@ impl Admission {
             partial: Pool::new(partial_bytes),
             parking: Room::new(parked_polls),
         }
+    }
+
+    /// Returns whether a request may be served, as far as the page that made it is concerned. Logs a refusal.
+    pub(super) fn allows_origin(&self, request: &Parts) -> bool {
+        if !self.is_from_stranger(request) || responses::allows_all(&self.origins) {
+            return true;
+        }
+        if let Some(requests) = self.refused_origins.count(clock::now()) {
+            let [origin, host] =
+                [header::ORIGIN, header::HOST].map(|name| request.headers.get(name));
+            warn!(
+                ?origin,
+                ?host,
+                requests,
+                "a page of another origin was refused: name it in `Builder::allow_origin`, or let the proxy pass on `Host`"
+            );
+        }
+        false
+    }
+
+    /// Removes the cookies of a request, if the page is only allowed because all are. Otherwise
+    /// any site could act as the user, since browsers send them with WebSockets and posts.
+    pub(super) fn withhold_cookies(&self, request: &mut Parts) {
+        if responses::allows_all(&self.origins) && self.is_from_stranger(request) {
+            request.headers.remove(header::COOKIE);
+        }
+    }
+
+    fn is_from_stranger(&self, request: &Parts) -> bool {
+        Origin::read(&request.uri, &request.headers) == Origin::Foreign
+            && !responses::is_listed(&request.headers, &self.origins)
     }
 
     /// Checks that a request is unambiguous, and that the node serves the host that it names.

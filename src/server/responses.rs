@@ -222,8 +222,18 @@ pub(crate) fn allow_origin<B, T>(
         || is_listed(request.headers(), listed)
     {
         grant_access(headers, origin);
-        headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
+    } else if allows_all(listed) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+        headers.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
+    } else {
+        return;
     }
+    headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
+}
+
+/// Returns true if the application lets pages of all origins connect, without their cookies.
+pub(crate) fn allows_all(origins: &[String]) -> bool {
+    origins.iter().any(|origin| origin == "*")
 }
 
 /// Returns true if a request comes from a page of one of these origins, which the application has

@@ -234,6 +234,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             && (self.signals.reading.is_set() || !self.socket.has_room())
             && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
         {
+            let _ = self.write_next(&hub_waker); // What was sent before the close, if anything.
             return Poll::Ready(End::Closed(close, Detachment::Other));
         }
         if let Poll::Ready(end) = self.poll_incoming(cx, &wakers.reading) {

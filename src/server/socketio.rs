@@ -13,6 +13,7 @@ mod channel;
 mod conn;
 mod connect;
 pub(crate) mod packet;
+mod parts;
 mod peers;
 mod polling;
 mod retries;
@@ -27,6 +28,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use http::request::Parts;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -45,11 +47,13 @@ use crate::{
     proto::{Core, wire::MAX_MESSAGE_BYTES},
 };
 
+pub(crate) use conn::FROM_ALL_NAMESPACES;
 pub(crate) use connect::{ROOT, path_of, public_id, sessions_like};
 #[cfg(fuzzing)]
 pub(crate) use packet::fuzz;
 pub(in crate::server) use peers::ConnRequest;
 pub(crate) use peers::{Asking, PeerAnswer, PeerQuestion, Peers};
+pub(in crate::server) use polling::PostError;
 pub(in crate::server) use websocket::Opening;
 
 /// The configuration of the Socket.IO server.
@@ -63,6 +67,10 @@ pub(crate) struct Settings {
     pub(crate) connect_timeout: Duration,
     /// Whether clients recover what they missed. Each event then has an offset as its last argument.
     pub(crate) recovery: bool,
+    /// The most bytes of a client's packet or post, if the application has set that.
+    pub(crate) max_payload: Option<usize>,
+    /// The stock client's script, if the application has supplied it.
+    pub(crate) script: Option<Bytes>,
     /// Whether the server echoes Engine.IO messages, for the Engine.IO test suite.
     pub(crate) is_echo: bool,
     /// The server, once it has started.
@@ -80,6 +88,8 @@ impl Default for Settings {
             ping_timeout: Duration::from_secs(20),
             connect_timeout: Duration::from_secs(45),
             recovery: false,
+            max_payload: None,
+            script: None,
             is_echo: false,
             started: Started::default(),
         }
@@ -123,13 +133,28 @@ impl Mount {
             rest.is_some_and(|rest| matches!(rest, "" | "/"))
         })
     }
+
+    /// Returns the settings if `path` is where pages look for the stock client's script.
+    pub(in crate::server) fn of_script(&self, path: &str) -> Option<&Settings> {
+        self.settings.as_ref().filter(|settings| {
+            matches!(
+                path.strip_prefix(&*settings.path),
+                Some("/socket.io.js" | "/socket.io.min.js")
+            )
+        })
+    }
 }
 
-/// The largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same limit.
+/// The default for the largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same limit.
 const MAX_PAYLOAD_BYTES: usize = 1_000_000;
 const _: () = assert!(MAX_PAYLOAD_BYTES <= MAX_MESSAGE_BYTES);
 
 impl Settings {
+    /// Returns the most bytes of a client's packet or post.
+    pub(in crate::server) fn max_bytes(&self) -> usize {
+        self.max_payload.unwrap_or(MAX_MESSAGE_BYTES)
+    }
+
     /// Returns the Engine.IO `open` packet, the first of a connection.
     fn greeting(&self, sid: &str, is_polled: bool) -> String {
         let upgrades: &[&str] = if is_polled { &["websocket"] } else { &[] };
@@ -138,7 +163,7 @@ impl Settings {
             "upgrades": upgrades,
             "pingInterval": millis(self.ping_interval),
             "pingTimeout": millis(self.ping_timeout),
-            "maxPayload": MAX_PAYLOAD_BYTES,
+            "maxPayload": self.max_payload.unwrap_or(MAX_PAYLOAD_BYTES),
         });
         format!("0{open}")
     }
@@ -150,7 +175,7 @@ fn millis(duration: Duration) -> u64 {
 
 /// The Socket.IO server of a node.
 pub(crate) struct Endpoint {
-    settings: Settings,
+    pub(in crate::server) settings: Settings,
     hub: Arc<Hub>,
     front: Arc<dyn Front>,
     tasks: Tasks,
@@ -161,6 +186,7 @@ pub(crate) struct Endpoint {
     by_session: Mutex<HashMap<SessionId, Weak<Conn>>>,
     /// Requests that wait for the answer of another node.
     tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
+    parts: Mutex<parts::Joiner>,
     /// Wakes the idle sweep task when a connection is added.
     begun: Notify,
     next_ack_id: AtomicU64,
@@ -205,6 +231,7 @@ impl Endpoint {
             conns: Mutex::default(),
             by_session: Mutex::default(),
             tickets: Mutex::default(),
+            parts: Mutex::default(),
             begun: Notify::new(),
         });
         let _ = endpoint.settings.started.set(Arc::downgrade(&endpoint)); // This is its only start.
@@ -252,20 +279,23 @@ impl Endpoint {
         &self,
         request: ConnRequest,
         body: String,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), PostError> {
         if let Some(owner) = self.remote_owner(&request) {
-            return self.ask_peer(owner, PeerQuestion::Post { request, body }).await.map(drop);
+            return match self.ask_peer(owner, PeerQuestion::Post { request, body }).await? {
+                PeerAnswer::Malformed => Err(PostError::Malformed),
+                _ => Ok(()),
+            };
         }
         self.spawn_post(self.find(&request)?, body).await
     }
 
     /// Handles a post in a task of its own, so that all packets are handled even if the caller stops waiting.
-    async fn spawn_post(&self, conn: Arc<Conn>, body: String) -> Result<(), Refused> {
+    async fn spawn_post(&self, conn: Arc<Conn>, body: String) -> Result<(), PostError> {
         let (sender, handled) = oneshot::channel();
         self.tasks.spawn(Span::current(), async move {
             let _ = sender.send(conn.post(&body).await);
         });
-        handled.await.unwrap_or(Err(Refused))
+        handled.await.unwrap_or(Err(PostError::Unknown))
     }
 
     /// Prepares a WebSocket that starts a connection or upgrades one. Returns `None` if the connection
@@ -359,7 +389,7 @@ impl Endpoint {
     }
 
     /// Waits up to a second until the other nodes have replicated all of this node's operations. A client that
-    /// then learns its `pid` can resume its session on any of them.
+    /// then learns its ids can be reached from any of them, and resume its session there.
     async fn until_replicated(&self) {
         let last = Seq::new(self.next_operation().get().saturating_sub(1));
         let last = MessageId::new(self.hub.id(), last);

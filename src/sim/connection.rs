@@ -154,6 +154,8 @@ async fn connect(
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {
         mailbox.post(Call::Ready);
+    } else if attached.resumed {
+        mailbox.post(Call::Resumed);
     }
     state.lock().handle_attached(attached.session, network.roll());
     let feed = Feed::new(Arc::clone(&machine.hub), mailbox, attached);

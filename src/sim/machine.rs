@@ -209,8 +209,9 @@ impl AnyHandler for CrashingHandler {
         &'a self,
         applicant: &'a Applicant,
         topic: &'a TopicName,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Denial>> + Send + 'a>> {
-        Box::pin(self.until_crash(self.handler.ask_guard(applicant, topic)))
+        cluster: crate::app::session::ClusterHandle,
+    ) -> Pin<Box<dyn Future<Output = Result<crate::hub::Granted, Denial>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.ask_guard(applicant, topic, cluster)))
     }
 
     fn has_ready(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::{hub::Payload, message::JsonError};
 pub struct Arguments(pub(crate) Payload);
 
 impl Arguments {
-    /// Serializes a value as arguments: a tuple as several, and any other value as one.
+    /// Serializes a value as arguments: a tuple or an array of fixed length as several, and any other value as one.
     ///
     /// # Errors
     ///
@@ -26,6 +26,10 @@ impl Arguments {
         let json = serde_json::to_string(value);
         let attachments = ATTACHMENTS.replace(outer).unwrap_or_default();
         let json = json.map_err(|error| JsonError::Write { reason: error.to_string() })?;
+        if json.matches(r#""_placeholder":true"#).count() > attachments.len() {
+            let reason = "it has a placeholder without its bytes: parse bytes as `Binary`, or pass `arguments()` on";
+            return Err(JsonError::Write { reason: reason.to_owned() });
+        }
         let json = match value.serialize(Count) {
             Err(Arity::None) => "[]".to_owned(),
             Err(Arity::Several) => json,
@@ -36,7 +40,8 @@ impl Arguments {
 
     /// Deserializes the arguments: a single one as a `T`, or several as a tuple or a list.
     ///
-    /// Use [`Binary`] for bytes.
+    /// As in JavaScript, extra arguments are ignored, and missing ones are `null`, which an `Option` accepts. Use
+    /// [`Binary`] for bytes.
     ///
     /// # Errors
     ///
@@ -52,6 +57,10 @@ impl Arguments {
             _ => serde_json::from_str(json),
         };
         let read = only.or_else(|error| serde_json::from_str(json).map_err(|_| error));
+        let read = read.or_else(|error| match fitted::<T>(&parts) {
+            Some(json) => serde_json::from_str(&json),
+            None => Err(error),
+        });
         ATTACHMENTS.replace(outer);
         read.map_err(|error| JsonError::Read { reason: error.to_string() })
     }
@@ -64,6 +73,51 @@ impl Arguments {
     /// Returns the binary attachments, ordered by the `num` of their placeholders.
     pub fn attachments(&self) -> &[Bytes] {
         &self.0.attachments
+    }
+}
+
+/// Returns as many arguments as `T` takes, as JSON. Returns `None` if there are just that many.
+fn fitted<T: DeserializeOwned>(arguments: &[&serde_json::value::RawValue]) -> Option<String> {
+    let mut wanted = None;
+    let _ = T::deserialize(TupleLength(&mut wanted)); // It only asks.
+    let mut padded =
+        arguments.iter().map(|argument| argument.get()).chain(std::iter::repeat("null"));
+    match wanted {
+        Some(0) => Some("null".to_owned()),
+        Some(length) if length != arguments.len() => {
+            Some(format!("[{}]", padded.take(length).collect::<Vec<_>>().join(",")))
+        }
+        None if arguments.len() > 1 => padded.next().map(str::to_owned),
+        _ => None,
+    }
+}
+
+/// A deserializer that only records the length of the tuple that a type asks for.
+struct TupleLength<'a>(&'a mut Option<usize>);
+
+impl<'de> Deserializer<'de> for TupleLength<'_> {
+    type Error = de::value::Error;
+
+    fn deserialize_any<V: de::Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(de::Error::custom("there is no value"))
+    }
+
+    fn deserialize_unit<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
+        self.deserialize_tuple(0, visitor)
+    }
+
+    fn deserialize_tuple<V: de::Visitor<'de>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        *self.0 = Some(length);
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit_struct
+        newtype_struct seq tuple_struct map struct enum identifier ignored_any
     }
 }
 
@@ -245,6 +299,23 @@ mod tests {
         assert_eq!(Arguments::new("a").unwrap().parse::<String>().unwrap(), "a");
         assert_eq!(Arguments::default().parse::<()>(), Ok(()));
         assert!(Arguments::new("a").unwrap().parse::<u8>().is_err());
+    }
+
+    #[test]
+    fn extra_arguments_are_ignored_and_missing_ones_are_null() {
+        let (one, three) = (Arguments::new("a").unwrap(), Arguments::new(&("a", 1, 2)).unwrap());
+        assert_eq!(one.parse::<(String, Option<u8>)>(), Ok(("a".to_owned(), None)));
+        assert_eq!(three.parse::<(String, Option<u8>)>(), Ok(("a".to_owned(), Some(1))));
+        assert_eq!((three.parse::<String>(), three.parse::<()>()), (Ok("a".to_owned()), Ok(())));
+        assert!(one.parse::<(String, u8)>().is_err() && three.parse::<u8>().is_err());
+    }
+
+    #[test]
+    fn bytes_that_were_parsed_as_json_cannot_be_emitted() {
+        let arguments = Arguments::new(&Binary::default()).unwrap();
+        let error = Arguments::new(&arguments.parse::<serde_json::Value>().unwrap()).unwrap_err();
+        assert!(error.to_string().contains("`Binary`"), "{error}");
+        assert!(Arguments::new(arguments.as_json()).is_ok(), "a text may say anything");
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! [`Broadcast`]: a selection of a namespace's clients, to emit an event to them or change their rooms.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::join_all};
 use tracing::Span;
 
 use super::{
-    arguments::IntoArguments,
-    socket::{EmitError, RoomError, Socket, is_shared, message, topic_of},
+    arguments::{Arguments, IntoArguments},
+    room::{shared, topic_of},
+    socket::{AcknowledgeError, EmitError, RoomError, Socket, check, message},
 };
 use crate::{
     app::{
@@ -37,8 +38,10 @@ pub struct Broadcast {
     started: Started,
     rooms: Vec<Room>,
     except: Vec<Room>,
-    /// The client in whose name this is done. It is left out, and must pass the gates of rooms that are topics.
+    /// The client in whose name this is done. It must pass the gates of rooms that are topics.
     sender: Option<Session>,
+    /// A client that is left out.
+    without: Option<SessionId>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,11 +59,16 @@ impl Broadcast {
     pub(crate) fn new(namespace: Topic, cluster: ClusterHandle, started: Started) -> Self {
         let rooms = Vec::new();
         let except = Vec::new();
-        Self { namespace, cluster, started, rooms, except, sender: None }
+        Self { namespace, cluster, started, rooms, except, sender: None, without: None }
     }
 
     pub(super) fn sent_by(mut self, session: Session) -> Self {
         self.sender = Some(session);
+        self
+    }
+
+    pub(super) fn without(mut self, session: SessionId) -> Self {
+        self.without = Some(session);
         self
     }
 
@@ -95,6 +103,32 @@ impl Broadcast {
         self.publish(message, |topic, to, message| topic.publish_for(to, message).map(drop))
     }
 
+    /// Emits an event to the chosen clients that are connected, and waits until each has acknowledged it, or for
+    /// `timeout`. Returns each client with its answer: see [`Socket::emit_with_ack`].
+    ///
+    /// # Errors
+    ///
+    /// [`EmitError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not take the event back.
+    pub async fn emit_with_ack(
+        &self,
+        event: &str,
+        arguments: impl IntoArguments,
+        timeout: Duration,
+    ) -> Result<Vec<(Socket, Result<Arguments, AcknowledgeError>)>, EmitError> {
+        check(event)?;
+        let arguments = &arguments.into_arguments()?;
+        self.pass_gates().await?;
+        let ask = |socket: Socket| async move {
+            let answer = socket.emit_with_ack(event, arguments, timeout).await;
+            (socket, answer)
+        };
+        Ok(join_all(self.fetch_sockets()?.into_iter().map(ask)).await)
+    }
+
     /// Emits a best-effort event to the chosen clients that are connected now, like `volatile` in
     /// Socket.IO. It is the first to be dropped for a client that reads slowly, and no client
     /// recovers it.
@@ -125,18 +159,18 @@ impl Broadcast {
     }
 
     /// Returns the chosen rooms that are topics, and whose names may come from a client.
-    fn guarded(&self) -> impl Iterator<Item = &str> {
+    fn guarded(&self) -> impl Iterator<Item = TopicName> {
         self.rooms.iter().filter_map(|room| match room {
-            Room::Named(name) if is_shared(name) => Some(name.as_str()),
-            _ => None,
+            Room::Named(name) => shared(name),
+            Room::Topic(_) => None,
         })
     }
 
     /// Checks that the sender may write to these topics.
     async fn pass_gates(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
-        for name in self.guarded() {
-            let passed = sender.pass_gate(&TopicName::parse(name)?, true).await;
+        for topic in self.guarded() {
+            let passed = sender.pass_gate(&topic, true).await;
             passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
         }
         Ok(())
@@ -154,7 +188,7 @@ impl Broadcast {
         let excluded = self.excluded()?;
         let is_simple = self.rooms.len() <= 1 && excluded.len() <= Self::MAX_NAMED;
         let topic = match self.rooms.first() {
-            Some(room) if is_simple && self.find(room).is_none() => Some(self.topic(room)?),
+            Some(room) if is_simple && self.find(room).is_none() => self.topic(room)?,
             None if is_simple => Some(self.namespace.clone()),
             _ => None,
         };
@@ -168,12 +202,19 @@ impl Broadcast {
         Ok(())
     }
 
-    /// Returns the chosen clients, as far as this node knows. No other node is asked.
+    /// Returns the chosen clients that are connected, as far as this node knows. No other node is asked.
     ///
     /// # Errors
     ///
-    /// [`InvalidTopicName`] if a room has no valid name.
+    /// [`InvalidTopicName`] if a topic has no valid name.
     pub fn fetch_sockets(&self) -> Result<Vec<Socket>, InvalidTopicName> {
+        let mut sockets = self.sockets()?;
+        sockets.retain(|socket| socket.session().is_connected());
+        Ok(sockets)
+    }
+
+    /// Returns the chosen clients, including those that are away and may recover.
+    pub(crate) fn sockets(&self) -> Result<Vec<Socket>, InvalidTopicName> {
         let sessions = self.chosen()?.into_iter().filter_map(|id| self.cluster.session(id));
         Ok(sessions.map(|session| Socket::new(session, Started::clone(&self.started))).collect())
     }
@@ -184,8 +225,10 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not join, and the remaining clients were skipped.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
-        let topic = self.topic(&Room::Named(room.to_owned()))?;
-        if let Some(sender) = self.sender.as_ref().filter(|_| is_shared(room)) {
+        let topic = self
+            .topic(&Room::Named(room.to_owned()))?
+            .ok_or(RoomError::TooLong { bytes: room.len() })?;
+        if let Some(sender) = self.sender.as_ref().filter(|_| shared(room).is_some()) {
             sender.pass_gate(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
         }
         for session in self.chosen()? {
@@ -200,7 +243,7 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not leave, and the remaining clients were skipped.
     pub async fn leave(&self, room: &str) -> Result<(), RoomError> {
-        let topic = self.topic(&Room::Named(room.to_owned()))?;
+        let Some(topic) = self.topic(&Room::Named(room.to_owned()))? else { return Ok(()) };
         for session in self.chosen()? {
             topic.remove(session).await?;
         }
@@ -211,18 +254,19 @@ impl Broadcast {
     ///
     /// # Errors
     ///
-    /// [`InvalidTopicName`] if a room has no valid name.
+    /// [`InvalidTopicName`] if a topic has no valid name.
     pub fn disconnect(&self) -> Result<(), InvalidTopicName> {
-        self.fetch_sockets()?.iter().for_each(Socket::disconnect);
+        self.sockets()?.iter().for_each(Socket::disconnect);
         Ok(())
     }
 
-    fn topic(&self, room: &Room) -> Result<Topic, InvalidTopicName> {
+    /// Returns the topic of a room, or `None` for a room that cannot exist and so is empty.
+    fn topic(&self, room: &Room) -> Result<Option<Topic>, InvalidTopicName> {
         match room {
-            Room::Named(name) => {
-                self.cluster.topic(topic_of(self.namespace.name(), name)?.as_str())
-            }
-            Room::Topic(name) => self.cluster.topic(name),
+            Room::Named(name) => topic_of(self.namespace.name(), name)
+                .map(|topic| self.cluster.topic(&topic))
+                .transpose(),
+            Room::Topic(name) => self.cluster.topic(name).map(Some),
         }
     }
 
@@ -236,12 +280,12 @@ impl Broadcast {
     fn members(&self, room: &Room) -> Result<Vec<SessionId>, InvalidTopicName> {
         match self.find(room) {
             Some(client) => Ok(vec![client]),
-            None => Ok(self.topic(room)?.readers(..)),
+            None => Ok(self.topic(room)?.map(|topic| topic.readers(..)).unwrap_or_default()),
         }
     }
 
     fn excluded(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
-        let mut excluded = BTreeSet::from_iter(self.sender.as_ref().map(Session::id));
+        let mut excluded = BTreeSet::from_iter(self.without);
         for room in &self.except {
             excluded.extend(self.members(room)?);
         }

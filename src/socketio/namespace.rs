@@ -10,7 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use http::{Request, Response, request::Parts};
-use serde::de::DeserializeOwned;
+use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
@@ -20,13 +21,16 @@ use super::{
 use crate::{
     app::{
         handler::{AnyHandler, HandlerError},
-        session::Session,
+        session::{AttributeError, ClusterHandle, MAX_NAME_BYTES, Session},
     },
     connection::ClientRequest,
-    hub::{Acknowledge, Applicant, Call, Denial, Emitted, Outline, RefusalCause, Rejection},
+    hub::{
+        Acknowledge, Applicant, Call, Denial, Emitted, Granted, Outline, RefusalCause, Rejection,
+        WarningLimiter, clock, logging::warn,
+    },
     id::{Principal, TopicName},
     message::{JsonError, Message},
-    proto::{Close, CloseReason},
+    proto::{Attributes, Close, CloseCode, CloseReason, Detachment},
     server::socketio::Started,
 };
 
@@ -43,10 +47,12 @@ pub struct Namespace {
     authorize: Option<Function<Visitor, Result<(), Refusal>>>,
     connected: Option<Function<(Socket, Connected), Handled>>,
     disconnected: Option<Function<(Socket, CloseReason), ()>>,
+    lost: Option<Function<(Socket, Detachment), ()>>,
     events: BTreeMap<String, Function<(Socket, Event), Handled>>,
     any: Option<Function<(Socket, Event), Handled>>,
     /// The events whose last argument is an idempotency key.
     keyed: BTreeSet<String>,
+    dropped: WarningLimiter,
     pub(super) started: Started,
 }
 
@@ -129,7 +135,7 @@ impl Namespace {
     }
 
     /// Sets the function that is called when a client is gone for good. It is called once, on one
-    /// node. With recovery, this is when the client can no longer recover.
+    /// node. With recovery, this is when the client can no longer recover. [`Socket::rooms`] returns its last rooms.
     pub fn on_disconnect<F, Fut>(mut self, part: F) -> Self
     where
         F: Fn(Socket, CloseReason) -> Fut + Send + Sync + 'static,
@@ -139,12 +145,31 @@ impl Namespace {
         self
     }
 
+    /// Sets the function that is called at once when a client that may still recover has lost its connection. If it
+    /// comes back, `on_connect` follows. Otherwise `on_disconnect` does.
+    pub fn on_connection_lost<F, Fut>(mut self, handle: F) -> Self
+    where
+        F: Fn(Socket, Detachment) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.lost = Some(Box::new(move |(socket, why)| Box::pin(handle(socket, why))));
+        self
+    }
+
     async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), Close> {
-        let handle = self.events.get(&event.name).or(self.any.as_ref());
-        match handle {
-            Some(handle) => Ok(handle((socket, Event::new(event))).await?),
-            None => Ok(()),
+        let (name, handle) = match (self.events.get_key_value(&event.name), &self.any) {
+            (Some((name, handle)), _) => (name.as_str(), handle),
+            (None, Some(any)) => ("any other", any),
+            (None, None) => return Ok(()),
+        };
+        let handled = handle((socket, Event::new(event))).await.map_err(Close::from);
+        // Other clients are told of such a refusal, so it is not logged elsewhere. Socket.IO has no packet for it.
+        if let Err(Close { code: CloseCode::Policy, failure: Some(cause), .. }) = &handled
+            && let Some(events) = self.dropped.count(clock::now())
+        {
+            warn!(event = name, %cause, events, "a Socket.IO event was refused, and is not acknowledged");
         }
+        handled
     }
 }
 
@@ -172,14 +197,22 @@ impl AnyHandler for Namespace {
         &'a self,
         applicant: &'a Applicant,
         topic: &'a TopicName,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Denial>> + Send + 'a>> {
+        cluster: ClusterHandle,
+    ) -> Pin<Box<dyn Future<Output = Result<Granted, Denial>> + Send + 'a>> {
         Box::pin(async move {
-            let Some(authorize) = &self.authorize else { return Ok(()) };
-            let request = applicant.redacted();
-            let visitor = Visitor { applicant: applicant.clone(), path: topic.clone(), request };
+            let Some(authorize) = &self.authorize else { return Ok(Granted::new()) };
+            let granted = Arc::<Mutex<Granted>>::default();
+            let visitor = Visitor {
+                applicant: applicant.clone(),
+                path: topic.clone(),
+                request: applicant.redacted(),
+                cluster,
+                granted: Arc::clone(&granted),
+            };
             authorize(visitor).await.map_err(|Refusal(Rejection { message, data })| {
                 Denial::new(RefusalCause::Guard, message).with_data(data)
-            })
+            })?;
+            Ok(std::mem::take(&mut *granted.lock()))
         })
     }
 
@@ -225,8 +258,14 @@ impl AnyHandler for Namespace {
                         part((socket, reason)).await;
                     }
                 }
-                Call::Push | Call::Heartbeat | Call::Detached(_) | Call::Resumed | Call::Gap(_) => {
+                Call::Detached(why) => {
+                    if let Some(lost) = &self.lost
+                        && !session.id().is_for_one_connection()
+                    {
+                        lost((socket, why)).await;
+                    }
                 }
+                Call::Push | Call::Heartbeat | Call::Resumed | Call::Gap(_) => {}
             }
             Ok(())
         })
@@ -321,6 +360,8 @@ pub struct Visitor {
     applicant: Applicant,
     path: TopicName,
     request: ClientRequest,
+    cluster: ClusterHandle,
+    granted: Arc<Mutex<Granted>>,
 }
 
 impl Visitor {
@@ -331,6 +372,38 @@ impl Visitor {
     /// [`JsonError::Read`]: the object is not of this type.
     pub fn auth<T: DeserializeOwned>(&self) -> Result<T, JsonError> {
         read(self.applicant.auth())
+    }
+
+    /// Sets an attribute of the client's session, if the client is let in. Handlers read it with
+    /// [`socket.session().attribute(name)`](Session::attribute), on any node. This is `socket.data` of Socket.IO.
+    ///
+    /// # Errors
+    ///
+    /// [`AttributeError`]: the attributes are unchanged.
+    pub fn set_attribute<T: Serialize + ?Sized>(
+        &self,
+        name: &str,
+        value: &T,
+    ) -> Result<(), AttributeError> {
+        if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            return Err(AttributeError::InvalidName { bytes: name.len() });
+        }
+        let value = Message::json(value)?.as_text().unwrap_or_default().to_owned();
+        let mut granted = self.granted.lock();
+        let others = granted.iter().filter(|(other, _)| *other != name);
+        let bytes = name.len()
+            + value.len()
+            + others.map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        if bytes > Attributes::MAX_BYTES {
+            return Err(AttributeError::TooLarge { bytes });
+        }
+        granted.insert(name.to_owned(), value);
+        Ok(())
+    }
+
+    /// Returns a handle to the cluster, with its nodes, topics and sessions.
+    pub fn cluster(&self) -> &ClusterHandle {
+        &self.cluster
     }
 
     /// Returns the path of the namespace.
@@ -374,5 +447,12 @@ impl Refusal {
     pub fn data(mut self, data: Value) -> Self {
         self.0.data = Some(data);
         self
+    }
+}
+
+/// Lets `authorize` use `?` on [`Visitor::set_attribute`].
+impl From<AttributeError> for Refusal {
+    fn from(error: AttributeError) -> Self {
+        Self::new(&error.to_string())
     }
 }

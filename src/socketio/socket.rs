@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use thiserror::Error;
 
 use super::{
     arguments::{Arguments, IntoArguments},
     broadcast::Broadcast,
+    room::{room_of, shared, topic_of},
 };
 use crate::{
     app::{
@@ -21,7 +21,7 @@ use crate::{
     id::{InvalidTopicName, TopicName},
     message::{JsonError, Message},
     proto::{Close, CloseCode},
-    server::socketio::{Endpoint, Started, public_id},
+    server::socketio::{Endpoint, FROM_ALL_NAMESPACES, Started, public_id},
 };
 
 /// A client of a namespace. Cheap to clone: a clone is the same client.
@@ -46,7 +46,8 @@ impl Socket {
         &self.session
     }
 
-    /// Emits an event to this client, now or when it has recovered.
+    /// Emits an event to this client, now or when it has recovered. Waits while the client is connected but far
+    /// behind, for 20 s at most.
     ///
     /// # Errors
     ///
@@ -60,7 +61,9 @@ impl Socket {
         event: &str,
         arguments: impl IntoArguments,
     ) -> Result<Receipt, EmitError> {
-        Ok(self.session.send(message(event, arguments)?).await?)
+        let message = message(event, arguments)?;
+        self.session.until_room().await;
+        Ok(self.session.send(message).await?)
     }
 
     /// Emits a best-effort event to this client, if it is connected now: see
@@ -80,7 +83,8 @@ impl Socket {
     /// Emits an event to this client, and waits until it acknowledges the event. Returns the arguments of the
     /// acknowledgement.
     ///
-    /// The event is not sent again if the client loses its connection.
+    /// The event is not sent again if the client loses its connection. A handler that waits here delays the client's
+    /// next events. If the client needs one of them acknowledged before it answers, wait in a task of its own.
     ///
     /// # Errors
     ///
@@ -116,8 +120,9 @@ impl Socket {
     ///
     /// [`RoomError`]: the client is in the same rooms as before.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
-        let topic = topic_of(self.session.path(), room)?;
-        if is_shared(room) {
+        let topic =
+            topic_of(self.session.path(), room).ok_or(RoomError::TooLong { bytes: room.len() })?;
+        if shared(room).is_some() {
             self.session.pass_gate(&topic, false).await.map_err(|_| RoomError::Refused)?;
         }
         Ok(self.session.join(topic.as_str()).await?)
@@ -138,15 +143,15 @@ impl Socket {
     ///
     /// [`RoomError`]: the client is in the same rooms as before.
     pub async fn leave(&self, room: &str) -> Result<(), RoomError> {
-        let topic = topic_of(self.session.path(), room)?;
+        let Some(topic) = topic_of(self.session.path(), room) else { return Ok(()) };
         Ok(self.session.leave(topic.as_str()).await?)
     }
 
-    /// Returns the rooms that this client is in, as far as this node knows.
+    /// Returns the rooms that this client is in, as far as this node knows. In `on_disconnect`, returns those that it
+    /// was in at the end.
     pub fn rooms(&self) -> Vec<String> {
         let path = self.session.path();
-        let topics = self.session.topics().into_iter().filter(|topic| topic != path);
-        topics.filter_map(|topic| room_of(path, &topic)).collect()
+        self.session.further_topics().iter().filter_map(|topic| room_of(path, topic)).collect()
     }
 
     /// Returns the clients in a room, except for this one, to emit an event to them. If the room's name begins with
@@ -168,14 +173,27 @@ impl Socket {
 
     /// Returns all other clients of the namespace.
     pub fn broadcast(&self) -> Broadcast {
+        self.namespace().without(self.session.id())
+    }
+
+    /// Returns all clients of the namespace, including this one. So `socket.namespace().to(room)` is `io.to(room)` of
+    /// Socket.IO. A room that is a topic is guarded as for [`to`](Self::to).
+    #[doc(alias = "io", alias = "nsp")]
+    pub fn namespace(&self) -> Broadcast {
         let topic = self.session.topic();
         let cluster = self.session.cluster();
         Broadcast::new(topic, cluster, Started::clone(&self.started)).sent_by(self.session.clone())
     }
 
-    /// Disconnects this client from the namespace. It does not connect again by itself.
+    /// Disconnects this client from the namespace, after the events that were emitted before. It does not connect
+    /// again by itself.
     pub fn disconnect(&self) {
         self.session.close(Close::new(CloseCode::Normal, "disconnected by the server"));
+    }
+
+    /// Disconnects this client from all namespaces of its connection, as `disconnect(true)` of Socket.IO does.
+    pub fn disconnect_everywhere(&self) {
+        self.session.close(Close::new(CloseCode::Normal, FROM_ALL_NAMESPACES));
     }
 }
 
@@ -185,34 +203,8 @@ pub(super) fn message(event: &str, arguments: impl IntoArguments) -> Result<Mess
     Ok(arguments.into_arguments()?.0.to_message(event))
 }
 
-fn check(event: &str) -> Result<(), EmitError> {
+pub(super) fn check(event: &str) -> Result<(), EmitError> {
     if is_reserved(event) { Err(EmitError::Reserved { event: event.to_owned() }) } else { Ok(()) }
-}
-
-/// The characters escaped in a room's name: those that are invalid or special in a topic name.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
-
-/// Returns whether a room is a topic that lies outside of its namespace.
-pub(super) fn is_shared(room: &str) -> bool {
-    room.starts_with('/')
-}
-
-/// Returns the topic of a room.
-pub(super) fn topic_of(path: &TopicName, room: &str) -> Result<TopicName, InvalidTopicName> {
-    if is_shared(room) {
-        TopicName::parse(room)
-    } else {
-        TopicName::parse(&format!("socket.io{path}#{}", utf8_percent_encode(room, ESCAPED)))
-    }
-}
-
-/// Returns the room of a topic. `None` if the topic is private, or belongs to another namespace.
-fn room_of(path: &TopicName, topic: &TopicName) -> Option<String> {
-    if topic.as_str().starts_with('/') {
-        return Some(topic.to_string());
-    }
-    let room = topic.as_str().strip_prefix("socket.io")?.strip_prefix(path.as_str())?;
-    Some(percent_decode_str(room.strip_prefix('#')?).decode_utf8_lossy().into_owned())
 }
 
 /// Why an event was not emitted. Nobody will receive it.
@@ -253,7 +245,9 @@ pub enum AcknowledgeError {
     #[error(transparent)]
     Emit(#[from] EmitError),
     /// The client did not answer in time.
-    #[error("the client did not answer in time")]
+    #[error(
+        "the client did not answer in time; if it first waits for an acknowledgement itself, ask in a spawned task"
+    )]
     Late,
 }
 
@@ -270,22 +264,12 @@ pub enum RoomError {
     /// The room is a topic that the client may not read.
     #[error("the client may not read this topic")]
     Refused,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_room_has_a_topic_of_its_own() {
-        let path = TopicName::parse("/chat").unwrap();
-        for room in ["lobby", "a/b", "a//", "100%", "a\nb", "#", "~x", "", "/news"] {
-            let topic = topic_of(&path, room).unwrap();
-            assert_eq!(room_of(&path, &topic).as_deref(), Some(room));
-        }
-        assert_eq!(topic_of(&path, "/news").unwrap().as_str(), "/news");
-        let other = topic_of(&TopicName::parse("/chats").unwrap(), "lobby").unwrap();
-        assert_eq!(room_of(&path, &other), None);
-        assert!(topic_of(&path, &"x".repeat(300)).is_err());
-    }
+    /// The name of the room is too long. Trying again does not help.
+    #[error(
+        "the name of the room has {bytes} bytes; together with that of its namespace, it may have about 235"
+    )]
+    TooLong {
+        /// The length of the name.
+        bytes: usize,
+    },
 }

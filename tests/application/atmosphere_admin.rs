@@ -196,7 +196,7 @@ async fn events_use_the_terms_of_atmosphere() {
     let connected = told(&mut events, "ResourceConnected", "uuid", &client.id).await;
     assert_eq!(
         (&connected["transport"], &connected["broadcaster"]),
-        (&json!("websocket"), &json!(NEWS))
+        (&json!("WEBSOCKET"), &json!(NEWS))
     );
     assert_eq!(broadcast(&towers[0], NEWS, "hello").await, 200);
     let done = told(&mut events, "ControlActionExecuted", "action", "broadcast").await;

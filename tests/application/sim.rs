@@ -415,6 +415,30 @@ fn a_client_that_joins_a_room_with_both_join_formats_gets_each_message_once_unti
 }
 
 #[test]
+fn a_member_whose_connection_is_lost_leaves_after_the_grace_and_joins_again_when_it_is_back() {
+    let cluster = Cluster::builder(1).route("/rooms", Rooms::new).start().unwrap();
+    let [ada, bob] = [0, 1].map(|node| cluster.client(node, "/rooms"));
+    for (client, name) in [(&ada, "ada"), (&bob, "bob")] {
+        client.push(format!(r#"{{"type":"join","room":"a","memberId":"{name}"}}"#));
+        cluster.run_for(seconds(1));
+    }
+    let heard = |word: &str| {
+        texts(&ada).iter().filter(|text| text.contains("bob") && text.contains(word)).count()
+    };
+    for (away, times) in [(1, 0), (20, 1)] {
+        bob.disconnect();
+        cluster.run_for(seconds(away));
+        assert_eq!(heard("leave"), times, "{:?}", texts(&ada));
+        bob.connect(0);
+        cluster.run_for(seconds(20));
+        assert_eq!(heard("join"), 1 + times, "{:?}", texts(&ada));
+    }
+    bob.disconnect();
+    cluster.run_for(seconds(200));
+    assert_eq!(heard("leave"), 2, "the end of the session is not announced again");
+}
+
+#[test]
 fn a_room_beyond_the_limit_of_topics_is_not_reported_as_joined() {
     let cluster = Cluster::builder(1).route("/rooms", Rooms::new).start().unwrap();
     let ada = cluster.client(0, "/rooms");

@@ -15,6 +15,7 @@ use std::{
 };
 
 use crate::support::{self, PATIENCE, Place, Stream, example, post, request, within};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -91,5 +92,14 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
         let staff = format!("/chat/staff?user={user}");
         assert_eq!(post(at(ports[1]), &staff, br#"{"text": "hello"}"#).await.status, status);
     }
-    drop(nodes);
+    // The last step: a node that is stopped sends its page to another one, which lets the page in.
+    let mut client = support::Client::new(at(ports[1]), room).await;
+    let pid = Pid::from_raw(nodes[1].id().unwrap().try_into().unwrap()).unwrap();
+    kill_process(pid, Signal::INT).unwrap();
+    let support::Received::Closed(1001, reason) = client.next().await else {
+        panic!("the client is not sent away")
+    };
+    let other = reason.strip_prefix("go to http://").unwrap().parse().unwrap();
+    let origin = format!("Origin: http://{}", at(ports[1]));
+    assert_eq!(request(other, "OPTIONS", room, &[&origin], b"").await.status / 100, 2);
 }

@@ -350,3 +350,12 @@ function finish(result, code) {
   finished = true;
   process.stdout.write(`${JSON.stringify(result)}\n`, () => process.exit(code));
 }
+
+/**
+ * Returns the keyed events of one writer without repeats, if there are at most two. A killed node may have emitted the
+ * writer's last two events only to its own clients, and another node then handles them again.
+ */
+export function withoutRepeatsOfAKill(events) {
+  const once = [...new Set(events)];
+  return events.length - once.length <= 2 ? once : events;
+}

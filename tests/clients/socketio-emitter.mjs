@@ -3,6 +3,9 @@
 
 import net from "node:net";
 import { Emitter } from "@socket.io/redis-emitter";
+import { RedisAdapter } from "@socket.io/redis-adapter";
+import { Emitter as Emitter4 } from "redis-emitter-4";
+import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
 
@@ -13,7 +16,8 @@ await run(300_000, async () => {
   await until(() => [a, b, c].every(({ socket }) => socket.connected), PATIENCE, "all connect");
 
   const redis = net.connect(Number(port), "127.0.0.1");
-  const chat = new Emitter({ publish: (channel, message) => redis.write(command("PUBLISH", channel, message)) }).of("/rooms");
+  const publisher = { publish: (channel, message) => redis.write(command("PUBLISH", channel, message)) };
+  const chat = new Emitter(publisher).of("/rooms");
   const file = Buffer.from([0, 10, 255]);
   chat.emit("news", { fire: [7, null, -1.5] }, file, new Date(1_797_705_129_303));
   await until(() => [a, b, c].every(({ news }) => news.length === 1), PATIENCE, "everybody gets the news");
@@ -39,8 +43,27 @@ await run(300_000, async () => {
   check(!a.news.some(([text]) => text === "one"), "a is left out");
   check(c.news.length === 3, `c got ${JSON.stringify(c.news)}`);
 
-  chat.in(c.socket.id).disconnectSockets();
-  await until(() => c.ends.length > 0, PATIENCE, "c is disconnected");
+  const others = [];
+  a.socket.on("7", (text) => others.push(text));
+  a.socket.on("question", (text, answer) => answer(others.push(text)));
+  // Version 4 has another encoding for dates, and the bridge must not turn one into null.
+  const old = new Emitter4(publisher).of("/rooms");
+  old.emit("7", new Date());
+  old.emit("7", "version 4");
+  chat.emit(/** @type {any} */ (7), "a number");
+  const ignore = async () => {};
+  const silent = { pSubscribe: ignore, subscribe: ignore, on: ignore, send_command: ignore };
+  const server = new Server().adapter(/** @type {any} */ (function (namespace) {
+    return new RedisAdapter(namespace, { ...silent, ...publisher }, silent);
+  }));
+  server.of("/rooms").to(a.socket.id).timeout(1000).emit("question", "with a callback", () => {});
+  await until(() => others.length === 3, PATIENCE, () => `a gets the other events: ${others}`);
+  check(others.join() === "version 4,a number,with a callback", others.join());
+
+  const second = c.socket.io.socket("/second");
+  await until(() => second.connected, PATIENCE, "c has a second namespace");
+  chat.in(c.socket.id).disconnectSockets(true);
+  await until(() => c.ends.length > 0 && !second.connected, PATIENCE, "c is disconnected");
   check(c.ends[0] === "io server disconnect", c.ends[0]);
   check(a.socket.connected && b.socket.connected, "the others stay");
   for (const { socket } of [a, b, c]) socket.close();

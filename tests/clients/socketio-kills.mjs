@@ -10,7 +10,7 @@
 import readline from "node:readline";
 import { io } from "socket.io-client";
 import { breaker } from "./balancer.mjs";
-import { check, PATIENCE, post, readArguments, run, sleep, until } from "./clients.mjs";
+import { check, PATIENCE, post, readArguments, run, sleep, until, withoutRepeatsOfAKill } from "./clients.mjs";
 
 const { alone, named } = readArguments("socketio-kills.mjs PORT ROOM [N] [--break 1] [--seconds 300]", 2);
 const room = alone[1];
@@ -42,7 +42,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
     const before = broken?.broken;
     const [late] = await Promise.all([round(rounds, port, nodes, clients, broken), say(rounds, writers)]);
     rounds += 1;
-    await until(() => clients.every(({ said }) => said.length >= SAID * writers.length), PATIENCE, () => `all hear the writers: ${progress(clients)}`);
+    await until(() => clients.every(({ said }) => new Set(said).size >= SAID * writers.length), PATIENCE, () => `all hear the writers: ${progress(clients)}`);
     clients.forEach((client) => checkSaid(client, writers));
     for (const client of [...clients, ...late]) {
       check(client.recovered.every(Boolean), `${client.name} did not recover: ${progress([client])}`);
@@ -73,7 +73,8 @@ async function say(number, writers) {
 /** Checks that a client heard each event of the writers once and in order. */
 function checkSaid(client, writers) {
   for (const writer of writers) {
-    const numbers = client.said.filter((text) => text.startsWith(`${writer.name}:`)).map((text) => Number(text.split(":")[2]));
+    const said = client.said.filter((text) => text.startsWith(`${writer.name}:`));
+    const numbers = withoutRepeatsOfAKill(said).map((text) => Number(text.split(":")[2]));
     check(numbers.length === SAID && numbers.every((number, n) => number === n), `${client.name} heard of ${writer.name} ${numbers}; recovered ${client.recovered}`);
   }
   client.said = [];

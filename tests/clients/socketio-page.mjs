@@ -6,7 +6,7 @@
 import readline from "node:readline";
 import { fileURLToPath } from "node:url";
 import { breaker } from "./balancer.mjs";
-import { check, PATIENCE, readArguments, run } from "./clients.mjs";
+import { check, PATIENCE, readArguments, run, withoutRepeatsOfAKill } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("socketio-page.mjs PORT ROOM [--break 1] [--seconds 300] [--chromium /usr/bin/chromium]", 2);
@@ -64,17 +64,18 @@ async function round(page, first, pid) {
   await page.evaluate(([first, end]) => window["clients"].forEach(({ socket }, sender) => {
     for (let n = first; n < end; n++) socket.emit("message", `${sender}:${n}`, `key ${n}`);
   }), [first, end]);
-  await page.waitForFunction(`clients.some(({ heard }) => heard.length > ${first * KINDS.length})`);
+  await page.waitForFunction(`clients.some(({ heard }) => new Set(heard).size > ${first * KINDS.length})`);
   process.kill(pid, "SIGKILL");
   // The checks below say what is missing.
-  await page.waitForFunction(`clients.every(({ heard }) => heard.length >= ${end * KINDS.length})`).catch(() => {});
+  await page.waitForFunction(`clients.every(({ heard }) => new Set(heard).size >= ${end * KINDS.length})`).catch(() => {});
   const clients = await page.evaluate("clients.map(({ heard, recovered }) => ({ heard, recovered: recovered.slice(1) }))");
   clients.forEach(({ heard, recovered }, at) => {
     check(recovered.every(Boolean), `${KINDS[at]} did not recover: ${recovered}`);
     for (const sender of KINDS.keys()) {
-      const from = heard.filter((text) => text.startsWith(`${sender}:`));
+      const from = withoutRepeatsOfAKill(heard.filter((text) => text.startsWith(`${sender}:`)));
       check(from.length === end && from.every((text, n) => text === `${sender}:${n}`), `${KINDS[at]} heard ${from.slice(first)}`);
     }
   });
+  await page.evaluate("clients.forEach((client) => (client.heard = [...new Set(client.heard)]))");
   return clients.flatMap(({ recovered }) => recovered).length;
 }

@@ -7,9 +7,10 @@ use std::{collections::BTreeSet, error::Error, time::Duration};
 
 use exosphere::{Backplane, Builder, Carrier, Datagram, Datagrams, Security, StartError};
 use futures_util::future::join_all;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tokio::sync::broadcast;
 
+use crate::certificates::certify;
 use crate::support::{
     Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, has_program, limit,
     nats_server, now, publish, rounds, sees, serve,
@@ -47,23 +48,6 @@ async fn nodes_without_udp_are_one_cluster_through_redis_in_time() {
     serves_a_cluster(broker, &url).await;
 }
 
-/// Creates a CA in the test's directory, and issues a certificate for `localhost`. Returns the paths of the
-/// CA's certificate, the server's certificate, and the server's key.
-fn certify(place: &Place) -> [String; 3] {
-    let [authority, server] = [(); 2].map(|()| KeyPair::generate().unwrap());
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let root = params.self_signed(&authority).unwrap();
-    let certified = CertificateParams::new(["localhost".to_owned()]).unwrap();
-    let certified = certified.signed_by(&server, &Issuer::new(params, authority)).unwrap();
-    let files = [("ca", root.pem()), ("cert", certified.pem()), ("key", server.serialize_pem())];
-    files.map(|(name, content)| {
-        let path = place.dir().join(name);
-        std::fs::write(&path, content).unwrap();
-        path.to_str().unwrap().to_owned()
-    })
-}
-
 /// Goal: nodes reach a broker over TLS only if they trust its certificate authority.
 #[tokio::test]
 #[ignore = "full tier: other software"]
@@ -75,9 +59,18 @@ async fn brokers_may_have_certificates_from_a_private_ca() {
     let redis_tls = ["--port", "0", "--tls-port", "PORT", "--bind", "127.0.0.1", "--save", ""];
     let files = ["--tls-cert-file", cert, "--tls-key-file", key, "--tls-ca-cert-file", ca];
     let redis_tls = [&redis_tls[..], &files, &["--tls-auth-clients", "no"]].concat();
-    for (scheme, program, arguments) in
-        [("tls", nats, &nats_tls[..]), ("rediss", "redis-server".into(), &redis_tls)]
-    {
+    let first = place.dir().join("first.conf");
+    std::fs::write(
+        &first,
+        format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, handshake_first: true }}"),
+    )
+    .unwrap();
+    let tls_first = ["-a", "127.0.0.1", "-p", "PORT", "-c", first.to_str().unwrap()];
+    for (scheme, program, arguments) in [
+        ("tls", nats.clone(), &nats_tls[..]),
+        ("tls", nats, &tls_first),
+        ("valkeys", "redis-server".into(), &redis_tls),
+    ] {
         let broker = Broker::start(program, arguments).await;
         let url = format!("{scheme}://localhost:{}", broker.port);
         let options = ["--http", "127.0.0.1:0", "--backplane", &url];
@@ -87,8 +80,35 @@ async fn brokers_may_have_certificates_from_a_private_ca() {
         for chat in &chats {
             chat.sees(2, Mark::default()).await;
         }
-        stranger.logs("backplane unavailable", Mark::default()).await;
+        // A server that begins with the handshake is silent at the first attempt.
+        let why =
+            if arguments == tls_first { "backplane unavailable" } else { "trust its authority" };
+        stranger.logs(why, Mark::default()).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_self_signed_authority_as_the_certificate_of_redis_is_explained() {
+    if !has_program("redis-server") {
+        return;
+    }
+    let (place, pair) = (Place::new("self-signed"), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let [cert, key] =
+        ["cert", "key"].map(|name| place.dir().join(name).to_str().unwrap().to_owned());
+    std::fs::write(&cert, params.self_signed(&pair).unwrap().pem()).unwrap();
+    std::fs::write(&key, pair.serialize_pem()).unwrap();
+    let tls =
+        ["--port", "0", "--tls-port", "PORT", "--tls-cert-file", &cert, "--tls-key-file", &key];
+    let arguments = [&tls[..], &["--bind", "127.0.0.1", "--tls-auth-clients", "no"]].concat();
+    let broker = Broker::start("redis-server".into(), &arguments).await;
+    let options =
+        ["--http", "127.0.0.1:0", "--backplane", &format!("rediss://localhost:{}", broker.port)];
+    let chat =
+        Chat::spawn_by(&["env".to_owned(), format!("SSL_CERT_FILE={cert}")], &place, &options);
+    chat.logs("CA:FALSE", Mark::default()).await;
 }
 
 /// Goal: three processes that have only a broker in common form a cluster. They lose no message if the broker

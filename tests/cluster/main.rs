@@ -10,6 +10,9 @@ mod backplane;
 mod balancers;
 #[cfg(all(feature = "client", feature = "control", feature = "nats", feature = "redis"))]
 mod bridges;
+#[cfg(all(feature = "nats", feature = "redis"))]
+#[path = "../support/certificates.rs"]
+mod certificates;
 mod deploys;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;
@@ -21,8 +24,11 @@ mod load;
 mod members;
 #[cfg(target_os = "linux")]
 mod networks;
+#[cfg(all(feature = "nats", feature = "redis"))]
+mod outages;
 mod own;
 mod program;
+mod readiness;
 mod released_stores;
 mod store;
 mod strangers;

@@ -234,7 +234,7 @@ async fn each_node_reports_the_whole_cluster() {
         let detail = tower.get("/api/admin/broadcasters/detail?id=/chat/a").await;
         assert_eq!(detail["resources"].as_array().unwrap().len(), 3, "{detail}");
         let resources = tower.get("/api/admin/resources").await;
-        assert!(resources.as_array().unwrap().iter().all(|it| it["transport"] == "websocket"));
+        assert!(resources.as_array().unwrap().iter().all(|it| it["transport"] == "WEBSOCKET"));
     }
     atmosphere_tools_work(&towers, &mut clients).await;
     let [asked, other, gone] = towers;

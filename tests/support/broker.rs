@@ -21,7 +21,10 @@ pub(crate) struct Broker {
 impl Broker {
     /// Starts a server, whose arguments may have `PORT` in them.
     pub(crate) async fn start(program: PathBuf, arguments: &[&str]) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        Self::start_at(free_port(), program, arguments).await
+    }
+
+    pub(crate) async fn start_at(port: u16, program: PathBuf, arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(|it| it.replace("PORT", &port.to_string()));
         let command: Vec<_> =
             [program.to_str().unwrap().to_owned()].into_iter().chain(arguments).collect();
@@ -59,6 +62,10 @@ impl Broker {
         };
         within(Duration::from_secs(15), "the broker listens", connected).await;
     }
+}
+
+pub(crate) fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 fn run(command: &[String], dir: &tempfile::TempDir) -> Child {

@@ -14,6 +14,7 @@ mod handlers;
 #[cfg(target_os = "linux")]
 mod hosts;
 mod http;
+mod relay;
 mod sequence;
 mod stock;
 mod stream;
@@ -32,16 +33,17 @@ use std::{
 pub(crate) use hosts::{Hosts, Switch};
 #[allow(unused_imports, reason = "each test uses its part of this")]
 pub(crate) use {
-    broker::Broker,
+    broker::{Broker, free_port},
     chat::{Chat, Mark, Stamp},
     client::{Client, Publisher, RawSocket, Received, frame},
     examples::example,
     handlers::{publish, shout, signed},
     http::{Answer, get, post, request},
+    relay::Relay,
     sequence::Sequence,
     stock::{
-        chromium, has_program, has_stock_clients, kosoku, nats_server, node_js, schemathesis,
-        socket_io_source,
+        chromium, has_program, has_stock_clients, java_socket_io, kosoku, nats_server, node_js,
+        python_with_socket_io, schemathesis, socket_io_source,
     },
     stream::{Event, Stream},
 };

@@ -10,6 +10,7 @@ mod support;
 
 mod autobahn;
 mod credentials;
+mod endings;
 mod events;
 mod every;
 #[cfg(feature = "client")]
@@ -24,6 +25,8 @@ mod presence;
 mod proxies;
 #[cfg(feature = "client")]
 mod questions;
+#[cfg(feature = "client")]
+mod refusals;
 mod requests;
 #[cfg(feature = "client")]
 mod rust_client;
@@ -34,6 +37,7 @@ mod socketio;
 mod socketio_behind_nginx;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio_connections;
+mod socketio_conversations;
 mod stock;
 mod surprises;
 mod table;

@@ -297,7 +297,7 @@ async fn the_redis_emitter_reaches_clients_of_all_nodes() {
     let place = Place::new("emitter");
     let start = || {
         let url = format!("redis://127.0.0.1:{}", redis.port);
-        let io = SocketIo::new().ns("/rooms", Namespace::new());
+        let io = SocketIo::new().ns("/rooms", Namespace::new()).ns("/second", Namespace::new());
         place.node().socket_io(io).bridge(exosphere::Bridge::socket_io_emitter(url)).start()
     };
     let nodes = [start().await.unwrap(), start().await.unwrap()];

@@ -12,9 +12,13 @@ use tracing::Span;
 
 use super::{Directory, Route, bound::BoundSession};
 use crate::{
-    app::{handler::AnyHandler, rooms, session::Session},
+    app::{
+        handler::AnyHandler,
+        rooms,
+        session::{ClusterHandle, Session},
+    },
     hub::{
-        Applicant, Call, Denial, GuardedRoute, Intent, Mailbox, RouteGuards, Trial, Visit,
+        Applicant, Call, Denial, Granted, GuardedRoute, Intent, Mailbox, RouteGuards, Trial, Visit,
         logging::error, message_of,
     },
     id::{SessionId, TopicName},
@@ -43,11 +47,16 @@ impl RouteGuards for Arc<Directory> {
         &'a self,
         applicant: &'a Applicant,
         topic: &'a TopicName,
-    ) -> BoxFuture<'a, Result<(), Denial>> {
+    ) -> BoxFuture<'a, Result<Granted, Denial>> {
         Box::pin(async move {
             match self.table.sessions_at(topic) {
-                Some(route) => route.handler().ask_guard(applicant, topic).await,
-                None => Ok(()),
+                Some(route) => {
+                    route
+                        .handler()
+                        .ask_guard(applicant, topic, ClusterHandle::new(Self::clone(self)))
+                        .await
+                }
+                None => Ok(Granted::new()),
             }
         })
     }

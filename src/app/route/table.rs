@@ -3,14 +3,14 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Once, OnceLock},
-    time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use thiserror::Error;
 
 use crate::{
     app::{handler::AnyHandler, websocket::AnyWebSocketHandler},
+    hub::WarningLimiter,
     hub::logging::info,
 };
 
@@ -57,31 +57,6 @@ pub(crate) struct SessionRoute {
     no_topics_logged: Once,
     /// The attributes that presence exposes to the route's clients. Unset if presence is not shared.
     pub(super) shared_attributes: OnceLock<Arc<[String]>>,
-}
-
-/// Limits how often the same warning is logged.
-#[derive(Default)]
-pub(super) struct WarningLimiter {
-    /// When the last warning was logged, and how many have been suppressed since.
-    last: Mutex<Option<(Instant, u64)>>,
-}
-
-/// The shortest time between two equal warnings for a route.
-const WARN_EVERY: Duration = Duration::from_secs(1);
-
-impl WarningLimiter {
-    /// Counts a warning. Returns `None` if it should not be logged, and otherwise the number of warnings
-    /// since the last one that was logged, including this one.
-    pub(super) fn count(&self, now: Instant) -> Option<u64> {
-        let mut last = self.last.lock();
-        match &mut *last {
-            Some((at, more)) if now.saturating_duration_since(*at) < WARN_EVERY => {
-                *more += 1;
-                None
-            }
-            _ => Some(last.replace((now, 0)).map_or(0, |(_, more)| more) + 1),
-        }
-    }
 }
 
 struct NamedHandler {

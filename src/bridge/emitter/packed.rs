@@ -104,11 +104,16 @@ impl<'de> Visitor<'de> for PackedVisitor {
     /// Reads an extension: a date, or `undefined`.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Packed, D::Error> {
         let (kind, content) = <(i8, Packed)>::deserialize(inner)?;
-        let date = match &content {
-            Packed::Bytes(Binary(bytes)) if kind == DATE => date(bytes),
-            _ => None,
-        };
-        Ok(date.map_or(Packed::Null, Packed::Text))
+        match (kind, content) {
+            (DATE, Packed::Bytes(Binary(bytes))) => {
+                Ok(date(&bytes).map_or(Packed::Null, Packed::Text))
+            }
+            (0, Packed::Bytes(Binary(bytes))) if bytes[..] == [0] => Ok(Packed::Null),
+            // Version 4 has one extension for both, and only their encodings tell them apart.
+            _ => Err(de::Error::custom(
+                "unknown value: a Date or an ArrayBuffer needs version 5 of the emitter",
+            )),
+        }
     }
 }
 

@@ -91,6 +91,7 @@ impl Datagrams {
         if payload.has_remaining() {
             let _ = self.incoming.try_send((address(node), payload)); // QUIC sends it again.
         } else if node == self.node {
+            self.scout.arrival.handle_backplane_works(clock::now());
             self.health.handle_echo();
         } else {
             self.scout.hear(node, address(node));
@@ -161,8 +162,8 @@ impl BrokerSocket {
             // Wait for room in the queue, so that a busy node does not seem to be silent.
             let _ = timeout(SELDOM, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(SELDOM)).await;
-            let heard = health.heard.lock().unwrap_or(began);
-            if clock::now() - heard > SILENCE {
+            let heard = health.heard.lock().unwrap_or(began + CONNECTING);
+            if clock::now() > heard + SILENCE {
                 return;
             }
         }
@@ -341,6 +342,9 @@ const SELDOM: Duration = Duration::from_secs(5);
 
 /// How long announcements may fail to come back until the connection counts as lost.
 const SILENCE: Duration = Duration::from_secs(12);
+
+/// How much longer the first announcement may take, because of a silent name server.
+const CONNECTING: Duration = Duration::from_secs(8);
 
 /// The pause before the node connects again. Each failure in a row doubles it.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

@@ -1,30 +1,88 @@
 //! Carries datagrams through NATS, by its plain subjects: JetStream is not needed.
 
 use std::{
+    collections::BTreeSet,
+    error::Error,
+    io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use async_nats::{Client, ConnectOptions, Event, ServerAddr};
+use async_nats::{
+    Client, ConnectError, ConnectErrorKind, ConnectOptions, Event, ServerAddr, ServerError,
+};
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{Backplane, BackplaneError, Carrier, Datagram, Datagrams, Failure};
+use crate::hub::dial;
 
 /// The servers of one NATS cluster.
-pub(crate) struct Nats(Vec<ServerAddr>);
+pub(crate) struct Nats {
+    /// The servers that the URL names.
+    named: Vec<ServerAddr>,
+    /// The servers that those have told of, the latest last.
+    announced: Arc<Mutex<Vec<ServerAddr>>>,
+    /// True if the next attempt begins with the TLS handshake. Such a server is silent until then.
+    is_tls_first: AtomicBool,
+}
 
 /// A connection to NATS.
 pub(crate) struct Connection {
     pub(crate) client: Client,
-    /// Why the connection has ended.
-    pub(crate) ended: mpsc::Receiver<Event>,
+    pub(crate) ended: Ending,
     /// How many messages the client has dropped, because a subscription had too many waiting.
     pub(crate) dropped: Arc<AtomicU64>,
+    /// The subjects for which the server has refused a message. That does not end the connection.
+    pub(crate) forbidden: watch::Sender<BTreeSet<String>>,
+}
+
+/// Tells when a connection is to be given up. When this is dropped, it remembers the servers of its cluster.
+pub(crate) struct Ending {
+    events: mpsc::Receiver<Event>,
+    client: Client,
+    scheme: String,
+    announced: Arc<Mutex<Vec<ServerAddr>>>,
+}
+
+impl Ending {
+    /// Waits until the connection is lost, or its server is about to stop while another one is there.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub(crate) async fn wait(&mut self) -> Failure {
+        loop {
+            match self.events.recv().await {
+                // Such a server goes on for some seconds, and no longer announces itself.
+                Some(Event::LameDuckMode) if self.client.server_info().connect_urls.is_empty() => {}
+                Some(Event::LameDuckMode) => {
+                    return "the server is about to stop; moving to another one".into();
+                }
+                Some(event) => return event.to_string().into(),
+                None => return "the connection was closed".into(),
+            }
+        }
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        let mut announced = self.announced.lock();
+        for place in self.client.server_info().connect_urls {
+            if let Ok(server) = format!("{}://{place}", self.scheme).parse() {
+                announced.retain(|known| *known != server);
+                announced.push(server);
+            }
+        }
+        let surplus = announced.len().saturating_sub(MAX_ANNOUNCED);
+        announced.drain(..surplus);
+    }
 }
 
 impl Nats {
@@ -36,7 +94,8 @@ impl Nats {
         });
         let invalid =
             |source| BackplaneError::Url { url: Backplane::url(urls).to_string(), source };
-        servers.collect::<Result<_, _>>().map(Self).map_err(invalid)
+        let named = servers.collect::<Result<_, _>>().map_err(invalid)?;
+        Ok(Self { named, announced: Arc::default(), is_tls_first: false.into() })
     }
 
     /// Returns options with the credentials of the first URL that has some. The client ignores those in URLs.
@@ -44,7 +103,7 @@ impl Nats {
     fn credentials(&self) -> ConnectOptions {
         let options = ConnectOptions::new();
         let text = |part| percent_decode_str(part).decode_utf8_lossy().into_owned();
-        let mut named = self.0.iter().filter_map(|server| Some((server.username()?, server)));
+        let mut named = self.named.iter().filter_map(|server| Some((server.username()?, server)));
         match named.next().map(|(user, server)| (text(user), server.password().map(text))) {
             Some((user, Some(password))) => options.user_and_password(user, password),
             Some((token, None)) => options.token(token),
@@ -57,29 +116,71 @@ impl Nats {
         &self,
         limit: impl FnOnce(ConnectOptions) -> ConnectOptions,
     ) -> Result<Connection, Failure> {
-        let (events, ended) = mpsc::channel(1);
-        let servers = self.0.len();
+        let servers: Vec<_> =
+            self.named.iter().chain(self.announced.lock().iter().rev()).cloned().collect();
+        let count = servers.len();
+        let (sender, events) = mpsc::channel(4);
         let dropped = Arc::<AtomicU64>::default();
-        let counted = Arc::clone(&dropped);
-        let options = self
+        let forbidden = watch::Sender::<BTreeSet<String>>::default();
+        let (counted, refused) = (Arc::clone(&dropped), forbidden.clone());
+        let mut options = self
             .credentials()
             .name("exosphere")
             .connection_timeout(PATIENCE)
             .ping_interval(PING_EVERY)
             // A disconnected NATS client cannot be stopped until it has reconnected, so slow down its retries.
             .reconnect_delay_callback(
-                move |attempts| if attempts <= servers { Duration::ZERO } else { ABANDONED },
+                move |attempts| if attempts <= count { Duration::ZERO } else { ABANDONED },
             )
             .event_callback(move |event| {
-                match event {
-                    Event::Connected => {}
-                    Event::SlowConsumer(_) => drop(counted.fetch_add(1, Ordering::Relaxed)),
-                    event => drop(events.try_send(event)), // The first one matters.
+                match (forbidden_subject(&event), event) {
+                    (Some(subject), _) => {
+                        refused.send_modify(|subjects| _ = subjects.insert(subject))
+                    }
+                    (_, Event::Connected) => {}
+                    (_, Event::SlowConsumer(_)) => drop(counted.fetch_add(1, Ordering::Relaxed)),
+                    (_, event) => drop(sender.try_send(event)), // The first ones matter.
                 }
                 async {}
             });
-        let client = limit(options).connect(&self.0[..]).await?;
-        Ok(Connection { client, ended, dropped })
+        let has_tls = self.named.iter().any(ServerAddr::tls_required);
+        if has_tls {
+            options = options.tls_client_config(dial::trusting_the_system("SSL_CERT_FILE")?);
+        }
+        if self.is_tls_first.load(Ordering::Relaxed) {
+            options = options.tls_first();
+        }
+        let client = limit(options).connect(&servers[..]).await.map_err(|error| {
+            let was_tls_first = self.is_tls_first.load(Ordering::Relaxed);
+            let is_silent = error.kind() == ConnectErrorKind::TimedOut;
+            self.is_tls_first.store(has_tls && is_silent && !was_tls_first, Ordering::Relaxed);
+            explained(error)
+        })?;
+        let scheme = if has_tls { "tls" } else { "nats" }.to_owned();
+        let ended = Ending {
+            events,
+            client: client.clone(),
+            scheme,
+            announced: Arc::clone(&self.announced),
+        };
+        Ok(Connection { client, ended, dropped, forbidden })
+    }
+}
+
+/// Returns the subject if the server has refused to take one message. Without the subjects of its API, nothing works.
+fn forbidden_subject(event: &Event) -> Option<String> {
+    let Event::ServerError(ServerError::Other(error)) = event else { return None };
+    let (_, rest) = error.split_once("Permissions Violation for Publish to \"")?;
+    let (subject, _) = rest.split_once('"')?;
+    (!subject.starts_with('$')).then(|| subject.to_owned())
+}
+
+/// Adds advice to an error about the server's certificate.
+fn explained(error: ConnectError) -> Failure {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    match cause.and_then(dial::advice) {
+        Some(advice) => format!("{error}; {advice}").into(),
+        None => error.into(),
     }
 }
 
@@ -88,13 +189,17 @@ impl Carrier for Nats {
         let limit = |it: ConnectOptions| {
             it.client_capacity(MAX_COMMANDS).subscription_capacity(MAX_WAITING)
         };
-        let Connection { client, mut ended, .. } = self.connect(limit).await?;
+        let Connection { client, mut ended, forbidden, .. } = self.connect(limit).await?;
+        let mut forbidden = forbidden.subscribe();
         let [own, all] = line.channels().clone();
         let mut own = client.subscribe(own).await?;
         let mut all = client.subscribe(all).await?;
         loop {
             tokio::select! {
-                Some(event) = ended.recv() => return Err(event.to_string().into()),
+                error = ended.wait() => return Err(error),
+                Ok(()) = forbidden.changed() => {
+                    return Err(format!("Permissions Violation: the user may not publish to {:?}", *forbidden.borrow()).into());
+                }
                 Some(message) = own.next() => line.receive(message.payload),
                 Some(message) = all.next() => line.receive(message.payload),
                 Datagram { channel, payload } = line.next() => client.publish(channel, payload).await?,
@@ -102,6 +207,9 @@ impl Carrier for Nats {
         }
     }
 }
+
+/// How many servers are remembered besides those of the URL.
+const MAX_ANNOUNCED: usize = 8;
 
 /// How long connecting may take.
 const PATIENCE: Duration = Duration::from_secs(2);

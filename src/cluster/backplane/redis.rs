@@ -2,21 +2,30 @@
 //!
 //! One connection subscribes and another one publishes, because older servers do not allow both on one.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
 
 use ::redis::{
-    AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisResult,
+    AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisResult, Value,
     aio::{MultiplexedConnection, PubSub},
-    pipe,
+    cmd, from_redis_value, pipe,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
-use tokio::{net::TcpStream, time::timeout};
+use rustls::pki_types::ServerName;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
 use super::{Backplane, BackplaneError, Carrier, Datagram, Datagrams, Failure};
+use crate::hub::dial;
+
+/// The beginnings of the URLs of Redis.
+pub(crate) const SCHEMES: [&str; 4] = ["redis://", "rediss://", "valkey://", "valkeys://"];
+
+type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
 /// A Redis server.
 pub(crate) struct Redis {
@@ -28,9 +37,10 @@ pub(crate) struct Redis {
 
 impl Redis {
     pub(crate) fn new(url: &str) -> Result<Self, BackplaneError> {
-        let has_tls = url.starts_with("rediss://");
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let has_tls = matches!(scheme, "rediss" | "valkeys");
         // Set up TLS here: the `redis` crate's TLS panics in programs with two crypto providers.
-        let plain = url.replacen("rediss://", "redis://", 1);
+        let plain = format!("redis://{rest}");
         let invalid = |source| BackplaneError::Url { url: Backplane::url(url).to_string(), source };
         let info = plain.into_connection_info().map_err(|error| invalid(error.into()))?;
         let ConnectionAddr::Tcp(host, port) = info.addr() else {
@@ -41,14 +51,28 @@ impl Redis {
         Ok(Self { info, host, port, has_tls })
     }
 
-    async fn connect(&self) -> Result<Either<TcpStream, TlsStream<TcpStream>>, Failure> {
-        let socket = TcpStream::connect((&*self.host, self.port)).await?;
-        socket.set_nodelay(true)?;
-        if !self.has_tls {
-            return Ok(Either::Left(socket));
-        }
-        let name = ServerName::try_from(self.host.clone())?;
-        Ok(Either::Right(TlsConnector::from(trusting_the_system()?).connect(name, socket).await?))
+    /// Opens a connection, on which `greet` logs in.
+    async fn connect<T>(
+        &self,
+        greet: impl AsyncFnOnce(Socket) -> RedisResult<T>,
+    ) -> Result<T, Failure> {
+        let Self { host, port, .. } = self;
+        let authority =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let found = dial::look_up(&authority).await?;
+        let connecting = async {
+            let socket = dial::connect(&found).await?;
+            if !self.has_tls {
+                return Ok(greet(Either::Left(socket)).await?);
+            }
+            let tls = TlsConnector::from(Arc::new(dial::trusting_the_system("SSL_CERT_FILE")?));
+            let socket = tls
+                .connect(ServerName::try_from(host.clone())?, socket)
+                .await
+                .map_err(dial::explained)?;
+            Ok(greet(Either::Right(socket)).await?)
+        };
+        timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| SILENT)?
     }
 
     /// Connects to send commands. The second value drives the connection.
@@ -56,44 +80,87 @@ impl Redis {
         &self,
     ) -> Result<(MultiplexedConnection, impl Future<Output = ()>), Failure> {
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(PATIENCE));
-        let connecting = async {
-            let info = self.info.redis_settings();
-            let socket = self.connect().await?;
-            Ok(MultiplexedConnection::new_with_config(info, socket, config).await?)
-        };
-        in_time(connecting).await
+        let info = self.info.redis_settings();
+        self.connect(async |socket| {
+            MultiplexedConnection::new_with_config(info, socket, config).await
+        })
+        .await
     }
 
-    /// Opens a pub/sub connection. The caller must apply a timeout.
+    /// Opens a pub/sub connection.
     pub(crate) async fn subscriber(&self) -> Result<PubSub, Failure> {
-        Ok(PubSub::new(self.info.redis_settings(), self.connect().await?).await?)
+        self.connect(async |socket| PubSub::new(self.info.redis_settings(), socket).await).await
     }
 }
 
 impl Carrier for Redis {
     async fn carry(&self, line: &mut Datagrams) -> Result<(), Failure> {
-        let connecting = async {
-            let mut subscriber = self.subscriber().await?;
-            subscriber.subscribe(&line.channels()[..]).await?;
-            Ok((subscriber, self.client().await?))
+        let (mut subscriber, (mut publisher, driver)) =
+            tokio::try_join!(self.subscriber(), self.client())?;
+        let mut driver = pin!(driver);
+        let is_told = tokio::select! {
+            is_told = check_role(&mut publisher) => is_told?,
+            () = &mut driver => return Err(CLOSED.into()),
         };
-        let (subscriber, (publisher, driver)) = in_time(connecting).await?;
+        in_time(async { Ok(subscriber.subscribe(&line.channels()[..]).await?) }).await?;
         let mut received = subscriber.into_on_message();
         let mut sent = FuturesUnordered::new();
-        let mut driver = std::pin::pin!(driver);
+        let mut watching = pin!(watch_role(publisher.clone(), is_told));
         loop {
             tokio::select! {
                 message = received.next() => {
-                    let message = message.ok_or("the connection was closed")?;
-                    line.receive(Bytes::copy_from_slice(message.get_payload_bytes()));
+                    line.receive(Bytes::copy_from_slice(message.ok_or(CLOSED)?.get_payload_bytes()));
                 }
                 first = line.next(), if sent.len() < MAX_UNANSWERED => {
                     sent.push(publish(publisher.clone(), first, line));
                 }
                 Some(answered) = sent.next() => answered?,
-                () = &mut driver => return Err("the connection was closed".into()),
+                Err(error) = &mut watching => return Err(error),
+                () = &mut driver => return Err(CLOSED.into()),
             }
         }
+    }
+}
+
+/// Returns `master`, `slave` or `sentinel`. Returns `None` if the server does not tell this user.
+pub(crate) async fn role(redis: &mut MultiplexedConnection) -> Result<Option<String>, Failure> {
+    let role = match cmd("ROLE").query_async::<Vec<Value>>(redis).await {
+        Ok(told) => told.into_iter().next().and_then(|role| from_redis_value::<String>(role).ok()),
+        Err(error) if error.is_io_error() => return Err(error.into()),
+        Err(_) => None,
+    };
+    if role.as_deref() == Some("sentinel") {
+        return Err(
+            "this is a Sentinel, which is not supported: use an address that leads to the primary"
+                .into(),
+        );
+    }
+    Ok(role)
+}
+
+/// Fails unless the server is a primary. Returns whether it has told its role.
+///
+/// A replica accepts `PUBLISH` and echoes it, but no node that is connected to the primary hears it.
+pub(crate) async fn check_role(redis: &mut MultiplexedConnection) -> Result<bool, Failure> {
+    match role(redis).await?.as_deref() {
+        Some("slave") => {
+            Err("the server is a replica: its address must lead to the primary".into())
+        }
+        role => Ok(role.is_some()),
+    }
+}
+
+/// Fails once the server is no longer a primary. It keeps its connections when that happens.
+async fn watch_role(
+    mut redis: MultiplexedConnection,
+    is_told: bool,
+) -> Result<Infallible, Failure> {
+    if !is_told {
+        return pending().await;
+    }
+    loop {
+        sleep(ASK_ROLE_EVERY).await;
+        check_role(&mut redis).await?;
     }
 }
 
@@ -101,7 +168,7 @@ impl Carrier for Redis {
 pub(crate) async fn in_time<T>(
     answering: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    timeout(PATIENCE, answering).await.map_err(|_| "the server does not answer")?
+    timeout(PATIENCE, answering).await.map_err(|_| SILENT)?
 }
 
 /// Publishes a datagram and those queued after it, as one batch.
@@ -118,17 +185,16 @@ fn publish(
     async move { batch.exec_async(&mut publisher).await }
 }
 
-/// Returns settings for TLS that trust the authorities of the system.
-fn trusting_the_system() -> Result<Arc<ClientConfig>, Failure> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions()?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
-}
+pub(crate) const CLOSED: &str = "the connection was closed";
+const SILENT: &str = "the server does not answer";
 
-/// The timeout for connecting, and for each response of the server.
+/// The timeout for connecting and logging in, which takes five round trips with TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The timeout for each response of the server.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+const ASK_ROLE_EVERY: Duration = Duration::from_secs(2);
 
 /// How many datagrams are published at once.
 const MAX_BATCH: usize = 64;

@@ -222,6 +222,7 @@ impl MeshTask {
         for spare in self.peers.spare(peer).iter().filter(|spare| spare.initiator == own) {
             self.close_later(spare.connection.clone());
         }
+        self.local.hub.arrival().handle_met();
         self.local.gossip.meet(addr);
         self.show();
     }
@@ -531,6 +532,7 @@ async fn establish(
             Err(error) => debug!(%error, "greeting failed"),
         },
         Err(error) if is_unacceptable(&error) => {
+            local.hub.arrival().handle_refused(clock::now());
             local.warnings.note(Offence::Handshake, addr, error)
         }
         Err(error) => debug!(%addr, %error, "cannot connect to peer"),

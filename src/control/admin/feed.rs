@@ -8,7 +8,7 @@ use tokio::{
     time::MissedTickBehavior,
 };
 
-use super::{MAX_ITEMS, action_of, broadcasters::Broadcasters};
+use super::{MAX_ITEMS, action_of, broadcasters::Broadcasters, transport_of};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
     control::{events, operator::EMPTY_TOPIC},
@@ -141,7 +141,8 @@ async fn name_transports(node: &Node, events: &mut [Value]) {
     let (connections, _) = node.connections_of(sessions).await;
     for event in events.iter_mut().filter(|event| event["type"] == CONNECTED) {
         let connection = event["uuid"].as_str().and_then(|id| connections.get(id));
-        event["transport"] = json!(connection.map_or("undefined", |it| &it.transport));
+        event["transport"] =
+            json!(transport_of(connection.map_or("undefined", |it| &it.transport)));
     }
 }
 

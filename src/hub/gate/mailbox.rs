@@ -107,6 +107,12 @@ impl<W: Word> GatedMailbox<W> {
         self.mailbox.poll_room(cx)
     }
 
+    /// See [`Mailbox::has_reserve`].
+    #[cfg(feature = "socketio")]
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.mailbox.has_reserve()
+    }
+
     fn check(&self, call: &W) -> Result<(), Close> {
         if call.is_message() { self.check_write() } else { Ok(()) }
     }

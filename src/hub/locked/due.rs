@@ -121,6 +121,11 @@ impl State {
                     }
                     due.dismissals.push(dismissal);
                 }
+                CoreEvent::LastWords { key, batch } => {
+                    if let Some(slot) = self.slots.get_mut(&key) {
+                        slot.set_last_words(batch);
+                    }
+                }
                 CoreEvent::AttachmentEnded { key, why } => {
                     if let Some(slot) = self.slots.get_mut(&key) {
                         self.live.take_back(&mut self.core, slot);

@@ -171,6 +171,14 @@ impl State {
 }
 
 impl Slot {
+    /// Keeps the messages that the client gets before its connection is closed.
+    pub(super) fn set_last_words(&mut self, mut batch: Box<Batch>) {
+        if let Some(shared) = &self.loan {
+            shared.topic.lock().finish(shared.loan, &mut batch);
+        }
+        self.last_words = Some(batch);
+    }
+
     /// Returns the waker of a connection for which the slot has news. Its next turn reads the slot.
     pub(super) fn alert(&mut self) -> Option<Waker> {
         if let Some(shared) = &self.loan {

@@ -9,7 +9,7 @@ use std::{
 use super::{Hub, LastLoan, State, Turn, failing};
 use crate::{
     id::{SessionId, TopicName},
-    proto::{AttachmentKey, Batch, Budget, Core, Mark, Position},
+    proto::{AttachmentKey, Batch, Budget, Close, Core, Mark, Position},
 };
 
 /// An attachment's request for a mark (a point that its client confirms) after its next messages.
@@ -76,6 +76,12 @@ impl Hub {
             };
             live.take_back(core, slot);
             if let Some(close) = &slot.ended {
+                if let Some(last) = slot.last_words.take().filter(|last| !last.is_empty()) {
+                    *batch = *last;
+                    batch.more = true;
+                    slot.last_words = Some(Box::default());
+                    return Poll::Ready(Turn::Write { now: *now });
+                }
                 return Poll::Ready(Turn::End(close.clone()));
             }
             core.read_into(key, budget, batch);
@@ -102,6 +108,27 @@ impl Hub {
         })
     }
 
+    /// Returns why this node ended an attachment, if it did and the client has nothing left to read.
+    pub(crate) fn ended(&self, key: AttachmentKey) -> Option<Close> {
+        self.locked(|state| {
+            state.slots.get(&key).filter(|slot| slot.last_words.is_none())?.ended.clone()
+        })
+    }
+
+    /// Waits until this node ends an attachment. Its next turn may still have messages.
+    pub(crate) fn poll_ended(&self, key: AttachmentKey, cx: &Context<'_>) -> Poll<Close> {
+        self.locked(|state| {
+            let Some(slot) = state.slots.get_mut(&key) else {
+                return Poll::Ready(failing::close());
+            };
+            if let Some(close) = &slot.ended {
+                return Poll::Ready(close.clone());
+            }
+            slot.waker = Some(cx.waker().clone());
+            Poll::Pending
+        })
+    }
+
     /// Returns a mark after everything that an attachment has read, and its position in `topic`: see
     /// [`Core::mark`].
     pub(crate) fn mark(
@@ -115,9 +142,9 @@ impl Hub {
         })
     }
 
-    /// Returns the session of an attachment.
+    /// Returns the session of an attachment, also if it has ended.
     pub(in crate::hub) fn session_of(&self, key: AttachmentKey) -> Option<SessionId> {
-        self.locked(|state| state.core.session_of(key))
+        self.locked(|state| state.slots.get(&key).map(|slot| slot.session))
     }
 
     /// Removes the messages that filters withhold from a batch. Runs outside the lock, because

@@ -25,6 +25,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(5);
 impl Core {
     /// Appends an operation to this node's journal and applies it.
     pub(super) fn commit(&mut self, op: Op, now: Instant) -> MessageId {
+        self.take_last_words(&op);
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         if matches!(op, Op::Published { .. }) {
             self.published = Some(id);

@@ -293,6 +293,7 @@ impl Core {
         let op = if is_next { self.believe(id, op) } else { op };
         if is_next {
             self.flight.set_now(now);
+            self.take_last_words(&op);
             self.note_op(id.origin, &op);
             if let Op::SessionClaimed(state) = &op {
                 self.note_rival(state);

@@ -10,8 +10,8 @@ use crate::{
     id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, CloseReason, Dismissal, NodeEvent, Posted, SessionRecord,
-        SubscriptionKey, TopicKey, news::EventQueue,
+        AttachmentKey, AudienceKey, Batch, CloseReason, Dismissal, NodeEvent, Posted,
+        SessionRecord, SubscriptionKey, TopicKey, news::EventQueue,
     },
 };
 
@@ -111,6 +111,14 @@ pub enum CoreEvent {
         dismissal: Dismissal,
         /// The attachments whose sessions end.
         attachments: Vec<AttachmentKey>,
+    },
+    /// An attachment is about to end, and the runtime must write these messages before it closes the connection.
+    /// If its reader is lent, they include those that it has [read meanwhile](crate::proto::LiveTopic::finish).
+    LastWords {
+        /// The attachment.
+        key: AttachmentKey,
+        /// The messages.
+        batch: Box<Batch>,
     },
     /// A push is open, and this node's handler must receive it after the pushes before it: see
     /// [`Core::begin_push`].

@@ -41,6 +41,9 @@ const STRANGER_FOR: Duration = Duration::from_secs(5);
 /// sessions. It is longer than it takes to detect a death.
 const TELL_WITHIN: Duration = Duration::from_secs(5);
 
+/// How long an adopted session that no client can resume is kept, in case its node was taken for dead by mistake.
+const UNTIL_SURELY_DEAD: Duration = Duration::from_secs(3);
+
 impl Core {
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
@@ -163,7 +166,11 @@ impl Core {
                 };
                 self.claim(state, presence, now);
                 self.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
-                self.set_deadline(session, now + self.limits.session_kept);
+                let mut kept = self.limits.session_kept;
+                if session.is_for_one_connection() {
+                    kept = kept.min(UNTIL_SURELY_DEAD);
+                }
+                self.set_deadline(session, now + kept);
                 self.take_over(session, last_owner, now);
             }
         }

@@ -106,17 +106,36 @@ impl Replica {
         }
     }
 
+    /// Returns the topics that a session is in, or was in at its end, except for its own and that of its path.
+    pub fn further_topics(&self, id: SessionId) -> Vec<TopicName> {
+        let Some(known) = self.sessions.get(&id) else {
+            return self
+                .tombstones
+                .get(&id)
+                .map(|closed| closed.topics.to_vec())
+                .unwrap_or_default();
+        };
+        let topics = known.topics.iter().map(|&key| self.topics.get(key));
+        let open = topics
+            .filter(|topic| topic.members.get(&id).is_some_and(|member| member.until.is_none()));
+        let is_further = |name: &&TopicName| {
+            name.private_session().is_none() && name.as_str() != &*known.session.path
+        };
+        open.map(|topic| &topic.name).filter(is_further).cloned().collect()
+    }
+
     /// Applies a close. It ends every claim, earlier or later, so the outcome does not depend on
     /// the order of arrival.
     pub(super) fn fold_close(&mut self, id: SessionId, closed: Closed, now: Instant) {
         let known = self.sessions.get(&id);
         let session = known.map(|known| known.session.clone());
         let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
+        let topics = self.further_topics(id).into();
         self.remove_session(id, Some(closed.owner), closed.reason);
         self.early.retain(|&(early, _)| early != id);
         self.early_ops.retain(|(early, ..)| *early != id);
         if let Entry::Vacant(none) = self.tombstones.entry(id) {
-            none.insert(Tombstone { closed, session, attributes, since: now });
+            none.insert(Tombstone { closed, session, attributes, topics, since: now });
             self.tombstone_order.push_back((now, id));
         }
     }

@@ -12,12 +12,11 @@ use tracing::debug_span;
 use super::{BODY_PATIENCE, Server};
 use crate::{
     hub::{Applicant, logging::debug},
-    proto::wire::MAX_MESSAGE_BYTES,
     server::{
-        Body, Origin, Parameters, Posted, lasting,
+        Body, Parameters, Posted, lasting,
         origin::answer_preflight,
         receive, responses,
-        socketio::{ConnRequest, Endpoint},
+        socketio::{ConnRequest, Endpoint, PostError, Settings},
         upgraded, websocket,
     },
 };
@@ -100,9 +99,7 @@ impl Server {
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
-        if Origin::read(&parts.uri, &parts.headers) == Origin::Foreign
-            && !responses::is_listed(&parts.headers, &self.admission.origins)
-        {
+        if !self.admission.allows_origin(parts) {
             return Err(Fault::Forbidden.into());
         }
         if parts.method == Method::OPTIONS {
@@ -159,14 +156,29 @@ impl Server {
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
         let bodies = &self.admission.bodies;
-        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_PATIENCE, bodies).await;
+        let posted = receive(body, endpoint.settings.max_bytes(), BODY_PATIENCE, bodies).await;
         let Posted { body, held } =
             posted.map_err(|error| error.answer(&*self.front, applicant, None))?;
         let body = String::from_utf8(body.into()).map_err(|_| Fault::BadRequest)?;
         let handled = endpoint.post(named, body).await;
         drop(held); // The packets are handled, so the memory is free.
-        handled.map_err(|_| Fault::UnknownSession)?;
+        handled.map_err(|error| match error {
+            PostError::Unknown => Fault::UnknownSession,
+            PostError::Malformed => Fault::BadRequest,
+        })?;
         Ok(text("ok".to_owned()))
+    }
+}
+
+/// Answers a request for the stock client's script.
+pub(super) fn client_script(settings: &Settings) -> Response<Body> {
+    const JAVASCRIPT: HeaderValue = HeaderValue::from_static("text/javascript; charset=utf-8");
+    match settings.script.clone() {
+        Some(script) => responses::text(JAVASCRIPT, Body::from(script)),
+        None => responses::error(
+            StatusCode::NOT_FOUND,
+            "the application serves no script: see SocketIo::client_script",
+        ),
     }
 }
 

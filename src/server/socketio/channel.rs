@@ -7,12 +7,13 @@
 use std::{
     cell::RefCell,
     collections::VecDeque,
-    sync::Arc,
-    task::{Context, Poll},
+    sync::{Arc, LazyLock},
+    task::{Context, Poll, Waker},
     time::Instant,
 };
 
 use bytes::Bytes;
+use socketioxide_core::packet::Packet;
 
 use super::{
     packet::{self, Sink},
@@ -20,11 +21,11 @@ use super::{
 };
 use crate::{
     connection::{Connection, Evidence, Transport},
-    hub::{Outline, Payload},
+    hub::{Outline, Payload, WarningLimiter, clock, logging::warn},
     id::{MessageId, Seq},
     proto::{
-        AttachmentKey, Batch, Budget, Close, CloseCode, Detachment, Entry, Holder, Mark, Offsets,
-        Position, in_order,
+        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
+        Holder, Mark, Offsets, Position, in_order,
     },
     server::{Feed, dialect::form, opening::expire},
 };
@@ -70,7 +71,7 @@ pub(super) struct DirectPacket {
 
 impl DirectPacket {
     /// Returns the memory that the packet takes, in bytes.
-    fn cost(&self) -> usize {
+    pub(super) fn cost(&self) -> usize {
         let Payload { json, attachments } = &self.payload;
         size_of::<Self>() + json.len() + attachments.iter().map(Bytes::len).sum::<usize>()
     }
@@ -150,13 +151,24 @@ impl Channel {
         written
     }
 
+    /// Returns whether the application has ended the session.
+    pub(super) fn is_dismissed(&self) -> bool {
+        let closed = self.feed.hub().look(|core| core.replica().closed(self.feed.session()));
+        closed.is_some_and(|closed| closed.reason == CloseReason::Application)
+    }
+
+    /// Returns the rest of a [dismissed](Self::is_dismissed) session, as the answer to a poll.
+    pub(super) fn into_last_packets(mut self) -> String {
+        let mut packets = String::new();
+        while self.write(&mut packets, &Context::from_waker(Waker::noop())) == Ok(true) {}
+        packets.packet(Packet::disconnect(self.namespace));
+        packets
+    }
+
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         batch.acknowledged.drain(..).for_each(|stored| self.set_stored(&stored));
-        if !batch.gaps.is_empty() && self.offsets.is_some() {
-            // Messages were lost, so close the session. The client reconnects, and learns that its state was
-            // not recovered.
-            self.feed.close();
-            return Err(Close::new(CloseCode::SlowConsumer, "messages were lost"));
+        if let Some(gap) = batch.gaps.first() {
+            return Err(self.close_at(gap));
         }
         for entry in batch.fleeting.drain(..) {
             // Always append an offset, or the client would mistake a final string argument for one.
@@ -184,6 +196,27 @@ impl Channel {
         }
         self.offsets = offsets;
         Ok(())
+    }
+
+    /// Ends the session, because Socket.IO cannot tell a client of a gap. The client reconnects, and learns that its
+    /// state was not recovered.
+    fn close_at(&self, gap: &Gap) -> Close {
+        static WARNINGS: LazyLock<WarningLimiter> = LazyLock::new(WarningLimiter::default);
+        if let Some(clients) = WARNINGS.count(clock::now()) {
+            let namespace = &self.namespace;
+            // The name of a private topic has the session's secret id.
+            let topic = gap.topic.private_session().map_or(gap.topic.as_str(), |_| "its own");
+            warn!(
+                namespace,
+                topic,
+                clients,
+                "a Socket.IO client has missed events and is disconnected: it reads too slowly for `Limits::topic_messages` \
+                 and `topic_bytes`, or a bridge has lost messages"
+            );
+        }
+        let reason = CloseReason::Abandoned(Detachment::Slow);
+        self.feed.hub().with(|core, now| core.close(self.feed.session(), reason, now));
+        Close::new(CloseCode::SlowConsumer, "messages were lost")
     }
 
     fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
@@ -240,13 +273,5 @@ impl Channel {
         let connection = Connection::new(Transport::SocketIoWebSocket, Evidence::Pong);
         self.feed.hub().set_connection(self.feed.key(), connection);
         expire(self.feed.hub(), self.feed.key(), holder);
-    }
-
-    /// Detaches the session so that the client can resume it. Without recovery, closes the session.
-    pub(super) fn detach(self, why: Detachment) {
-        if self.offsets.is_none() {
-            self.feed.close();
-        }
-        self.feed.detach(why);
     }
 }

@@ -18,32 +18,33 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::{Arc, Weak},
-    task::{Context, Waker},
+    task::{Context, Poll, Waker},
     time::Instant,
 };
 
 use parking_lot::Mutex;
-use socketioxide_core::{
-    packet::{Packet, PacketData},
-    parser::ParserState,
-};
+use socketioxide_core::packet::{Packet, PacketData};
 use tokio::sync::oneshot;
 
 use super::{
     Endpoint, Settings,
     channel::{Channel, DirectPacket},
     connect::path_of,
-    packet::{self, EnginePacket, Malformed, Sink},
+    packet::{self, EnginePacket, Malformed, Parser, Sink},
     peers::PeerQuestion,
     polling::LastAnswer,
 };
 use crate::{
     hub::{
-        Acknowledge, Applicant, Call, Emitted, FanOutTarget, Full, Payload, clock, logging::debug,
+        Acknowledge, Applicant, Call, Emitted, FanOutTarget, Full, GatedMailbox, Payload, clock,
+        logging::debug,
     },
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Mark},
 };
+
+/// The reason of a close that also disconnects the client from its other namespaces.
+pub(crate) const FROM_ALL_NAMESPACES: &str = "disconnected from all namespaces by the server";
 
 /// A connection of Engine.IO.
 pub(super) struct Conn {
@@ -51,8 +52,8 @@ pub(super) struct Conn {
     pub(super) sid: String,
     pub(super) client: Applicant,
     pub(super) endpoint: Arc<Endpoint>,
-    /// The parser state for POST bodies. Its lock serializes concurrent POSTs.
-    pub(super) parser: tokio::sync::Mutex<ParserState>,
+    /// The parser of POST bodies, until a WebSocket takes it. Its lock serializes concurrent POSTs.
+    pub(super) parser: tokio::sync::Mutex<Parser>,
     pub(super) state: Mutex<State>,
 }
 
@@ -74,6 +75,8 @@ pub(super) struct State {
     pub(super) is_parked: bool,
     /// The task that writes to the client.
     pub(super) writer: Option<Waker>,
+    /// The task that has stopped reading from the client, because a handler is behind.
+    reader: Option<Waker>,
     /// The WebSocket, for the hub's fan-out loop.
     writable: Option<Weak<dyn FanOutTarget>>,
     /// The callers that wait for an acknowledgement from the client, by acknowledgement id.
@@ -162,6 +165,7 @@ impl Conn {
             is_busy: false,
             is_parked: false,
             writer: None,
+            reader: None,
             writable: None,
             asked: BTreeMap::new(),
 
@@ -179,7 +183,7 @@ impl Conn {
     /// [`End`]: the connection must end.
     pub(super) fn receive(
         self: &Arc<Self>,
-        parser: &ParserState,
+        parser: &mut Parser,
         incoming: EnginePacket,
     ) -> Result<Option<Work>, End> {
         let settings = &self.endpoint.settings;
@@ -196,7 +200,7 @@ impl Conn {
                 self.send(incoming)
             }
             _ => {
-                if let Some(packet) = packet::decode(&packet::LIMITS, parser, incoming)? {
+                if let Some(packet) = parser.push(incoming, settings.max_bytes())? {
                     return self.handle(packet);
                 }
             }
@@ -264,12 +268,24 @@ impl Conn {
                 Err(Full(refused)) => call = refused,
             }
         }
-        let endpoint = Arc::clone(&self.endpoint);
+        let conn = Arc::clone(self);
         Some(Box::pin(async move {
-            endpoint.wait_until(|core| !core.is_taking_over(session)).await;
-            poll_fn(|cx| mailbox.poll_room(cx)).await;
+            conn.endpoint.wait_until(|core| !core.is_taking_over(session)).await;
+            poll_fn(|cx| conn.poll_room(&mailbox, cx)).await;
             mailbox.post(call);
         }))
+    }
+
+    /// Waits until a handler can take another event. Reading goes on while an acknowledgement is awaited, because
+    /// the handler may be waiting for just that.
+    fn poll_room(&self, mailbox: &GatedMailbox, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if state.awaits_acknowledgement() && mailbox.has_reserve() {
+            return Poll::Ready(());
+        }
+        state.reader = Some(cx.waker().clone());
+        drop(state);
+        mailbox.poll_room(cx)
     }
 
     /// Returns the function by which a handler acknowledges an event.
@@ -324,6 +340,9 @@ impl Conn {
         let namespace = channel.namespace.clone();
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
+        if let Some(reader) = state.reader.take() {
+            reader.wake();
+        }
         drop(state);
         self.push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
     }
@@ -374,6 +393,11 @@ impl Conn {
                         return Err(End::SentAway);
                     }
                     sink.packet(Packet::disconnect(channels.remove(at).namespace));
+                    if close.reason == FROM_ALL_NAMESPACES {
+                        for Channel { feed, .. } in &*channels {
+                            feed.hub().end(feed.session(), close.clone());
+                        }
+                    }
                     continue;
                 }
             }
@@ -395,7 +419,7 @@ impl Conn {
         state.asked.clear();
         state.wake();
         drop(state);
-        channels.into_iter().for_each(|channel| channel.detach(why.detachment()));
+        channels.into_iter().for_each(|channel| channel.feed.detach(why.detachment()));
     }
 }
 

@@ -131,7 +131,7 @@ impl Conn {
 
     async fn try_connect(self: &Arc<Self>, namespace: &str, auth: String) -> Result<(), Denied> {
         let endpoint = &self.endpoint;
-        let path = path_of(namespace).ok();
+        let path = path_of(namespace).ok().filter(|_| namespace != ROOT);
         let path = path.filter(|path| endpoint.front.has_route(path.as_str()));
         let path = path.ok_or_else(|| Rejection::new("Invalid namespace"))?;
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
@@ -168,17 +168,17 @@ impl Conn {
             }
             return Err(Denied::Elsewhere);
         }
-        let refused = greeted.ok().and_then(Result::err).or_else(|| feed.ended());
-        if let Some(close) = refused {
+        // If the handler has only disconnected the client, the client connects, gets its events, and is disconnected.
+        if let Ok(Err(close)) = greeted {
             feed.close();
             return Err(Rejection::new(&close.reason).into());
         }
         let offsets = endpoint.settings.recovery.then_some(offsets);
         let mut greeting = json!({ "sid": public_id(session) });
+        if !recovered {
+            endpoint.until_replicated().await;
+        }
         if offsets.is_some() {
-            if !recovered {
-                endpoint.until_replicated().await;
-            }
             greeting["pid"] = session.to_string().into();
         }
         let greeting = Some(greeting.to_string());
@@ -201,7 +201,7 @@ impl Conn {
             return state.insert(channel);
         }
         drop(state);
-        channel.detach(End::Left.detachment());
+        channel.feed.detach(End::Left.detachment());
     }
 
     /// Attaches a new session.
@@ -268,7 +268,10 @@ impl Conn {
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
         let mut negotiation = Negotiation::of_stream(transport, &asked, offset);
-        negotiation.fresh = endpoint.peers.get().and_then(|peers| peers.seeded_session());
+        let seeded = endpoint.peers.get().and_then(|peers| peers.seeded_session());
+        let fresh = seeded.unwrap_or_else(SessionId::random);
+        negotiation.fresh =
+            Some(if endpoint.settings.recovery { fresh } else { fresh.for_one_connection() });
         Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, &negotiation, pass).await
     }
 }

@@ -22,6 +22,7 @@ use socketioxide_parser_common::CommonParser;
 
 use crate::{
     hub::{Emitted, Outline, Payload, Rejection, is_reserved, split},
+    message::surrogates::well_formed,
     proto::wire::MAX_MESSAGE_BYTES,
 };
 
@@ -49,7 +50,44 @@ pub(crate) struct Malformed;
 
 /// Reads a packet of Engine.IO from its text.
 pub(crate) fn parse(text: &str) -> Result<EnginePacket, Malformed> {
-    EnginePacket::parse(ProtocolVersion::V4, Str::copy_from_slice(text)).map_err(|_| Malformed)
+    let text = match text.starts_with('b') {
+        true => Str::from(text.replace(['\r', '\n'], "")), // The Java client breaks base64 into lines.
+        false => Str::copy_from_slice(text),
+    };
+    EnginePacket::parse(ProtocolVersion::V4, text).map_err(|_| Malformed)
+}
+
+/// Joins the packets of Socket.IO that a client sends, whose attachments may come by another transport.
+#[derive(Default)]
+pub(super) struct Parser {
+    state: ParserState,
+    /// The parts of a packet whose attachments are not complete.
+    unfinished: Vec<EnginePacket>,
+}
+
+impl Parser {
+    /// Returns the packet that `incoming` completes, if any. Its attachments may have `max_bytes` together.
+    pub(super) fn push(
+        &mut self,
+        incoming: EnginePacket,
+        max_bytes: usize,
+    ) -> Result<Option<Packet>, Malformed> {
+        if !matches!(incoming, EnginePacket::Message(_) | EnginePacket::Binary(_)) {
+            return Ok(None);
+        }
+        let limits = ParseConfig { max_incoming_binary_buf_size: max_bytes, ..LIMITS };
+        let packet = decode(&limits, &self.state, incoming.clone())?;
+        match packet {
+            Some(_) => self.unfinished = Vec::new(),
+            None => self.unfinished.push(incoming),
+        }
+        Ok(packet)
+    }
+
+    /// Returns the texts from which another parser can go on.
+    pub(super) fn into_unfinished(self) -> Vec<String> {
+        self.unfinished.into_iter().map(String::from).collect()
+    }
 }
 
 /// Returns the packet of Socket.IO that `incoming` completes, if any. `parser` keeps an incomplete one.
@@ -74,7 +112,7 @@ pub(crate) fn decode(
 pub(crate) fn read_object(value: Option<Value>) -> Result<String, Malformed> {
     match value {
         None => Ok("{}".to_owned()),
-        Some(Value::Str(json, _)) if json.starts_with('{') => Ok(json.into()),
+        Some(Value::Str(json, _)) if json.starts_with('{') => Ok(well_formed(&json).into_owned()),
         Some(_) => Err(Malformed),
     }
 }
@@ -82,9 +120,10 @@ pub(crate) fn read_object(value: Option<Value>) -> Result<String, Malformed> {
 /// Reads the JSON array of a packet, with its attachments.
 pub(crate) fn read_array(value: Value) -> Result<Payload, Malformed> {
     match value {
-        Value::Str(json, attachments) if json.starts_with('[') => {
-            Ok(Payload { json: json.into(), attachments: attachments.unwrap_or_default().into() })
-        }
+        Value::Str(json, attachments) if json.starts_with('[') => Ok(Payload {
+            json: well_formed(&json).into_owned(),
+            attachments: attachments.unwrap_or_default().into(),
+        }),
         _ => Err(Malformed),
     }
 }
@@ -261,6 +300,12 @@ mod tests {
         }
         assert_eq!(read_object(Some(Value::Str("[]".into(), None))), Err(Malformed));
         assert_eq!(read_array(Value::Str("{}".into(), None)), Err(Malformed));
+    }
+
+    #[test]
+    fn base64_may_have_line_breaks() {
+        let events = events_in("451-[\"a\"]\u{1e}bAQ\r\nID\n").unwrap();
+        assert_eq!(events[0].payload.attachments, [&[1, 2, 3][..]]);
     }
 
     #[test]

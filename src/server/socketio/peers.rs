@@ -17,8 +17,9 @@ use super::{
     Endpoint,
     channel::DirectPacket,
     conn::{Conn, ConnTransport, Work},
-    packet::EnginePacket,
-    polling::{PollId, Refused},
+    packet::{self, EnginePacket, Parser},
+    parts::{self, MAX_PART_BYTES, Part},
+    polling::{PollId, PostError, Refused},
 };
 use crate::{
     connection::Transport,
@@ -57,6 +58,24 @@ pub(crate) enum PeerQuestion {
     },
     /// The deferred result of the question with this ticket. `answer` is `None` if that failed.
     Answered { ticket: u64, answer: Option<PeerPacket> },
+    /// A part of a long question. The answer to the last part is that to the question.
+    Part(Part),
+}
+
+impl PeerQuestion {
+    /// Returns how many bytes of the client's or the application's data this carries.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Post { body, .. } => body.len(),
+            Self::Push { packet, .. }
+            | Self::Acknowledged { answer: packet, .. }
+            | Self::Ask { payload: packet, .. }
+            | Self::Answered { answer: Some(packet), .. } => {
+                packet.json.len() + packet.attachments.iter().map(String::len).sum::<usize>()
+            }
+            _ => 0,
+        }
+    }
 }
 
 /// Identifies the connection that a request is for, and the principal that sent it.
@@ -85,6 +104,8 @@ pub(crate) enum PeerAnswer {
     Busy,
     /// The node has no such connection, or the connection refuses the request.
     Refused,
+    /// A post has an invalid packet.
+    Malformed,
     Moved(Handover),
 }
 
@@ -95,6 +116,9 @@ pub(crate) struct Handover {
     pub(super) next: Seq,
     pub(super) out: Vec<String>,
     pub(super) channels: Vec<MovedChannel>,
+    /// The first parts of a packet of the client, whose attachments follow on the WebSocket.
+    #[serde(default)]
+    pub(super) unfinished: Vec<String>,
 }
 
 /// A namespace of a connection that moves.
@@ -178,6 +202,31 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
 const POST_PATIENCE: Duration = Duration::from_millis(500);
 
+/// Asks a node once, in parts if the question is long.
+async fn ask_in_parts(
+    peers: &dyn Peers,
+    node: NodeId,
+    question: &PeerQuestion,
+) -> Option<PeerAnswer> {
+    if question.bytes() > MAX_PART_BYTES {
+        let json = serde_json::to_string(question).ok()?;
+        let mut answer = None;
+        for part in parts::split(&json) {
+            let is_first = answer.is_none();
+            answer = peers.ask(node, PeerQuestion::Part(part)).await;
+            match answer {
+                None if is_first => break, // A node of an earlier version knows no parts.
+                None => return None,
+                Some(_) => {}
+            }
+        }
+        if answer.is_some() {
+            return answer;
+        }
+    }
+    peers.ask(node, question.clone()).await
+}
+
 impl Endpoint {
     /// Asks a node, and asks again while the connection is busy.
     pub(super) async fn ask_peer(
@@ -188,7 +237,7 @@ impl Endpoint {
         let peers = self.peers.get().ok_or(Refused)?;
         let until = clock::now() + BUSY_PATIENCE;
         loop {
-            match peers.ask(node, question.clone()).await {
+            match ask_in_parts(&**peers, node, &question).await {
                 Some(PeerAnswer::Busy) if clock::now() < until => {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
@@ -240,7 +289,19 @@ impl Endpoint {
 
     /// Answers a question of another node.
     pub(crate) async fn answer_peer(self: &Arc<Self>, question: PeerQuestion) -> PeerAnswer {
+        let PeerQuestion::Part(part) = question else { return self.answer_whole(question).await };
+        let Some(json) = self.parts.lock().push(part, clock::now()) else {
+            return PeerAnswer::Done;
+        };
+        match serde_json::from_str(&json) {
+            Ok(question) => self.answer_whole(question).await,
+            Err(_) => PeerAnswer::Refused,
+        }
+    }
+
+    async fn answer_whole(self: &Arc<Self>, question: PeerQuestion) -> PeerAnswer {
         let answered = match question {
+            PeerQuestion::Part(_) => Err(Refused),
             PeerQuestion::Poll { request, from, ticket } => self.find(&request).map(|conn| {
                 self.tasks
                     .spawn(Span::current(), conn.answer_forwarded_poll(request, from, ticket));
@@ -304,7 +365,8 @@ impl Endpoint {
             return PeerAnswer::Busy;
         }
         match tokio::time::timeout(POST_PATIENCE, self.spawn_post(conn, body)).await {
-            Ok(Err(Refused)) => PeerAnswer::Refused,
+            Ok(Err(PostError::Unknown)) => PeerAnswer::Refused,
+            Ok(Err(PostError::Malformed)) => PeerAnswer::Malformed,
             _ => PeerAnswer::Done,
         }
     }
@@ -316,7 +378,7 @@ impl Endpoint {
         match tokio::time::timeout(POST_PATIENCE, conn.upgrade(moved)).await {
             Err(_) => PeerAnswer::Busy,
             Ok(Err(Refused)) => PeerAnswer::Refused,
-            Ok(Ok(())) => PeerAnswer::Moved(conn.hand_over()),
+            Ok(Ok(parser)) => PeerAnswer::Moved(conn.hand_over(parser)),
         }
     }
 }
@@ -333,7 +395,13 @@ impl Conn {
         let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
         let can_repeat = self.can_repeat_answer();
         if self.endpoint.ask_peer(from, PeerQuestion::Answered { ticket, answer }).await.is_err() {
-            if can_repeat { self.handle_lost_answer() } else { self.handle_lost_poll() }
+            if can_repeat {
+                self.handle_lost_answer()
+            } else {
+                self.handle_lost_poll()
+            }
+            // If that node is still there, its poll must not wait for ever.
+            self.endpoint.tell_peer(from, PeerQuestion::Answered { ticket, answer: None });
         }
     }
 
@@ -348,20 +416,41 @@ impl Conn {
     }
 
     /// Takes the state that another node needs to continue this connection.
-    fn hand_over(&self) -> Handover {
+    fn hand_over(&self, parser: Parser) -> Handover {
         let mut state = self.state.lock();
         let out = state.out.drain(..).filter(|packet| matches!(packet, EnginePacket::Message(_)));
-        let out = out.map(String::from).collect();
-        let channels = state.channels.iter_mut().map(|channel| MovedChannel {
-            namespace: channel.namespace.clone(),
-            session: channel.feed.session(),
-            offset: channel.offset().map(Position::token),
-            greeting: channel.greeting.take(),
-            asides: channel.take_direct().into_iter().map(PeerPacket::from).collect(),
-            retried: channel.retried.expected(),
-            auth: channel.auth.take().map(String::from),
-        });
-        let channels = channels.collect();
-        Handover { next: self.endpoint.next_operation(), out, channels }
+        let mut out: Vec<_> = out.map(String::from).collect();
+        // No node can resume a session that the application has ended, so its last packets move instead.
+        for channel in state.channels.extract_if(.., |channel| channel.is_dismissed()) {
+            out.extend(channel.into_last_packets().split(packet::SEPARATOR).map(str::to_owned));
+        }
+        let (mut room, mut later) = (MAX_PART_BYTES, Vec::new());
+        let mut channels = Vec::new();
+        for channel in &mut state.channels {
+            let mut asides = Vec::new();
+            for direct in channel.take_direct() {
+                room = room.saturating_sub(direct.cost());
+                if room > 0 {
+                    asides.push(direct.into());
+                } else {
+                    later.push((channel.namespace.clone(), direct));
+                }
+            }
+            channels.push(MovedChannel {
+                namespace: channel.namespace.clone(),
+                session: channel.feed.session(),
+                offset: channel.offset().map(Position::token),
+                greeting: channel.greeting.take(),
+                asides,
+                retried: channel.retried.expected(),
+                auth: channel.auth.take().map(String::from),
+            });
+        }
+        drop(state);
+        for (namespace, direct) in later {
+            self.push(&namespace, direct); // It would make the answer too long.
+        }
+        let unfinished = parser.into_unfinished();
+        Handover { next: self.endpoint.next_operation(), out, channels, unfinished }
     }
 }

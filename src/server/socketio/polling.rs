@@ -7,11 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use socketioxide_core::parser::ParserState;
-
 use super::{
     conn::{Conn, ConnTransport, End, State},
-    packet::{self, Sink as _},
+    packet::{self, Parser, Sink as _},
 };
 use crate::{
     hub::{OnDrop, clock},
@@ -29,6 +27,21 @@ pub(super) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 /// The connection refuses this request. The client must open a new connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::server) struct Refused;
+
+/// Why a post was refused. The client must open a new connection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) enum PostError {
+    /// The connection is over, or does not poll.
+    Unknown,
+    /// A packet is invalid, which has ended the connection.
+    Malformed,
+}
+
+impl From<Refused> for PostError {
+    fn from(_: Refused) -> Self {
+        Self::Unknown
+    }
+}
 
 /// Identifies a poll, to detect that a proxy has sent it again.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -164,18 +177,14 @@ impl Conn {
     }
 
     /// Handles the packets of a post, after those of earlier ones.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`]: the connection is over, does not poll, or ends because a packet is invalid.
-    pub(super) async fn post(self: &Arc<Self>, body: &str) -> Result<(), Refused> {
-        let parser = self.parser.lock().await;
+    pub(super) async fn post(self: &Arc<Self>, body: &str) -> Result<(), PostError> {
+        let mut parser = self.parser.lock().await;
         if !self.is_polling() {
-            return Err(Refused);
+            return Err(PostError::Unknown);
         }
         self.check_alive(clock::now())?;
         self.state.lock().is_busy = true;
-        let handled = self.receive_all(&parser, body).await;
+        let handled = self.receive_all(&mut parser, body).await;
         self.state.lock().is_busy = false;
         match handled {
             Ok(()) => Ok(()),
@@ -186,12 +195,12 @@ impl Conn {
             Err(end) => {
                 let is_parked = self.state.lock().is_parked;
                 self.end(end, is_parked.then_some(packet::CLOSE));
-                Err(Refused)
+                Err(PostError::Malformed)
             }
         }
     }
 
-    async fn receive_all(self: &Arc<Self>, parser: &ParserState, body: &str) -> Result<(), End> {
+    async fn receive_all(self: &Arc<Self>, parser: &mut Parser, body: &str) -> Result<(), End> {
         for text in body.split(packet::SEPARATOR) {
             if let Some(work) = self.receive(parser, packet::parse(text)?)? {
                 work.await;
@@ -244,13 +253,14 @@ impl Conn {
         }
     }
 
-    /// Completes the upgrade and stops polling. A client upgrades only after it has all poll responses.
+    /// Completes the upgrade and stops polling. A client upgrades only after it has all poll responses. Returns the
+    /// parser, which may have the first part of a packet.
     ///
     /// # Errors
     ///
     /// [`Refused`]: the connection is not being upgraded.
-    pub(super) async fn upgrade(&self, carrier: ConnTransport) -> Result<(), Refused> {
-        let _posted = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
+    pub(super) async fn upgrade(&self, carrier: ConnTransport) -> Result<Parser, Refused> {
+        let mut parser = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
         let mut state = self.state.lock();
         if !matches!(state.carrier, ConnTransport::Probed { .. }) {
             return Err(Refused);
@@ -268,7 +278,7 @@ impl Conn {
         state.wake();
         drop(state);
         self.acknowledge_all(marks);
-        Ok(())
+        Ok(std::mem::take(&mut parser))
     }
 
     /// Records that the client has received everything up to these marks.

@@ -13,7 +13,6 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use socketioxide_core::parser::ParserState;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::Span;
 
@@ -21,14 +20,14 @@ use super::{
     Endpoint,
     channel::Channel,
     conn::{Conn, ConnTransport, End, Work},
-    packet::{self, EnginePacket, Sink},
+    packet::{self, EnginePacket, Parser, Sink},
     peers::{ConnRequest, Handover, MovedChannel, PeerAnswer, PeerQuestion},
     polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
     hub::{Applicant, FanOutTarget, Intent, clock, logging::debug},
     id::NodeId,
-    proto::{AttachmentKey, CloseCode, Mark, Position, wire::MAX_MESSAGE_BYTES},
+    proto::{AttachmentKey, CloseCode, Mark, Position},
     server::{
         FrameReader, Incoming, Reservation, Slot, Socket, frame,
         http::Io,
@@ -59,14 +58,14 @@ impl Upgrade for Opening {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { endpoint, upgraded, client, slot, memory } = self;
         let mut socket =
-            Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
+            Socket::new(io, unread, FrameReader::new(endpoint.settings.max_bytes())).within(memory);
         async move {
             let conn = match upgraded {
-                None => Some(endpoint.greet(&mut socket, client)),
+                None => Some((endpoint.greet(&mut socket, client), Parser::default())),
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
-            let Some(conn) = conn else { return close(&mut socket).await };
-            let shared = SharedSocket::new(socket, conn);
+            let Some((conn, parser)) = conn else { return close(&mut socket).await };
+            let shared = SharedSocket::new(socket, conn, parser);
             // Continue in a new task, so that the memory of the upgrade's future is freed.
             endpoint.tasks.spawn(Span::current(), async move {
                 shared.run().await;
@@ -98,13 +97,13 @@ impl Endpoint {
         Conn::new(sid, ConnTransport::Socket, client, Arc::clone(self))
     }
 
-    /// Waits until the client has upgraded its connection, and returns it.
+    /// Waits until the client has upgraded its connection, and returns it with its parser.
     async fn upgrade<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
         request: &ConnRequest,
         client: Applicant,
-    ) -> Option<Arc<Conn>> {
+    ) -> Option<(Arc<Conn>, Parser)> {
         let owner = self.remote_owner(request);
         if owner.is_none() && self.find(request).ok()?.state.lock().carrier != ConnTransport::Polled
         {
@@ -128,8 +127,8 @@ impl Endpoint {
             match owner {
                 None => {
                     let conn = self.find(request)?;
-                    conn.upgrade(ConnTransport::Socket).await?;
-                    Ok(conn)
+                    let parser = conn.upgrade(ConnTransport::Socket).await?;
+                    Ok((conn, parser))
                 }
                 Some(owner) => self.take_over(owner, request, client).await,
             }
@@ -153,13 +152,17 @@ impl Endpoint {
         owner: NodeId,
         request: &ConnRequest,
         client: Applicant,
-    ) -> Result<Arc<Conn>, Refused> {
+    ) -> Result<(Arc<Conn>, Parser), Refused> {
         let to = self.hub.id();
         let upgrade = PeerQuestion::Upgrade { request: request.clone(), to };
         let answer = self.ask_peer(owner, upgrade).await?;
-        let PeerAnswer::Moved(Handover { next, out, channels }) = answer else {
+        let PeerAnswer::Moved(Handover { next, out, channels, unfinished }) = answer else {
             return Err(Refused);
         };
+        let mut parser = Parser::default();
+        for part in unfinished.iter().flat_map(|text| packet::parse(text)) {
+            parser.push(part, self.settings.max_bytes()).map_err(|_| Refused)?;
+        }
         self.wait_until(|core| core.replica().applied().get(owner) >= next).await;
         let conn = Conn::new(request.sid.clone(), ConnTransport::Socket, client, Arc::clone(self));
 
@@ -187,7 +190,7 @@ impl Endpoint {
         }
         self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.
         debug!(%owner, "Socket.IO connection taken over from another node");
-        Ok(conn)
+        Ok((conn, parser))
     }
 }
 
@@ -237,8 +240,8 @@ struct SharedSocket<IO> {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SharedSocket<IO> {
-    fn new(socket: Socket<IO>, conn: Arc<Conn>) -> Arc<Self> {
-        let task = SocketTask::new(socket, Arc::clone(&conn));
+    fn new(socket: Socket<IO>, conn: Arc<Conn>, parser: Parser) -> Arc<Self> {
+        let task = SocketTask::new(socket, Arc::clone(&conn), parser);
         let shared = Arc::new(Self { wakers: task.signals.wakers(), task: Mutex::new(task) });
         conn.state.lock().set_writable(Arc::downgrade(&shared) as _);
         shared
@@ -291,7 +294,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send> FanOutTarget for SharedSocket<IO
 struct SocketTask<IO> {
     socket: Socket<IO>,
     conn: Arc<Conn>,
-    parser: ParserState,
+    parser: Parser,
     /// Pending work that must finish before the task reads the next packet.
     work: Option<Work>,
     signals: Arc<Signals>,
@@ -306,12 +309,12 @@ struct SocketTask<IO> {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
-    fn new(socket: Socket<IO>, conn: Arc<Conn>) -> Self {
+    fn new(socket: Socket<IO>, conn: Arc<Conn>, parser: Parser) -> Self {
         let now = clock::now();
         Self {
             socket,
             conn,
-            parser: ParserState::default(),
+            parser,
             work: None,
             signals: Signals::new(),
             alarm: Alarm::new(now),
@@ -418,7 +421,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
                     return Err(End::Silent);
                 }
             };
-            self.work = self.conn.receive(&self.parser, incoming)?;
+            self.work = self.conn.receive(&mut self.parser, incoming)?;
             self.beat_at = self.conn.state.lock().due();
         }
         cx.waker().wake_by_ref();

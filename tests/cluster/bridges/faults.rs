@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::{Other, nats, redis_server, runs, text};
 use crate::support::{Broker, PATIENCE, Place, publish, sees, serve, until, within};
 
-async fn connected(broker: &Broker) -> MultiplexedConnection {
+pub(super) async fn connected(broker: &Broker) -> MultiplexedConnection {
     match Other::redis(broker).await {
         Other::Redis(redis) => redis,
         Other::JetStream(_) => unreachable!("the broker is Redis"),
@@ -27,7 +27,7 @@ async fn add(redis: &mut MultiplexedConnection, topic: &str, field: &[u8], value
 }
 
 /// Waits until Redis has a text at a key.
-async fn has(redis: &mut MultiplexedConnection, key: &str, expected: &str) {
+pub(super) async fn has(redis: &mut MultiplexedConnection, key: &str, expected: &str) {
     let has = async {
         loop {
             let value: Vec<u8> = cmd("GET").arg(key).query_async(redis).await.unwrap();
@@ -40,7 +40,7 @@ async fn has(redis: &mut MultiplexedConnection, key: &str, expected: &str) {
     within(PATIENCE, "Redis has the text", has).await;
 }
 
-fn subscribe(node: &Node, topic: &str) -> Subscription {
+pub(super) fn subscribe(node: &Node, topic: &str) -> Subscription {
     node.topic(topic).unwrap().subscribe(StartAt::Now)
 }
 
@@ -167,8 +167,8 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
         });
         assert_eq!(event.as_deref(), Some(expected));
     }
-    let report = nodes[0].bridges().remove(0);
-    assert_eq!((report.gaps, report.lost), (1, 2), "{report:?}");
+    let counted = || nodes[0].bridges().iter().any(|report| (report.gaps, report.lost) == (1, 2));
+    until("one gap and two lost messages are counted", counted).await;
 }
 
 /// Goal: brokers that hang without closing their connections are noticed, publishers do not wait for them, and
@@ -240,6 +240,13 @@ async fn deleting_a_bridge_position_or_stream_loses_no_message() {
             delete(other, &place, deleted).await;
             for text in ["1", "2"] {
                 other.add(format!("{deleted} {text}")).await;
+            }
+            if deleted == "stream" && matches!(other, Other::Redis(_)) {
+                let gap = within(PATIENCE, "a gap comes", topic.next()).await;
+                assert!(
+                    matches!(gap, Some(SubscriptionEvent::Gap(_))),
+                    "it may have had unread entries: {gap:?}"
+                );
             }
             for number in ["1", "2"] {
                 assert_eq!(text(topic).await, format!("{deleted} {number}"));

@@ -7,8 +7,8 @@ use exosphere::{
     Message,
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position, Recipients,
-        Stamp, TopicKey,
+        AttachmentKey, Batch, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position,
+        Recipients, Stamp, TopicKey,
     },
 };
 
@@ -206,6 +206,26 @@ impl World {
             self.write(connection, parcel);
         }
         self.after(node)
+    }
+
+    /// Makes the server write the messages that precede the close of a connection.
+    pub(super) fn write_last_words(
+        &mut self,
+        node: usize,
+        key: AttachmentKey,
+        mut batch: Batch,
+    ) -> Checked {
+        self.nodes[node].given += batch.entries.len() as u64;
+        let is_its = |state: &Connection| state.node == node && state.key == key;
+        let Some(connection) = self.connections.iter().rposition(is_its) else { return Ok(()) };
+        if let Some((topic, loan)) = self.connections[connection].loan
+            && let Some(live) = self.nodes[node].live.get_mut(&topic)
+        {
+            live.finish(loan, &mut batch);
+        }
+        let Batch { entries, gaps, .. } = batch;
+        self.write(connection, Parcel { entries, gaps, mark: None, acknowledged: Vec::new() });
+        Ok(())
     }
 
     /// Makes the server write a mark that it has put off.

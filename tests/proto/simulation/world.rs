@@ -448,6 +448,7 @@ impl World {
                 }
                 Ok(())
             }
+            CoreEvent::LastWords { key, batch } => self.write_last_words(node, key, *batch),
             CoreEvent::Pushed { session, .. } => {
                 self.queue_push(node, session.id);
                 Ok(())

@@ -222,13 +222,20 @@ export class Client {
     this.#viewed = viewed(this.#postman.watched);
     this.#hear();
     this.#limit = setTimeout(() => this.#abandon(), CONNECT_LIMIT_MS);
-    this.#wire = TRANSPORTS[this.transport].open((more) => this.#address(url, more), {
+    const hooks = {
       heard: () => this.#hear(),
       receive: (text) => this.#receive(text),
       lost: (code, reason) => this.#lost(code, reason),
       refused: (status) => this.#complain(`${new URL(url).pathname} is answered with ${status}`),
       credentials: this.#options.credentials,
-    });
+    };
+    try {
+      this.#wire = TRANSPORTS[this.transport].open((more) => this.#address(url, more), hooks);
+    } catch (error) {
+      // A browser throws for a WebSocket that the page may not open.
+      this.#complain(`${this.transport} cannot be opened: ${error.message}`);
+      this.#comeBack(false);
+    }
   }
 
   #address(base, more) {
@@ -307,7 +314,9 @@ export class Client {
     const url = new URL(this.#candidates[this.#at]);
     try {
       const { protocol, host } = new URL(origin);
-      return Object.assign(url, { protocol, host }).href;
+      // A page that uses TLS may not connect without it.
+      if (url.protocol === "https:" && protocol !== "https:") return null;
+      return `${protocol}//${host}${url.pathname}${url.search}`;
     } catch {
       return null;
     }

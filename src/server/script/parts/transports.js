@@ -64,6 +64,8 @@ class Requests {
   #pushes = [];
   #confirmation = null;
   #posting = null;
+  /** How long a POST with several pushes may be. It shrinks if a proxy refuses one. */
+  #batchLimit = BATCH_LIMIT;
   #timer = null;
   #turns;
   /** Aborts the current poll or event stream. */
@@ -245,12 +247,13 @@ class Requests {
     const lines = [];
     let length = 0;
     for (const { text } of this.#pushes) {
-      if (lines.length > 0 && length + text.length > BATCH_LIMIT) break;
+      if (lines.length > 0 && length + text.length > this.#batchLimit) break;
       lines.push(text);
       length += text.length;
     }
     // A push of the greatest length is posted alone.
-    const confirmation = length <= BATCH_LIMIT ? this.#confirmation : null;
+    const count = lines.length;
+    const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
     const limit = setTimeout(() => this.#lose(BROKEN, "a post was not answered"), POST_LIMIT_MS);
     const post = { method: "POST", body: lines.join("\n"), signal: this.#ending.signal };
@@ -258,6 +261,8 @@ class Requests {
       const answer = await this.#fetch(this.#url({}), post);
       const text = await answer.text();
       if (answer.status === 400) this.#lose(CODE_OF[400], text);
+      else if (answer.status === 413 && count > 0) return this.#shrink(count, length);
+      else if (answer.status === 401 || answer.status === 403) this.#hooks.refused(`${answer.status} to a POST: ${text.trim().slice(0, 200)}`);
       if (!answer.ok) return false;
       this.#hooks.heard();
       if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
@@ -268,6 +273,18 @@ class Requests {
     } finally {
       clearTimeout(limit);
     }
+  }
+
+  /**
+   * Handles a POST that is too long for a proxy: posts fewer pushes next, or refuses a push that was alone.
+   * @param {number} count How many pushes it had.
+   * @param {number} length Their length together.
+   * @returns {true}
+   */
+  #shrink(count, length) {
+    if (count > 1) this.#batchLimit = length / 2;
+    else this.#hooks.receive(JSON.stringify({ refused: this.#pushes.shift().key, error: "413: the message is longer than a proxy accepts" }));
+    return true;
   }
 }
 

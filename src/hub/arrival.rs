@@ -1,0 +1,133 @@
+//! Whether a node has arrived in the cluster that it was told to join. Until then it is not ready, so that a rollout
+//! with a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How long a node that has met nobody waits for answers, before it takes itself for the first one.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a failure to reach a node counts. Discovery tries again sooner than that.
+const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
+
+/// What a node that looks for its cluster has found. Once it has arrived, that never changes.
+#[derive(Debug, Default)]
+pub(crate) struct Arrival(Mutex<Option<Search>>);
+
+#[derive(Debug)]
+struct Search {
+    /// Since when other nodes can answer. `None` while the backplane has never worked.
+    since: Option<Instant>,
+    /// When a peer last refused the handshake.
+    refused: Option<Instant>,
+    /// When discovery last named another node.
+    named: Option<Instant>,
+    /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
+    is_seed: bool,
+}
+
+impl Arrival {
+    /// Begins the search of a node that was told where to look. A node with a backplane passes `None`.
+    pub(crate) fn begin(&self, since: Option<Instant>) {
+        *self.0.lock() = Some(Search { since, refused: None, named: None, is_seed: false });
+    }
+
+    pub(crate) fn handle_backplane_works(&self, now: Instant) {
+        self.update(now, |search| _ = search.since.get_or_insert(now));
+    }
+
+    pub(crate) fn handle_refused(&self, now: Instant) {
+        self.update(now, |search| search.refused = Some(now));
+    }
+
+    /// Notes that discovery names another node.
+    pub(crate) fn handle_named(&self, now: Instant) {
+        self.update(now, |search| search.named = Some(now));
+    }
+
+    /// Notes that this node is among its own seeds.
+    pub(crate) fn handle_own_seed(&self, now: Instant) {
+        self.update(now, |search| search.is_seed = true);
+    }
+
+    pub(crate) fn handle_met(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Returns why the node is not ready yet, if it is not.
+    pub(crate) fn obstacle(&self, now: Instant) -> Option<&'static str> {
+        self.update(now, |_| ());
+        self.0.lock().as_ref()?.obstacle(now)
+    }
+
+    fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
+        let mut state = self.0.lock();
+        state.take_if(|search| search.obstacle(now).is_none());
+        if let Some(search) = &mut *state {
+            change(search);
+        }
+    }
+}
+
+impl Search {
+    fn obstacle(&self, now: Instant) -> Option<&'static str> {
+        let counts = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
+        match self.since {
+            None => Some("this node has never reached its backplane: see its log"),
+            Some(_) if counts(self.refused) => {
+                Some("the other nodes have another secret, cluster name or authority")
+            }
+            Some(since) if now < since + ANSWERS_WITHIN => {
+                Some("this node is looking for the other nodes")
+            }
+            Some(_) if counts(self.named) && !self.is_seed => {
+                Some("discovery names other nodes, and none has answered")
+            }
+            Some(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hub::clock;
+
+    fn searching() -> (Arrival, Instant) {
+        let (arrival, start) = (Arrival::default(), clock::now());
+        arrival.begin(Some(start));
+        (arrival, start)
+    }
+
+    #[test]
+    fn the_first_node_stays_ready_whatever_later_nodes_do() {
+        let (arrival, start) = searching();
+        assert!(arrival.obstacle(start).is_some());
+        arrival.handle_refused(start + ANSWERS_WITHIN);
+        assert_eq!(arrival.obstacle(start + ANSWERS_WITHIN), None);
+    }
+
+    #[test]
+    fn a_node_waits_for_the_nodes_that_discovery_names_unless_it_is_a_seed() {
+        let (arrival, start) = searching();
+        arrival.handle_named(start);
+        assert!(arrival.obstacle(start + ANSWERS_WITHIN).is_some());
+        arrival.handle_own_seed(start);
+        assert_eq!(arrival.obstacle(start + ANSWERS_WITHIN), None);
+    }
+
+    #[test]
+    fn a_refused_node_is_ready_once_it_meets_a_peer_or_the_others_are_gone() {
+        for is_met in [false, true] {
+            let (arrival, start) = searching();
+            arrival.handle_own_seed(start);
+            arrival.handle_refused(start);
+            if is_met {
+                arrival.handle_met();
+            }
+            assert_eq!(arrival.obstacle(start + ANSWERS_WITHIN).is_none(), is_met);
+            assert_eq!(arrival.obstacle(start + FAILURE_COUNTS_FOR), None);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Stock clients of Socket.IO see the same of nodes as of Socket.IO's own server.
+
+use std::{path::Path, process::Output};
+
+use exosphere::{
+    CloseReason, HandlerError, Node,
+    socketio::{Connected, Event, Namespace, Refusal, Socket, SocketIo, Visitor},
+};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::socketio::run;
+use crate::support::{self, PATIENCE, Place, repository, sees, serve};
+
+async fn sign_in(visitor: Visitor) -> Result<(), Refusal> {
+    let auth: Value = visitor.auth().unwrap();
+    let user = auth["user"].as_str().filter(|user| !user.is_empty());
+    Ok(visitor
+        .set_attribute("user", user.ok_or_else(|| Refusal::new("sign in").data(7.into()))?)?)
+}
+
+fn user(socket: &Socket) -> String {
+    socket.session().attribute("user").unwrap().unwrap()
+}
+
+async fn greet(socket: Socket, connected: Connected) -> Result<(), HandlerError> {
+    if !connected.recovered() {
+        socket.emit("hello", user(&socket)).await?;
+    }
+    if user(&socket) == "banned" {
+        socket.emit("why", "bye").await?;
+        socket.disconnect();
+    }
+    Ok(())
+}
+
+async fn part(socket: Socket, _: CloseReason) {
+    for room in socket.rooms() {
+        socket.to(&room).emit("left", user(&socket)).await.unwrap();
+    }
+}
+
+/// Does what the server in `socketio-conversations.mjs` does.
+async fn handle(socket: Socket, event: Event) -> Result<(), HandlerError> {
+    let answer = match event.name() {
+        "echo" => {
+            let arguments = event.arguments().clone();
+            return Ok(event.acknowledge(arguments)?);
+        }
+        "ask" => {
+            return Ok(event.acknowledge(socket.emit_with_ack("question", (), PATIENCE).await?)?);
+        }
+        "mirror" => return Ok(socket.emit("mirrored", event.arguments()).await.map(drop)?),
+        "kick" => {
+            socket.emit("why", "bye").await?;
+            socket.disconnect();
+            return Ok(());
+        }
+        "leave all" => {
+            socket.disconnect_everywhere();
+            return Ok(());
+        }
+        "optional" => {
+            let (text, number): (String, Option<u8>) = event.parse()?;
+            json!({ "text": text, "number": number })
+        }
+        "join" => {
+            socket.join(&event.parse::<String>()?).await?;
+            json!(socket.rooms())
+        }
+        "say" => {
+            let (rooms, text): (Vec<String>, String) = event.parse()?;
+            let chosen = rooms.iter().fold(socket.namespace(), |chosen, room| chosen.to(room));
+            chosen.emit("said", (user(&socket), text)).await?;
+            json!(true)
+        }
+        "kick other" => {
+            let other = socket.namespace().to(&event.parse::<String>()?);
+            other.emit("why", "bye").await?;
+            other.disconnect()?;
+            json!(true)
+        }
+        "flood" => {
+            let count: u32 = event.parse()?;
+            for number in 0..count {
+                socket.emit("n", number).await?;
+            }
+            json!(count)
+        }
+        "twice" => json!(event.parse::<String>()?.repeat(2)),
+        "ask room" => {
+            let room = socket.namespace().to(&event.parse::<String>()?);
+            let answers = room.emit_with_ack("question", (), PATIENCE).await?.into_iter();
+            let mut names: Vec<String> =
+                answers.map(|(_, answer)| answer.unwrap().parse().unwrap()).collect();
+            names.sort();
+            json!(names)
+        }
+        _ => return Ok(()),
+    };
+    Ok(event.acknowledge(answer)?)
+}
+
+async fn start(place: &Place, recovery: bool) -> Node {
+    let main =
+        Namespace::new().authorize(sign_in).on_connect(greet).on_any(handle).on_disconnect(part);
+    let io = SocketIo::new()
+        .recovery(recovery)
+        .max_payload(3_000_000)
+        .ns("/", main)
+        .ns("/other", Namespace::new());
+    place.node().socket_io(io).start().await.unwrap()
+}
+
+async fn compare(mode: &str) {
+    if !support::has_stock_clients() {
+        return;
+    }
+    let (alone, pair, recovery) = (Place::new("alone"), Place::new("pair"), mode == "recovery");
+    let nodes =
+        [start(&alone, recovery).await, start(&pair, recovery).await, start(&pair, recovery).await];
+    for node in &nodes[1..] {
+        sees(node, 2).await;
+    }
+    let [one, a, b] = nodes.each_ref().map(|node| serve(node).port().to_string());
+    run(&["socketio-conversations.mjs", mode, &one, &a, &b]).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_stock_client_sees_the_same_as_with_the_original_server() {
+    compare("plain").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_stock_client_sees_the_same_as_with_the_original_server_with_recovery() {
+    compare("recovery").await;
+}
+
+async fn succeeds(command: &mut Command) {
+    let Output { status, stderr, .. } = command.kill_on_drop(true).output().await.unwrap();
+    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_python_and_java_clients_send_and_get_bytes() {
+    let (Some(python), Some(jars)) = (support::python_with_socket_io(), support::java_socket_io())
+    else {
+        return;
+    };
+    let place = Place::new("languages");
+    let node = start(&place, false).await;
+    let url = format!("http://{}", serve(&node));
+    let driver = |name: &str| repository().join("tests/clients").join(Path::new(name));
+    succeeds(Command::new(python).arg(driver("socketio_bytes.py")).arg(&url)).await;
+    let classes = format!("{}/*:{}", jars.display(), place.dir().display());
+    let mut javac = Command::new("javac");
+    javac.args(["-Xlint:all,-path", "-Werror", "-cp", &classes, "-d"]).arg(place.dir());
+    succeeds(javac.arg(driver("java/SocketIoBytes.java"))).await;
+    succeeds(Command::new("java").args(["-cp", &classes, "SocketIoBytes", &url])).await;
+}
