@@ -242,8 +242,11 @@ impl Embedded {
         self.change(see).await
     }
 
-    /// Waits until there are events, and returns the oldest.
-    pub(crate) async fn next_events(&self) -> Result<Vec<Event>, StoreError> {
+    pub(crate) async fn written(&self) {
+        self.grown.notified().await;
+    }
+
+    pub(crate) fn events(&self) -> Result<Vec<Event>, StoreError> {
         let oldest = || {
             let outbox = self.database.begin_read()?.open_table(OUTBOX)?;
             let event =
@@ -256,13 +259,7 @@ impl Embedded {
             let events = outbox.iter()?.take(100).map(|it| it.map(event));
             Ok::<_, Error>(events.collect::<Result<Vec<_>, _>>()?)
         };
-        loop {
-            let events = oldest()?;
-            if !events.is_empty() {
-                return Ok(events);
-            }
-            self.grown.notified().await;
-        }
+        Ok(oldest()?)
     }
 
     pub(crate) async fn remove(&self, events: &[Event]) -> Result<(), StoreError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use exosphere::{Refusal, Session};
 use tracing::{error, warn};
 
-use crate::store::StoreError;
+use crate::store::{StoreError, in_time};
 
 const AGAIN_AFTER: Duration = Duration::from_millis(300);
 
@@ -22,7 +22,7 @@ where
 {
     let mut is_told = false;
     loop {
-        match work().await {
+        match in_time(work()).await {
             Ok(done) => return Ok(done),
             Err(StoreError::Refused(why)) => {
                 error!("the database refuses a statement: {why}");

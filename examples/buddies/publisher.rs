@@ -2,32 +2,52 @@
 
 use std::{error::Error, time::Duration};
 
-use exosphere::{Node, PublishError};
+use exosphere::{Node, PublishError, StartAt, Topic};
+use futures_util::FutureExt;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::store::{Event, Store};
 
-/// How long a node waits after a failure, before it asks for its turn again.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How often the publisher looks for events of which it was not told, and how long it waits after a failure.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Publishes events whenever it is this node's turn. Does not return.
+/// Publishes events whenever the cluster has chosen this node. Does not return.
 pub(crate) async fn publish(node: Node, store: Store) {
-    loop {
-        if let Err(error) = take_turn(&node, &store).await {
-            warn!("the outbox waits: {error}");
+    // No client can reach a topic without a leading slash.
+    let bell = node.topic("outbox").expect("the name is valid");
+    let ring = async {
+        loop {
+            store.written().await;
+            let _ = bell.publish("").await; // The publisher also looks by itself.
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
-    }
+    };
+    let job = |_epoch| async {
+        info!("this node publishes the outbox");
+        while let Err(error) = take_turn(&node, &store, &bell).await {
+            warn!("the outbox waits: {error}");
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::join!(ring, node.run_exclusive("outbox", job));
 }
 
 /// Publishes events until something fails. Then the events are still there, for this node or the next one.
-async fn take_turn(node: &Node, store: &Store) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let mut outbox = store.outbox().await?;
-    info!("this node publishes the outbox");
+async fn take_turn(
+    node: &Node,
+    store: &Store,
+    bell: &Topic,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut rings = bell.subscribe(StartAt::Now);
     loop {
-        let events = outbox.next().await?;
-        publish_all(node, &events).await?;
-        outbox.remove(&events).await?;
+        while rings.next().now_or_never().flatten().is_some() {}
+        let events = store.events().await?;
+        if !events.is_empty() {
+            publish_all(node, &events).await?;
+            store.remove(&events).await?;
+        } else if let Ok(None) = timeout(LOOK_EVERY, rings.next()).await {
+            return Err("the node has stopped".into());
+        }
     }
 }
 
@@ -37,7 +57,8 @@ async fn publish_all(node: &Node, events: &[Event]) -> Result<(), Box<dyn Error 
     let mut receipts = Vec::with_capacity(events.len());
     for Event { key, topic, message, .. } in events {
         // The key makes it harmless that the last publisher may have come as far as this.
-        match node.topic(topic)?.publish_once(key, message.as_str()).await {
+        let published = async { node.topic(topic)?.publish_once(key, message.as_str()).await };
+        match published.await {
             Ok(receipt) => receipts.push(receipt),
             Err(error @ (PublishError::ShuttingDown | PublishError::TooManyTopics)) => {
                 return Err(error.into());

@@ -3,14 +3,12 @@
 //! Whatever changes here and concerns others is an [`Event`]. It is written together with the change, into
 //! the outbox, from which `publisher.rs` publishes it.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::{
-    conversation::Conversation,
-    embedded::Embedded,
-    postgres::{self, Postgres},
-};
+use crate::{conversation::Conversation, embedded::Embedded, postgres::Postgres};
 
 /// How many messages a page of history has.
 pub(crate) const PAGE: usize = 50;
@@ -169,35 +167,35 @@ impl Store {
         }
     }
 
-    /// Waits until it is this node's turn to publish, and returns the outbox.
-    pub(crate) async fn outbox(&self) -> Result<Outbox, StoreError> {
-        Ok(match self {
-            Self::Embedded(embedded) => Outbox::Embedded(embedded.clone()),
-            Self::Postgres(postgres) => Outbox::Postgres(postgres.outbox().await?),
-        })
-    }
-}
-
-/// The events that are to be published. One node at a time has it.
-pub(crate) enum Outbox {
-    Embedded(Embedded),
-    Postgres(postgres::Outbox),
-}
-
-impl Outbox {
-    /// Waits until there are events, and returns the oldest.
-    pub(crate) async fn next(&mut self) -> Result<Vec<Event>, StoreError> {
+    /// Waits until this node has added to the outbox.
+    pub(crate) async fn written(&self) {
         match self {
-            Self::Embedded(embedded) => embedded.next_events().await,
-            Self::Postgres(outbox) => outbox.next_events().await,
+            Self::Embedded(embedded) => embedded.written().await,
+            Self::Postgres(postgres) => postgres.written().await,
+        }
+    }
+
+    /// Returns the oldest events of the outbox.
+    pub(crate) async fn events(&self) -> Result<Vec<Event>, StoreError> {
+        match self {
+            Self::Embedded(embedded) => embedded.events(),
+            Self::Postgres(postgres) => in_time(postgres.events()).await,
         }
     }
 
     /// Removes events that are published.
-    pub(crate) async fn remove(&mut self, events: &[Event]) -> Result<(), StoreError> {
+    pub(crate) async fn remove(&self, events: &[Event]) -> Result<(), StoreError> {
         match self {
             Self::Embedded(embedded) => embedded.remove(events).await,
-            Self::Postgres(outbox) => outbox.remove(events).await,
+            Self::Postgres(postgres) => in_time(postgres.remove(events)).await,
         }
     }
+}
+
+/// Gives work up if the database is frozen. Its host still answers then, so no connection breaks.
+pub(crate) async fn in_time<T>(
+    work: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let done = tokio::time::timeout(Duration::from_secs(8), work).await;
+    done.unwrap_or_else(|_| Err(StoreError::Away("it is silent".to_owned())))
 }

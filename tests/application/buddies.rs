@@ -9,6 +9,7 @@ use std::{
 };
 
 use exosphere::client::{Client, Event, Pusher};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -18,7 +19,8 @@ use tokio::{
 use crate::{
     postgres::Postgres,
     support::{
-        self, Chat, Place, chromium, example, has_stock_clients, node_js, rounds, spawn, until,
+        self, Chat, Place, Relay, chromium, example, has_stock_clients, node_js, rounds, spawn,
+        until,
     },
 };
 
@@ -151,15 +153,24 @@ fn publisher(nodes: &[Chat]) -> usize {
     (0..nodes.len()).max_by_key(|&node| last(&nodes[node])).unwrap()
 }
 
-async fn three(place: &Place, database: &Postgres) -> Vec<Chat> {
-    let mut nodes = Vec::new();
+/// Starts three nodes, with these variables in their environment.
+async fn three(place: &Place, url: &str, variables: &[&str]) -> Vec<Chat> {
+    let (mut nodes, program) = (Vec::new(), example("buddies"));
     for _ in 0..3 {
-        let args = ["--http", "127.0.0.1:0", "--database", &database.url()];
-        nodes.push(Chat::start_program(example("buddies"), place, &args).await);
+        let args =
+            [variables, &[program.to_str().unwrap(), "--http", "127.0.0.1:0", "--database", url]]
+                .concat();
+        nodes.push(Chat::start_program("env", place, &args).await);
     }
     for node in &nodes {
         node.sees(3, support::Mark::default()).await;
     }
+    let publishes = |node: &Chat| {
+        node.since(support::Mark::default())
+            .iter()
+            .any(|line| line.contains("publishes the outbox"))
+    };
+    until("a node publishes", || nodes.iter().any(publishes)).await;
     nodes
 }
 
@@ -194,7 +205,7 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
     let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
     let Some(mut database) = Postgres::start().await else { return };
     let place = Place::new("buddies-windows");
-    let mut nodes = three(&place, &database).await;
+    let mut nodes = three(&place, &database.url(), &[]).await;
     let mut driver = node_js(&["buddies-kills.mjs", "--chromium", &chromium]);
     driver.args(nodes.iter().map(|node| node.url("")));
     let mut driver = driver.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -222,35 +233,107 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
 async fn each_message_is_stored_once_and_reaches_all_windows() {
     let Some(mut database) = Postgres::start().await else { return };
     let place = Place::new("buddies");
-    let mut nodes = three(&place, &database).await;
-    let [a, b, c] = [0, 1, 2].map(|node: usize| nodes[node].http());
-    let (ana, bob, cem) =
-        (sign_in(a, "ana").await, sign_in(b, "bob").await, sign_in(c, "cem").await);
-    let windows = [
-        Window::open(&[a, b, c], &ana).await,
-        Window::open(&[b, c, a], &ana).await,
-        Window::open(&[c, a, b], &bob).await,
-        Window::open(&[a, c, b], &cem).await,
-    ];
-    let begun = windows[0].ask(json!({ "type": "befriend", "name": "Bob" })).await;
-    assert_eq!(begun, "ana bob");
+    let mut nodes = three(&place, &database.url(), &[]).await;
+    let talk = Talk::begin(&nodes).await;
+    disturb(&place, &mut nodes, &mut database, async || talk.grows().await).await;
+    talk.end(&database).await;
+}
 
-    let (said, stop) = (Said::default(), Arc::<Mutex<bool>>::default());
-    let talking = [talk(&windows[0], "ana", &said, &stop), talk(&windows[2], "bob", &said, &stop)];
-    let grows = async || {
-        let before = said.lock().unwrap().len();
-        until("people go on talking", || said.lock().unwrap().len() >= before + 30).await;
-    };
-    disturb(&place, &mut nodes, &mut database, grows).await;
-    *stop.lock().unwrap() = true;
-    for talking in talking {
-        talking.await.unwrap();
+/// Goal: nobody is refused while the address leads to a server that has become a standby.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn people_go_on_talking_through_a_failover_of_the_database() {
+    let Some(mut primary) = Postgres::start().await else { return };
+    let (standby, relay, place) =
+        (primary.standby().await, Relay::to(primary.port).await, Place::new("failover"));
+    let nodes =
+        three(&place, &format!("postgres://postgres@127.0.0.1:{}/postgres", relay.port), &[]).await;
+    let talk = Talk::begin(&nodes).await;
+    talk.grows().await;
+    let mark = nodes[publisher(&nodes)].mark();
+    primary.fail_over(&standby).await;
+    nodes[publisher(&nodes)].logs("does not allow writes", mark).await;
+    relay.switch(standby.port);
+    talk.flows("after the failover", &talk.windows).await;
+    talk.end(&standby).await;
+}
+
+/// Goal: the outbox needs no session of PostgreSQL, and another node replaces a publisher that is frozen.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_outbox_outlives_a_frozen_publisher_behind_pgbouncer_with_tls() {
+    let Some(database) = Postgres::start().await else { return };
+    let (files, place) = (Place::new("pooler"), Place::new("frozen"));
+    let Some((pooler, authority)) = database.pooler(&files).await else { return };
+    let url = format!("postgres://postgres@localhost:{}/postgres?sslmode=require", pooler.port);
+    let mut nodes = three(&place, &url, &[&format!("SSL_CERT_FILE={authority}")]).await;
+    // Nobody talks through the publisher, and only the second window reads there.
+    let chosen = publisher(&nodes);
+    nodes.swap(chosen, 1);
+    let talk = Talk::begin(&nodes).await;
+    talk.grows().await;
+    nodes[1].signal(Signal::STOP);
+    talk.flows("while the publisher is frozen", &talk.windows[2..]).await;
+    nodes[1].signal(Signal::CONT);
+    talk.grows().await;
+    talk.end(&database).await;
+}
+
+/// Ana and Bob talk in two conversations, through the first and the last of three nodes.
+struct Talk {
+    windows: [Window; 4],
+    said: Said,
+    stop: Arc<Mutex<bool>>,
+    talking: [tokio::task::JoinHandle<()>; 2],
+}
+
+impl Talk {
+    async fn begin(nodes: &[Chat]) -> Self {
+        let [a, b, c] = [0, 1, 2].map(|node: usize| nodes[node].http());
+        let (ana, bob, cem) =
+            (sign_in(a, "ana").await, sign_in(b, "bob").await, sign_in(c, "cem").await);
+        let windows = [
+            Window::open(&[a, b, c], &ana).await,
+            Window::open(&[b, c, a], &ana).await,
+            Window::open(&[c, a, b], &bob).await,
+            Window::open(&[a, c, b], &cem).await,
+        ];
+        let begun = windows[0].ask(json!({ "type": "befriend", "name": "Bob" })).await;
+        assert_eq!(begun, "ana bob");
+        let (said, stop) = (Said::default(), Arc::<Mutex<bool>>::default());
+        let talking =
+            [talk(&windows[0], "ana", &said, &stop), talk(&windows[2], "bob", &said, &stop)];
+        Self { windows, said, stop, talking }
     }
-    let last = json!({ "type": "say", "conversation": "ana bob", "text": "the end" });
-    let number = windows[2].ask(last).await.as_i64().unwrap();
-    said.lock().unwrap().insert("the end".to_owned(), ("ana bob".to_owned(), number));
-    let said = said.lock().unwrap().clone();
-    judge(&database, &windows, &said).await;
+
+    async fn grows(&self) {
+        let before = self.said.lock().unwrap().len();
+        until("people go on talking", || self.said.lock().unwrap().len() >= before + 30).await;
+    }
+
+    /// Waits until these windows show messages that are said from now on, which may take 15 s.
+    async fn flows(&self, what: &str, windows: &[Window]) {
+        let (since, said) = (support::now(), self.said.lock().unwrap().clone());
+        let last = said.values().filter(|(conversation, _)| conversation == "#lobby").count() + 10;
+        let shows = |window: &Window| {
+            window.told.lock().unwrap().lines.get("#lobby").is_some_and(|lines| lines.len() > last)
+        };
+        until(what, || windows.iter().all(shows)).await;
+        println!("{what}: {:?}", since.elapsed());
+        assert!(since.elapsed() < support::limit(Duration::from_secs(15)), "{what}");
+    }
+
+    async fn end(self, database: &Postgres) {
+        *self.stop.lock().unwrap() = true;
+        for talking in self.talking {
+            talking.await.unwrap();
+        }
+        let last = json!({ "type": "say", "conversation": "ana bob", "text": "the end" });
+        let number = self.windows[2].ask(last).await.as_i64().unwrap();
+        let mut said = self.said.lock().unwrap().clone();
+        said.insert("the end".to_owned(), ("ana bob".to_owned(), number));
+        judge(database, &self.windows, &said).await;
+    }
 }
 
 /// Compares the acknowledged messages with the database, and both with what the windows received.

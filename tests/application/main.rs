@@ -12,6 +12,9 @@ mod atmosphere_admin;
 mod bad_input;
 #[cfg(all(feature = "client", unix))]
 mod buddies;
+#[cfg(all(feature = "client", unix))]
+#[path = "../support/certificates.rs"]
+mod certificates;
 mod embedding;
 #[cfg(feature = "control")]
 mod errors;

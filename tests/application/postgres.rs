@@ -11,13 +11,14 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls};
 
-use crate::support::{PATIENCE, is_ci, spawn, within};
+use crate::certificates::certify;
+use crate::support::{Broker, PATIENCE, Place, free_port, is_ci, spawn, within};
 
 /// A server with an empty database. It ends when this is dropped.
 pub(crate) struct Postgres {
     programs: PathBuf,
     dir: TempDir,
-    port: u16,
+    pub(crate) port: u16,
     server: Child,
 }
 
@@ -31,19 +32,67 @@ impl Postgres {
             );
             return None;
         };
+        Some(Self::made_by(programs, "initdb", &["-A", "trust"]).await)
+    }
+
+    /// Starts a standby of this server.
+    pub(crate) async fn standby(&self) -> Self {
+        let port = self.port.to_string();
+        let arguments = ["-h", "127.0.0.1", "-p", &port, "-R", "--checkpoint", "fast"];
+        Self::made_by(self.programs.clone(), "pg_basebackup", &arguments).await
+    }
+
+    async fn made_by(programs: PathBuf, program: &str, arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         if let Some((user, group)) = user() {
             chown(dir.path(), Some(user), Some(group)).unwrap();
         }
-        let mut init = command(&programs, "initdb", dir.path());
+        let mut init = command(&programs, program, dir.path());
         let Output { status, stderr, .. } =
-            init.args(["-A", "trust", "-U", "postgres", "--no-sync"]).output().await.unwrap();
+            init.args(arguments).args(["-U", "postgres", "--no-sync"]).output().await.unwrap();
         assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let server = serve(&programs, dir.path(), port);
         let postgres = Self { programs, dir, port, server };
         postgres.answers().await;
-        Some(postgres)
+        postgres
+    }
+
+    /// Stops this server once its standby has everything, promotes that, and starts this one again as a standby.
+    pub(crate) async fn fail_over(&mut self, standby: &Self) {
+        self.signal(Signal::INT);
+        within(PATIENCE, "the database ends", self.server.wait()).await.unwrap();
+        standby.answers().await.batch_execute("SELECT pg_promote()").await.unwrap();
+        std::fs::write(self.dir.path().join("data/standby.signal"), "").unwrap();
+        self.server = serve(&self.programs, self.dir.path(), self.port);
+        self.answers().await;
+    }
+
+    /// Starts PgBouncer in transaction mode, with TLS for its clients. Returns it with the file of its authority.
+    pub(crate) async fn pooler(&self, place: &Place) -> Option<(Broker, String)> {
+        let program = Path::new("/usr/sbin/pgbouncer");
+        if !program.exists() {
+            assert!(!is_ci(), "tests need PgBouncer if CI is set");
+            eprintln!(
+                "\n*** SKIPPED, for want of PgBouncer; bash tests/all.sh installs it when root\n"
+            );
+            return None;
+        }
+        let ([ca, cert, key], port) = (certify(place), free_port());
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
+             listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 3\n\
+             client_tls_sslmode = require\nclient_tls_cert_file = {cert}\nclient_tls_key_file = {key}\n",
+            self.port
+        );
+        let file = place.dir().join("pgbouncer.ini");
+        std::fs::write(&file, settings).unwrap();
+        let mut arguments = vec![file.to_str().unwrap()];
+        if let Some((user, group)) = user() {
+            chown(place.dir(), Some(user), Some(group)).unwrap();
+            arguments.extend(["-u", "postgres"]);
+        }
+        Some((Broker::start_at(port, program.into(), &arguments).await, ca))
     }
 
     /// Returns the URL of its database.
@@ -76,8 +125,12 @@ impl Postgres {
     }
 
     fn quit(&self) {
+        self.signal(Signal::QUIT);
+    }
+
+    fn signal(&self, signal: Signal) {
         if let Some(pid) = self.server.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _ = kill_process(pid, Signal::QUIT); // It may have ended.
+            let _ = kill_process(pid, signal); // It may have ended.
         }
     }
 }
@@ -111,7 +164,11 @@ fn programs() -> Option<PathBuf> {
     let debian = versions.map(|version| version.path().join("bin"));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(debian);
-    folders.filter(|folder| folder.join("postgres").exists()).max()
+    folders
+        .filter(|folder| {
+            ["postgres", "pg_basebackup"].iter().all(|name| folder.join(name).exists())
+        })
+        .max()
 }
 
 /// Returns the uid and gid for the server if the test runs as root, because PostgreSQL refuses root.

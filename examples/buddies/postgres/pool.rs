@@ -1,118 +1,112 @@
-//! [`Pool`]: connections to the database, which are made when they are needed and used again.
+//! [`Pool`]: connections to the database, which survive its failover and work through PgBouncer.
+//!
+//! In its transaction mode, PgBouncer lends a connection for one transaction. So nothing here lasts longer: no
+//! `SET` without `LOCAL`, no `LISTEN`, no lock of a session, and no prepared statement.
 
-use std::{
-    future::poll_fn,
-    ops::{Deref, DerefMut},
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-    task::ready,
-    time::Duration,
+use std::{error::Error as _, sync::Arc, time::Duration};
+
+use deadpool_postgres::{Manager, ManagerConfig, Object, PoolError, RecyclingMethod, Runtime};
+use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
+use tokio_postgres::{
+    Config, Error, GenericClient, Row, Transaction,
+    config::{SslMode, TargetSessionAttrs},
+    error::SqlState,
+    types::{ToSql, Type},
 };
-
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::store::StoreError;
 
-/// The most connections, without that of the node that publishes.
 const MAX_CONNECTIONS: usize = 8;
 
 /// How long the database may be silent while it should answer: an unreachable host counts as away.
-const PATIENCE: Duration = Duration::from_secs(5);
-
-/// What each connection begins with. The server finds out within seconds that a host is gone, and releases
-/// the locks of its connections.
-const BEGIN: &str =
-    "SET search_path = buddies; SET client_min_messages = warning; SET tcp_keepalives_idle = 5;
-    SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 3";
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections to one database.
 pub(super) struct Pool {
-    config: Config,
-    idle: Mutex<Vec<Client>>,
-    room: Semaphore,
+    connections: deadpool_postgres::Pool,
+    /// Where the database is, without the password.
+    pub(super) place: String,
 }
 
 impl Pool {
     pub(super) fn new(url: &str) -> Result<Self, String> {
-        let config = url.parse::<Config>();
-        let mut config = config.map_err(|error| {
+        let mut config = url.parse::<Config>().map_err(|error| {
             format!("--database is invalid: {error}. Write postgres://USER:PASSWORD@HOST:PORT/NAME")
         })?;
-        config.connect_timeout(PATIENCE).tcp_user_timeout(PATIENCE).application_name("buddies");
-        Ok(Self { config, idle: Mutex::default(), room: Semaphore::new(MAX_CONNECTIONS) })
-    }
-
-    /// Returns where the database is, without the password.
-    pub(super) fn place(&self) -> String {
-        format!("{:?}, ports {:?}", self.config.get_hosts(), self.config.get_ports())
+        config.application_name("buddies").connect_timeout(TIMEOUT).tcp_user_timeout(TIMEOUT);
+        // Only keepalives show that a host has vanished while it works on a statement.
+        config.keepalives_idle(TIMEOUT).keepalives_interval(Duration::from_secs(1));
+        // During a failover, the address leads to a standby for a while.
+        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+        // Certificates are always checked, and a local server has none that passes. So TLS must be asked for.
+        if config.get_ssl_mode() == SslMode::Prefer {
+            config.ssl_mode(SslMode::Disable);
+        }
+        let place = format!("{:?}, ports {:?}", config.get_hosts(), config.get_ports());
+        // This fails on a connection that is dead, or whose server has become a standby.
+        let recycling_method = RecyclingMethod::Custom("BEGIN READ WRITE; COMMIT".to_owned());
+        let manager = Manager::from_config(config, tls()?, ManagerConfig { recycling_method });
+        let pool = deadpool_postgres::Pool::builder(manager)
+            .max_size(MAX_CONNECTIONS)
+            .runtime(Runtime::Tokio1);
+        let pool = pool.create_timeout(Some(TIMEOUT)).recycle_timeout(Some(TIMEOUT / 5));
+        Ok(Self { connections: pool.build().map_err(|error| error.to_string())?, place })
     }
 
     /// Returns a connection that nobody else uses.
-    pub(super) async fn client(&self) -> Result<Lent<'_>, StoreError> {
-        let permit = self.room.acquire().await.expect("the semaphore is never closed");
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let open = std::iter::from_fn(idle).find(|client| !client.is_closed());
-        let client = match open {
-            Some(client) => client,
-            None => self.listen(Arc::default()).await?,
-        };
-        Ok(Lent { client: Some(client), pool: self, _permit: permit })
-    }
-
-    /// Opens a connection that is not part of the pool, and that reports notifications.
-    pub(super) async fn listen(&self, woken: Arc<Notify>) -> Result<Client, StoreError> {
-        let (client, mut connection) = self.config.connect(NoTls).await?;
-        // This ends with the connection: when the client is dropped, or the database is gone.
-        spawn(async move {
-            let next = poll_fn(move |cx| {
-                while let Some(message) = ready!(connection.poll_message(cx)) {
-                    match message {
-                        Ok(AsyncMessage::Notification(_)) => woken.notify_one(),
-                        Ok(_) => {}
-                        Err(_) => break, // The client reports it.
-                    }
-                }
-                std::task::Poll::Ready(())
-            });
-            pin!(next).await;
-        });
-        client.batch_execute(BEGIN).await?;
-        Ok(client)
+    pub(super) async fn client(&self) -> Result<Object, StoreError> {
+        self.connections.get().await.map_err(|error| match error {
+            PoolError::Backend(error) => error.into(),
+            other => StoreError::Away(other.to_string()),
+        })
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the example is no node")]
-fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(task);
+/// Begins a transaction. The database ends it if this node freezes, so that its locks hold up nobody.
+pub(super) async fn begin(client: &mut tokio_postgres::Client) -> Result<Transaction<'_>, Error> {
+    let transaction = client.transaction().await?;
+    let settings = "SET LOCAL search_path = buddies; SET LOCAL client_min_messages = warning;
+        SET LOCAL idle_in_transaction_session_timeout = '5s'";
+    transaction.batch_execute(settings).await?;
+    Ok(transaction)
 }
 
-/// A connection that goes back to the pool when this is dropped.
-pub(super) struct Lent<'a> {
-    client: Option<Client>,
-    pool: &'a Pool,
-    _permit: SemaphorePermit<'a>,
+/// Runs a statement without preparing it, and returns its rows.
+pub(super) async fn run(
+    on: &impl GenericClient,
+    sql: &str,
+    values: &[&dyn Value],
+) -> Result<Vec<Row>, Error> {
+    let values: Vec<_> = values.iter().map(|value| value.typed()).collect();
+    on.query_typed(sql, &values).await
 }
 
-impl Deref for Lent<'_> {
-    type Target = Client;
-
-    fn deref(&self) -> &Client {
-        self.client.as_ref().expect("only `drop` takes it")
-    }
+/// A parameter of a statement.
+pub(super) trait Value: Sync {
+    fn typed(&self) -> (&(dyn ToSql + Sync), Type);
 }
 
-impl DerefMut for Lent<'_> {
-    fn deref_mut(&mut self) -> &mut Client {
-        self.client.as_mut().expect("only `drop` takes it")
-    }
+macro_rules! values {
+    ($($rust:ty => $sql:ident),*) => {
+        $(impl Value for $rust {
+            fn typed(&self) -> (&(dyn ToSql + Sync), Type) {
+                (self, Type::$sql)
+            }
+        })*
+    };
 }
 
-impl Drop for Lent<'_> {
-    fn drop(&mut self) {
-        let mut idle = self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.extend(self.client.take());
-    }
+values!(&str => TEXT, String => TEXT, i64 => INT8, Vec<String> => TEXT_ARRAY, Vec<i64> => INT8_ARRAY);
+
+/// Returns the TLS for `?sslmode=require`. It trusts the authorities of the system, or those in `SSL_CERT_FILE`.
+fn tls() -> Result<MakeRustlsConnect, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    Ok(MakeRustlsConnect::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 impl From<Error> for StoreError {
@@ -120,13 +114,18 @@ impl From<Error> for StoreError {
     fn from(error: Error) -> Self {
         // Lost connections, conflicts of transactions, too many connections, restarts and broken disks.
         const PASSING: [&str; 5] = ["08", "40", "53", "57", "58"];
-        let why = match std::error::Error::source(&error) {
+        let passes = |state: &SqlState| {
+            PASSING.contains(&&state.code()[..2])
+                || [
+                    SqlState::READ_ONLY_SQL_TRANSACTION,
+                    SqlState::IDLE_IN_TRANSACTION_SESSION_TIMEOUT,
+                ]
+                .contains(state)
+        };
+        let why = match error.source() {
             Some(source) => format!("{error}: {source}"),
             None => error.to_string(),
         };
-        match error.code() {
-            Some(state) if !PASSING.contains(&&state.code()[..2]) => Self::Refused(why),
-            _ => Self::Away(why),
-        }
+        if error.code().is_none_or(passes) { Self::Away(why) } else { Self::Refused(why) }
     }
 }
