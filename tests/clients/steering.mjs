@@ -166,7 +166,7 @@ async function drive(browser) {
     const closed = new Promise((resolve) => leaving.once("close", resolve));
     await visit(page, `#/nodes/${nodeC}`, 'button:text-is("Drain")');
     await page.click('button:text-is("Drain")');
-    await agree("drains");
+    await agree("is draining");
     await visit(page, "#/overview", ".planet-node");
     check((await closed) === 1001, `it was closed with ${await closed}`);
     await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=active]").length === 2);

@@ -10,17 +10,17 @@ export function audit({ signal }) {
   const turn = pager("operations", () => again());
   let wanted = "";
   let page = { items: [] };
-  const list = table("What was done", [
-    { name: "When", text: (it) => it.at_ms, draw: (it) => when(it.at_ms) },
-    { name: "Who", text: (it) => it.who },
-    { name: "What", text: (it) => words(it.what) },
-    { name: "To what", text: (it) => it.target, kind: "name" },
-    { name: "On node", text: (it) => it.node, draw: (it) => nodeLink(it.node), hideable: true },
-    { name: "Result", text: (it) => (it.done ? "done" : "not done"), draw: (it) => badge(it.done ? "good" : "bad", it.done ? "done" : "not done") },
-    { name: "What came of it", text: (it) => it.detail, kind: "name", hideable: true },
-  ], (it) => `${it.node} ${it.number}`, { empty: "Nothing was done yet.", cards: true });
-  const filter = field("filter", "With the text", { kind: "search", "data-filter": true });
-  const it = panel("Operations", { note: "The latest first. Reading is not written down" }, h("div", { class: "filters", role: "search" }, filter), list.element, turn.element);
+  const list = table("Audit log", [
+    { name: "Time", text: (it) => it.at_ms, draw: (it) => when(it.at_ms) },
+    { name: "Operator", text: (it) => it.who },
+    { name: "Action", text: (it) => words(it.what) },
+    { name: "Target", text: (it) => it.target, kind: "name" },
+    { name: "Node", text: (it) => it.node, draw: (it) => nodeLink(it.node), hideable: true },
+    { name: "Result", text: (it) => (it.done ? "done" : "failed"), draw: (it) => badge(it.done ? "good" : "bad", it.done ? "done" : "failed") },
+    { name: "Details", text: (it) => it.detail, kind: "name", hideable: true },
+  ], (it) => `${it.node} ${it.number}`, { empty: "No operations yet.", cards: true });
+  const filter = field("filter", "Filter", { kind: "search", "data-filter": true });
+  const it = panel("Operations", { note: "Newest first. Reads are not logged" }, h("div", { class: "filters", role: "search" }, filter), list.element, turn.element);
   const show = () => {
     list.update(page.items.filter((entry) => wanted === "" || JSON.stringify(entry).toLowerCase().includes(wanted)));
   };
@@ -29,7 +29,7 @@ export function audit({ signal }) {
     show();
     turn.update(told, "operation");
     const silent = told.unanswered ?? [];
-    if (silent.length > 0) it.notice(`Without those of ${silent.map(short).join(", ")}, which did not answer.`, "warn");
+    if (silent.length > 0) it.notice(`The list is incomplete: no answer from ${silent.map(short).join(", ")}.`, "warn");
   });
   filter.addEventListener("input", settled(() => {
     wanted = filter.querySelector("input").value.trim().toLowerCase();

@@ -11,7 +11,7 @@ export function bridges(signal) {
     { name: "From", text: (it) => (it.direction === "in" ? it.broker : it.topics), kind: "name" },
     { name: "To", text: (it) => (it.direction === "in" ? it.topics : it.broker), kind: "name" },
     { name: "State", text: (it) => it.state, draw: (it) => badge({ connected: "good", retrying: "bad" }[it.state] ?? "warn", it.state) },
-    { name: "On node", text: (it) => it.node ?? "", draw: (it) => nodeLink(it.node) },
+    { name: "Node", text: (it) => it.node ?? "", draw: (it) => nodeLink(it.node) },
     { name: "Messages", text: (it) => number(it.messages), kind: "num" },
     { name: "Refused", text: (it) => number(it.refused), kind: "num", hideable: true },
     { name: "Lost", text: (it) => (it.lost === 0 && it.gaps > 0 ? "some" : number(it.lost)), kind: "num", hideable: true },

@@ -9,7 +9,7 @@ import { act, facts, field, form, head, panel, poll, showOnce, table } from "./p
 export function configuration({ signal, search, setSearch }) {
   const chosen = search.get("node") ?? "";
   const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, `${short(it.id)}${it.self ? " (this one)" : ""}`]);
-  const select = field("node", "Node", { kind: "select", value: chosen, options: [["", "all nodes"], ...nodes], note: "What is changed here is changed on it" });
+  const select = field("node", "Node", { kind: "select", value: chosen, options: [["", "all nodes"], ...nodes], note: "Changes apply to the selected nodes" });
   const scope = { id: chosen, get query() { return query({ node: this.id }); }, get words() { return this.id === "" ? "all nodes" : `node ${short(this.id)}`; } };
   select.addEventListener("change", () => setSearch({ node: select.querySelector("select").value }, true));
   const effective = panel("Effective configuration", { note: chosen === "" ? "Of the node that serves this page" : `Of node ${short(chosen)}` });
@@ -21,7 +21,7 @@ export function configuration({ signal, search, setSearch }) {
   }, 3_000);
   const element = h("div", {},
     head("Configuration", { tools: select }),
-    may("admin") ? null : h("p", { class: "notice quiet" }, "Your token lets you read this, and change nothing."),
+    may("admin") ? null : h("p", { class: "notice quiet" }, "Read-only: changes need an admin token."),
     h("div", { class: "two" }, parts.limits.element, h("div", {}, parts.small.element, parts.filters.element)),
     parts.routes.element, effective.element);
   return { title: "Configuration", element };
@@ -34,7 +34,7 @@ function report(id, signal) {
 }
 
 function limits(scope) {
-  const it = panel("Limits", { note: "What a node holds at most" });
+  const it = panel("Limits", { note: "Per node" });
   const update = (told, again) => showOnce(it.body, told.limits ?? {}, (now) => {
     const isOurs = ([key, limit]) => typeof limit === "number" && key !== "heartbeat_ms";
     const entries = Object.entries(now).filter(isOurs);
@@ -45,7 +45,7 @@ function limits(scope) {
     return [form("Limits", "admin", h("div", { class: "grid-fields" }, fields), "Change limits", (values) => patch(path("limits") + scope.query, changed(values, now)), {
       confirm: (values) => ({
         title: "Change limits?",
-        says: [`On ${scope.words}:`, list(Object.entries(changed(values, now)).map(([key, to]) => `${words(key)}: from ${value(key, now[key])} to ${value(key, to)}`)), "What topics have beyond theirs goes at once, and who lacks it is told of a gap. Sessions, connections and topics that there are beyond a limit stay; no further ones begin."],
+        says: [`On ${scope.words}:`, list(Object.entries(changed(values, now)).map(([key, to]) => `${words(key)}: from ${value(key, now[key])} to ${value(key, to)}`)), "Messages over a new limit are dropped at once, and sessions that have not read them get a gap. Existing sessions, connections and topics stay. New ones over a limit are refused."],
         done: "Limits were changed",
       }), done: "Changed.", then: again,
     }), more];
@@ -72,7 +72,7 @@ function changed(values, before) {
 }
 
 function filters(scope) {
-  const it = panel("Filters", { note: "What messages pass, in this order" });
+  const it = panel("Filters", { note: "Applied to messages in this order" });
   let again = () => {};
   const order = (names) => put(path("filters") + scope.query, { order: names });
   const update = (told, turn) => {
@@ -88,7 +88,7 @@ function filters(scope) {
       return h("ol", { class: "steps" }, now.map((filter, n) => h("li", {}, h("span", { class: "mono" }, filter.name), h("span", { class: "soft mono" }, filter.pattern ?? ""),
         h("span", { class: "row end" }, n > 0 ? move(n, -1) : null, n < now.length - 1 ? move(n, 1) : null, act("Remove", "admin", () => remove(path("filters", filter.name) + scope.query), {
           icon: "close", label: `Remove ${filter.name}`, class: "icon-button danger", then: () => again(),
-          confirm: { title: `Remove the filter ${filter.name}?`, says: [`On ${scope.words}, messages no longer pass it: what it kept back is published from then on.`, "It comes back when a node is started again."], action: "Remove it", done: `${filter.name} was removed` },
+          confirm: { title: `Remove the filter ${filter.name}?`, says: [`On ${scope.words}, the filter stops running. From then on, messages that it would refuse are published.`, "A restart of a node restores the filter."], action: "Remove it", done: `${filter.name} was removed` },
         })))));
     });
   };
@@ -96,22 +96,22 @@ function filters(scope) {
 }
 
 function routes(scope) {
-  const it = panel("Routes", { note: "Which handler serves which path. Clients stay connected when it is replaced" });
+  const it = panel("Routes", { note: "The handler of each path. Replacing a handler disconnects no client" });
   let again = () => {};
   let told = {};
   const swap = (route) => {
     const others = (told.handlers ?? []).map((handler) => handler.name ?? handler).filter((name) => name !== route.handler);
-    if (others.length === 0 || route.handler === null || route.handler === undefined) return h("span", { class: "soft" }, "no other handler has a name");
+    if (others.length === 0 || route.handler === null || route.handler === undefined) return h("span", { class: "soft" }, "no other named handler");
     return form(`Handler of ${route.template}`, "admin", [field("handler", `Handler of ${route.template}`, { kind: "select", options: others.map((name) => [name, name]) })], "Replace", ({ handler }) => put(path("routes", route.template) + scope.query, { handler }), {
       kind: "inline bare", class: "small", then: () => again(), done: ({ handler }) => `${handler} serves it.`,
-      confirm: ({ handler }) => ({ title: "Replace a handler?", says: `On ${scope.words}, ${route.template} is served by ${handler} from now on. Sessions stay as they are; the calls that run now end in the old one.`, action: "Replace it", done: `${route.template} is served by ${handler}` }),
+      confirm: ({ handler }) => ({ title: "Replace a handler?", says: `On ${scope.words}, ${route.template} is served by ${handler} from now on. Sessions stay connected. Running calls finish in the old handler.`, action: "Replace it", done: `${route.template} is served by ${handler}` }),
     });
   };
   const rows = table("Routes and handlers", [
     { name: "Path", text: (route) => route.template, kind: "mono" },
     { name: "Kind", text: (route) => route.kind ?? "\u2013", hideable: true },
     { name: "Handler", text: (route) => route.handler ?? "\u2013", kind: "mono" },
-    ...(may("admin") ? [{ name: "Replace by", text: (route) => `${route.handler} ${JSON.stringify(told.handlers ?? [])}`, draw: swap, kind: "tools" }] : []),
+    ...(may("admin") ? [{ name: "Replace with", text: (route) => `${route.handler} ${JSON.stringify(told.handlers ?? [])}`, draw: swap, kind: "tools" }] : []),
   ], (route) => route.template, { empty: "No routes.", cards: true });
   fill(it.body, rows.element);
   const update = (now, turn) => {
@@ -123,7 +123,7 @@ function routes(scope) {
 
 /** Creates the panel for single-value settings: log level, heartbeat and statistics. */
 function small(scope) {
-  const it = panel("While it runs", {});
+  const it = panel("Runtime settings", {});
   const update = (told, again) => showOnce(it.body, [told.log_filter, told.limits?.heartbeat_ms, on(told)], () => {
     const level = field("filter", "Log level", { required: true, value: told.log_filter ?? "", placeholder: "info,exosphere=debug" });
     const heartbeat = field("ms", "Heartbeat, in milliseconds", { kind: "number", min: 1, required: true, value: String(told.limits?.heartbeat_ms ?? told.websocket?.heartbeat_ms ?? "") });
@@ -137,7 +137,7 @@ function small(scope) {
         h("span", { class: "row" }, counting === true ? null : act("Switch on", "admin", () => put(path("statistics") + scope.query, { on: true }), { done: "Statistics are on", then: again }),
           counting === false ? null : act("Switch off", "admin", () => put(path("statistics") + scope.query, { on: false }), { then: again, confirm: { title: "Switch statistics off?", says: `On ${scope.words}, nothing is counted by transport and browser from now on.`, done: "Statistics are off" } }))),
       h("div", { class: "row spread" }, h("span", {}, "Configuration and certificates"), act("Reload", "admin", () => post(path("reload") + scope.query), {
-        confirm: { title: "Reload?", says: `On ${scope.words}, files of configuration and certificates are read again and used from then on. Nobody is disconnected.`, done: "Reloaded" },
+        confirm: { title: "Reload?", says: `On ${scope.words}, configuration and certificate files are reloaded. Nobody is disconnected.`, done: "Reloaded" },
       })),
     ];
   });

@@ -29,7 +29,7 @@ const PAGES = [
   { key: "licence", name: "Licence", keys: "g l", all: licence },
   { key: "audit", name: "Audit", keys: "g a", all: audit },
 ];
-const THEMES = [["auto", "as the system"], ["light", "light"], ["dark", "dark"]];
+const THEMES = [["auto", "system"], ["light", "light"], ["dark", "dark"]];
 const THEME_KEY = "exosphere.control.theme";
 
 /** @type {(id: string) => any} */
@@ -70,7 +70,7 @@ async function enter() {
     if (problem.status === 401) return;
     if (!problem.isAbsent) {
       say($("pulse-text"), "No answer");
-      signIn(problem.isSilence ? "The node does not answer. Trying again helps once it does." : problem.message);
+      signIn(problem.isSilence ? "The node does not answer. Try again later." : problem.message);
       return;
     }
   }
@@ -180,8 +180,8 @@ function showPulse() {
   mark(document.body, "data-lost", lost ? true : null);
   if (!lost) return;
   const about = live.who.node ? `Node ${short(live.who.node)}, which serves this page,` : "The node that serves this page";
-  const heard = live.heardAt === 0 ? "" : ` What is shown is from ${ago(live.heardAt)}.`;
-  fill($("banner"), icon("warn"), h("p", {}, silent ? `${about} does not answer. Trying again each second.` : `${about} cannot tell of the cluster: ${live.problem.message}`, h("span", { "aria-hidden": "true" }, heard)));
+  const heard = live.heardAt === 0 ? "" : ` Last update: ${ago(live.heardAt)}.`;
+  fill($("banner"), icon("warn"), h("p", {}, silent ? `${about} does not answer. Retrying every second.` : `${about} cannot report the cluster's state: ${live.problem.message}`, h("span", { "aria-hidden": "true" }, heard)));
 }
 
 function setTheme(theme) {
@@ -208,7 +208,7 @@ function closeMenu() {
 function help() {
   if (document.querySelector("dialog.help") !== null) return;
   const id = fresh("help");
-  const keys = [["/", "Search, also Ctrl K"], ["f", "To the filter of this list"], ["[ ]", "Previous, next page of the list"], ["t", "Light, dark, or as the system"], ["?", "This help"], ["Esc", "Close a dialog"], ...PAGES.map((page) => [page.keys, page.name])];
+  const keys = [["/", "Search, also Ctrl K"], ["f", "Filter this list"], ["[ ]", "Previous, next page of the list"], ["t", "Light, dark or system theme"], ["?", "This help"], ["Esc", "Close a dialog"], ...PAGES.map((page) => [page.keys, page.name])];
   const close = h("button", { type: "button", autofocus: true }, "Close");
   const dialog = h("dialog", { class: "help", "aria-labelledby": id }, h("h2", { id }, "Keyboard"), h("dl", { class: "keys" }, keys.map(([key, name]) => h("div", {}, h("dt", {}, key.split(" ").map((one) => h("kbd", {}, one))), h("dd", {}, name)))), h("div", { class: "dialog-tools" }, close));
   close.addEventListener("click", () => dialog.close());

@@ -30,8 +30,8 @@ const SAYS = {
   "node.joined": (event) => ["Node ", nodeLink(event.node), " joined"],
   "node.left": (event) => ["Node ", nodeLink(event.node), " left"],
   "node.died": (event) => ["Node ", nodeLink(event.node), " is gone"],
-  "node.draining": (event) => ["Node ", nodeLink(event.node), " drains"],
-  "node.replaced": (event) => ["Node ", nodeLink(event.node), " was started again in its place"],
+  "node.draining": (event) => ["Node ", nodeLink(event.node), " is draining"],
+  "node.replaced": (event) => ["Node ", nodeLink(event.node), " restarted at the same address"],
   "session.attached": (event) => ["Session ", sessionLink(event.subject), " attached", more(event), on(event)],
   "session.detached": (event) => ["Session ", sessionLink(event.subject), " detached", more(event), on(event)],
   "session.closed": (event) => ["Session ", sessionLink(event.subject), " closed", more(event), on(event)],
@@ -40,7 +40,7 @@ const SAYS = {
   "topic.closed": (event) => ["Topic ", topicLink(event.subject), " closed", on(event)],
   "message.dropped": (event) => ["Dropped in ", topicLink(event.subject), more(event), on(event)],
   "license.changed": (event) => ["The licence changed", more(event), on(event)],
-  audit: (event) => [event.detail || "Somebody did something", event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", on(event)],
+  audit: (event) => [event.detail || "Operator action", event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", on(event)],
 };
 
 function more(event) {
@@ -58,7 +58,7 @@ const MANY = {
   "session.closed": "sessions closed",
   "topic.opened": "topics opened",
   "topic.closed": "topics closed",
-  "message.dropped": "times messages dropped",
+  "message.dropped": "message drops",
   "session.gap": "gaps",
 };
 
@@ -79,11 +79,11 @@ function grouped(events, limit) {
 
 /** Creates the list of recent events, newest first. */
 export function feed(limit) {
-  const list = h("ol", { class: "feed", "aria-label": "What just happened" });
+  const list = h("ol", { class: "feed", "aria-label": "Recent events" });
   const empty = h("p", { class: "empty" });
   const update = () => {
     const groups = grouped(live.events, limit);
-    say(empty, live.streams === null ? "This node has no stream of events." : live.streams ? "No events yet. New ones appear here." : "Waiting for the stream of events.");
+    say(empty, live.streams === null ? "This node has no event stream." : live.streams ? "No events yet. New ones appear here." : "Waiting for the event stream.");
     empty.hidden = groups.length > 0;
     keep(list, groups, (group) => group.key, () => h("li"), (line, { event, count }) => {
       if (line.count === count) return;
@@ -97,11 +97,11 @@ export function feed(limit) {
 
 export function sentence(event) {
   const said = SAYS[event.type];
-  if (said === undefined) return [words(event.type ?? "something happened"), event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", more(event), on(event)].flat(Infinity);
+  if (said === undefined) return [words(event.type ?? "unknown event"), event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", more(event), on(event)].flat(Infinity);
   return said(event).flat(Infinity);
 }
 
 /** Describes a node event as plain text, for screen readers. */
 export function spoken(event) {
-  return `Node ${short(event.node)} ${{ "node.joined": "joined", "node.left": "left", "node.died": "is gone", "node.draining": "drains", "node.replaced": "was started again" }[event.type] ?? words(event.type)}`;
+  return `Node ${short(event.node)} ${{ "node.joined": "joined", "node.left": "left", "node.died": "is gone", "node.draining": "is draining", "node.replaced": "restarted" }[event.type] ?? words(event.type)}`;
 }

@@ -7,10 +7,10 @@ import { panel } from "./parts.js";
 
 /** Why messages are dropped, in few words. */
 const CAUSES = {
-  topic_messages: "topic had too many",
-  topic_bytes: "topic too large",
-  node_bytes: "node too full",
-  unheard: "before a reader was heard of",
+  topic_messages: "topic message limit",
+  topic_bytes: "topic size limit",
+  node_bytes: "node size limit",
+  unheard: "reader not yet known",
 };
 
 /** Creates the panel of message outcomes. The panel reports it if the outcomes do not add up to the total. */
@@ -32,7 +32,7 @@ export function ledger(title) {
     const closes = told.unaccounted === 0;
     mark(sentence, "data-state", !known ? null : closes ? "good" : "bad");
     sentence.firstChild.style.setProperty("display", closes ? "" : "none");
-    say(said, !known ? "This node does not tell." : `${number(told.accepted)} accepted, ${closes ? "and each has its place: 0 unaccounted" : `of which ${number(told.unaccounted)} are unaccounted: a mistake, please report it`}`);
+    say(said, !known ? "This node reports no counts." : `${number(told.accepted)} accepted, ${closes ? "0 unaccounted" : `${number(told.unaccounted)} unaccounted: this is a bug, please report it`}`);
   };
   return { element: it.element, update };
 }

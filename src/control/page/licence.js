@@ -7,7 +7,7 @@ import { live } from "./live.js";
 import { badge, facts, head, panel, poll, showOnce } from "./parts.js";
 
 export function licence({ signal }) {
-  const it = panel("The licence that holds", {});
+  const it = panel("Active licence", {});
   poll(signal, it, (own) => get(path("license"), own), (told) => {
     const active = live.cluster?.nodes.length ?? 0;
     showOnce(it.body, { told, active }, () => draw(told, active));
@@ -18,7 +18,7 @@ export function licence({ signal }) {
 function draw(told, active) {
   const grant = told?.license ?? told?.grant ?? told;
   if (grant === null || grant === undefined || Object.keys(grant).length === 0) {
-    return h("div", { class: "calm" }, h("p", { class: "verdict-word" }, "No licence"), h("p", { class: "soft" }, "None is needed, or none was given. What this application allows without one is its vendor's to say."));
+    return h("div", { class: "calm" }, h("p", { class: "verdict-word" }, "No licence"), h("p", { class: "soft" }, "No licence is installed. The application's vendor decides whether it needs one."));
   }
   const most = grant.max_nodes;
   const used = grant.active ?? told.active ?? active;

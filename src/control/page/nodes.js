@@ -27,12 +27,12 @@ export function nodes({ signal }) {
     { name: "State", text: stateOf, draw: (node) => badge(stateOf(node)) },
     { name: "Address", text: (node) => node.address, kind: "mono" },
     { name: "Sessions", text: (node) => number(node.sessions), kind: "num" },
-    { name: "Delivers", text: (node) => `${rate(live.rates.get(node.id)?.delivered ?? 0)}/s`, kind: "num" },
-    { name: "Publishes", text: (node) => `${rate(live.rates.get(node.id)?.published ?? 0)}/s`, kind: "num", hideable: true },
+    { name: "Delivered", text: (node) => `${rate(live.rates.get(node.id)?.delivered ?? 0)}/s`, kind: "num" },
+    { name: "Published", text: (node) => `${rate(live.rates.get(node.id)?.published ?? 0)}/s`, kind: "num", hideable: true },
     { name: "Round trip", text: (node) => roundTrip(roundTripOf(node)), kind: "num", hideable: true },
     { name: "Role", text: (node) => [node.role, ...Object.entries(node.tags ?? {}).map(([name, value]) => `${name}=${value}`)].filter(Boolean).join(", ") || "\u2013", hideable: true },
     { name: "Version", text: (node) => node.version ?? "\u2013", kind: "mono", hideable: true },
-    { name: "Up", text: (node) => (node.goneAt === undefined ? duration(node.uptime_ms - (node.uptime_ms % 1000)) : "\u2013"), kind: "num" },
+    { name: "Uptime", text: (node) => (node.goneAt === undefined ? duration(node.uptime_ms - (node.uptime_ms % 1000)) : "\u2013"), kind: "num" },
   ], (node) => node.id, { state: stateOf, cards: true });
   const it = panel("All nodes", {}, list.element);
   const note = h("p", { class: "soft" });
@@ -59,9 +59,9 @@ export function node({ signal, id }) {
   const figures = {
     state: figure("State", { kind: "nodes" }),
     sessions: figure("Sessions"),
-    delivered: figure("Delivered a second", { line: line.element }),
-    published: figure("Published a second"),
-    up: figure("Up"),
+    delivered: figure("Delivered/s", { line: line.element }),
+    published: figure("Published/s"),
+    up: figure("Uptime"),
   };
   const gone = h("p", { class: "notice bad", hidden: true });
   const tools = h("div", { class: "row" });
@@ -76,12 +76,12 @@ export function node({ signal, id }) {
     if (it === undefined) return;
     const state = stateOf(it);
     gone.hidden = state !== "gone";
-    say(gone, "This node is gone. What is shown is what it last said.");
+    say(gone, "This node is gone. The page shows its last report.");
     figures.state.update(words(state), it.self ? "serves this page" : (it.address ?? ""), { active: "good", gone: "bad", silent: "bad" }[state] ?? "warn");
     figures.sessions.update(number(it.sessions), it.role ?? "");
     const delivered = live.rates.get(id)?.delivered ?? 0;
-    figures.delivered.update(rate(delivered), `${number(it.totals?.delivered)} in all`);
-    figures.published.update(rate(live.rates.get(id)?.published ?? 0), `${number(it.totals?.published)} in all`);
+    figures.delivered.update(rate(delivered), `${number(it.totals?.delivered)} total`);
+    figures.published.update(rate(live.rates.get(id)?.published ?? 0), `${number(it.totals?.published)} total`);
     figures.up.update(duration(it.uptime_ms - (it.uptime_ms % 1000)), it.version ? `version ${it.version}` : "");
     rates.push(delivered);
     if (rates.length > 90) rates.shift();
@@ -107,12 +107,12 @@ export function node({ signal, id }) {
 function drain(id) {
   return act("Drain", "admin", () => post(path("nodes", id, "drain")), {
     class: "danger quiet",
-    done: `Node ${short(id)} drains`,
+    done: `Node ${short(id)} is draining`,
     confirm: {
       title: `Drain node ${short(id)}?`,
-      says: ["It takes no new clients, sends those that it has to other nodes, hands over what the others lack, and then leaves.", "Sessions go on elsewhere. This cannot be stopped: to have the node back, its process is started again."],
+      says: ["The node stops accepting clients, moves its clients to other nodes, finishes replication, and leaves the cluster.", "Sessions continue on other nodes. A drain cannot be cancelled: to bring the node back, restart its process."],
       action: "Drain this node",
-      done: `Node ${short(id)} drains`,
+      done: `Node ${short(id)} is draining`,
     },
   });
 }
@@ -124,7 +124,7 @@ const OWN = ["self", "answered", "sessions", "uptime_ms", "connections", "totals
 function reportPanels() {
   const parts = [
     ["Server", "server"], ["Journal", "journal"], ["Memory and log", "usage"], ["Limits", "limits"], ["Security", "security"],
-    ["Store", "store"], ["WebSocket", "websocket"], ["Licence", "license"], ["Statistics", "statistics"], ["Configuration", "configuration"], ["What it is", "member"],
+    ["Store", "store"], ["WebSocket", "websocket"], ["Licence", "license"], ["Statistics", "statistics"], ["Configuration", "configuration"], ["Membership", "member"],
   ];
   const routes = table("Routes", [
     { name: "Path", text: (it) => it.template, kind: "mono" },
@@ -135,8 +135,8 @@ function reportPanels() {
     { name: "Filter", text: (it) => it.name, kind: "mono" },
     { name: "Topics", text: (it) => it.pattern ?? "\u2013", kind: "mono" },
   ], (it) => it.name, { empty: "No filters." });
-  const problem = panel("What it reports", {});
-  const books = { published: ledger("What became of the messages that it published"), stored: ledger("What became of all that it stored") };
+  const problem = panel("Node report", {});
+  const books = { published: ledger("Outcomes of messages published here"), stored: ledger("Outcomes of messages stored here") };
   const shown = new Map();
   const grid = h("div", { class: "masonry" });
   const update = (report) => {

@@ -17,16 +17,16 @@ export function overview({ signal }) {
   const figures = {
     nodes: figure("Nodes", { kind: "nodes" }),
     sessions: figure("Sessions", { line: lines.sessions.element }),
-    published: figure("Published a second", { line: lines.published.element }),
-    delivered: figure("Delivered a second", { line: lines.delivered.element }),
+    published: figure("Published/s", { line: lines.published.element }),
+    delivered: figure("Delivered/s", { line: lines.delivered.element }),
     pending: figure("Pending", { line: lines.pending.element }),
     unaccounted: figure("Unaccounted", { kind: "promise" }),
   };
   const sky = picture(signal);
   const happened = feed(60);
   const cluster = panel("The cluster", { class: "sky" }, sky.element);
-  const news = panel("What just happened", { class: "news" }, happened.element);
-  const books = ledger("What became of messages");
+  const news = panel("Recent events", { class: "news" }, happened.element);
+  const books = ledger("Message outcomes");
   const by = shares("Connections by transport");
   const links = linkTable();
   const warnings = h("div", { class: "warnings", role: "status" });
@@ -63,7 +63,7 @@ export function overview({ signal }) {
     h("div", { class: "figures" }, Object.values(figures).map((it) => it.element)),
     h("div", { class: "overview" }, cluster.element, news.element),
     h("div", { class: "two" }, books.element, panel("Connections by transport", {}, by.element).element),
-    panel("Links", { note: "What nodes have between them" }, links.element).element);
+    panel("Links", { note: "Connections between nodes" }, links.element).element);
   update();
   happened.update();
   return { title: "Overview", element };
@@ -80,14 +80,14 @@ function showFigures(figures) {
   const odd = nodes.filter((node) => node.state && node.state !== "active");
   const gone = live.gone.size;
   const state = gone > 0 || unanswered.length > 0 ? "bad" : odd.length > 0 ? "warn" : "good";
-  const news = [gone > 0 ? `${gone} gone` : null, unanswered.length > 0 ? `${unanswered.length} silent` : null, ...odd.map((node) => `${short(node.id)} ${node.state}`)].filter(Boolean);
-  figures.nodes.update(number(nodes.length), news.length > 0 ? news.join(", ") : "all there", state);
+  const news = [gone > 0 ? `${gone} gone` : null, unanswered.length > 0 ? `${unanswered.length} not responding` : null, ...odd.map((node) => `${short(node.id)} ${node.state}`)].filter(Boolean);
+  figures.nodes.update(number(nodes.length), news.length > 0 ? news.join(", ") : "all up", state);
   figures.sessions.update(brief(sessions), `in ${plural(topics ?? 0, "topic")}`);
-  figures.published.update(rate(rates.published), `${brief(accounting.accepted)} in all`);
-  figures.delivered.update(rate(rates.delivered), `${brief(sum(nodes, (node) => node.totals?.delivered ?? Number.NaN))} in all`);
-  figures.pending.update(brief(accounting.pending), "stored, and waited for");
+  figures.published.update(rate(rates.published), `${brief(accounting.accepted)} total`);
+  figures.delivered.update(rate(rates.delivered), `${brief(sum(nodes, (node) => node.totals?.delivered ?? Number.NaN))} total`);
+  figures.pending.update(brief(accounting.pending), "not yet acknowledged");
   const lost = accounting.unaccounted;
-  figures.unaccounted.update(number(lost), lost === 0 ? "all accounted for" : lost > 0 ? "a mistake: please report it" : "", lost === 0 ? "good" : lost > 0 ? "bad" : null);
+  figures.unaccounted.update(number(lost), lost === 0 ? "all accounted for" : lost > 0 ? "a bug: please report it" : "", lost === 0 ? "good" : lost > 0 ? "bad" : null);
 }
 
 export function linkTable() {
@@ -96,11 +96,11 @@ export function linkTable() {
     { name: "To", text: (link) => link.to, draw: (link) => nodeLink(link.to) },
     { name: "Address", text: (link) => link.address ?? "\u2013", kind: "mono", hideable: true },
     { name: "Round trip", text: (link) => roundTrip(link.rtt_us), kind: "num" },
-    { name: "Behind", text: (link) => number(link.lag), kind: "num" },
+    { name: "Replication lag", text: (link) => number(link.lag), kind: "num" },
     { name: "Queued", text: (link) => number(link.queued), kind: "num", hideable: true },
-    { name: "Sends", text: (link) => `${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))}/s`, kind: "num" },
+    { name: "Send rate", text: (link) => `${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))}/s`, kind: "num" },
     { name: "Sent", text: (link) => bytes(link.sent_bytes), kind: "num", hideable: true },
     { name: "Received", text: (link) => bytes(link.received_bytes), kind: "num", hideable: true },
-    { name: "Lost", text: (link) => number(link.lost_packets), kind: "num", hideable: true },
-  ], linkKey, { empty: "One node alone has no links." });
+    { name: "Lost packets", text: (link) => number(link.lost_packets), kind: "num", hideable: true },
+  ], linkKey, { empty: "A single node has no links." });
 }

@@ -32,8 +32,8 @@ function showNotice(notice, text, kind = "quiet") {
 
 /** Returns the message to show for a failed read. */
 export function excuse(problem) {
-  if (problem.isAbsent) return "This node has nothing to tell about that.";
-  if (problem.isSilence) return "No answer. What is shown is from before; trying again.";
+  if (problem.isAbsent) return "Not found on this node.";
+  if (problem.isSilence) return "No answer. Showing the last known data, and retrying.";
   if (problem.status === 403) return "Your token does not let you read that.";
   return problem.message;
 }
@@ -146,6 +146,7 @@ function isPlain(it) {
 }
 
 function fact(key, it) {
+  if (key === "protocol" && Array.isArray(it)) return it[0] === it[1] ? `version ${it[0]}` : `versions ${it[0]} to ${it[1]}`;
   if (Array.isArray(it)) {
     if (it.length === 0) return "none";
     if (isRows(it)) return rows(key, it);
@@ -295,7 +296,7 @@ function report(told, done) {
     return;
   }
   const names = failed.map((node) => `${short(node.id)}: ${node.error ?? "refused"}`).join("; ");
-  toast(`${done}, but not by ${failed.length} of ${told.nodes.length} nodes. ${names}`, "bad");
+  toast(`${done}, except on ${failed.length} of ${told.nodes.length} nodes. ${names}`, "bad");
 }
 
 /** Creates a button that runs an action. Returns null if the operator's role does not allow the action. */

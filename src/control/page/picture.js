@@ -25,7 +25,7 @@ export function picture(signal) {
     s("defs", {}, gradient(ids.glow)), orbit, layers.links, layers.motes, layers.nodes, layers.labels);
   const words = h("ul", { class: "picture-words" });
   const summary = h("p", { class: "hidden", id: ids.title });
-  const element = h("figure", { class: "picture-figure" }, summary, svg, legend(), h("details", {}, h("summary", {}, "The picture in words"), words));
+  const element = h("figure", { class: "picture-figure" }, summary, svg, legend(), h("details", {}, h("summary", {}, "Text description"), words));
   const state = { svg, orbit, layers, ids, box: { width: 800, height: 430 }, nodes: new Map(), links: [], motes: new Motes(layers.motes) };
 
   new ResizeObserver(([entry]) => {
@@ -273,15 +273,15 @@ function inWords(node, isGone) {
   if (isGone) return `${name}: gone ${ago(node.goneAt)}`;
   if (node.answered === false) return `${name}: does not answer`;
   const by = transports.filter((it) => node.connections?.[it] > 0).map((it) => `${node.connections[it]} by ${transport(it)}`);
-  return `${name}: ${node.state ?? "active"}, ${plural(node.sessions ?? 0, "session")}${by.length > 0 ? ` (${by.join(", ")})` : ""}, ${rate(live.rates.get(node.id)?.delivered ?? 0)} messages delivered a second`;
+  return `${name}: ${node.state ?? "active"}, ${plural(node.sessions ?? 0, "session")}${by.length > 0 ? ` (${by.join(", ")})` : ""}, ${rate(live.rates.get(node.id)?.delivered ?? 0)} messages delivered per second`;
 }
 
 function describe(summary, words) {
   const { nodes, links } = live.cluster;
-  say(summary, `The cluster: ${plural(nodes.length, "node")} and ${plural(links.length, "link")}. Below the picture is the same in words.`);
+  say(summary, `The cluster: ${plural(nodes.length, "node")} and ${plural(links.length, "link")}. A text description follows the picture.`);
   const lines = [
     ...[...nodes, ...live.gone.values()].map((node) => ({ key: node.id, text: `${inWords(node, node.goneAt !== undefined)}.` })),
-    ...links.map((link) => ({ key: linkKey(link), text: `From ${short(link.from)} to ${short(link.to)}: round trip ${roundTrip(link.rtt_us)}, ${link.lag > 0 ? plural(link.lag, "message") : "nothing"} behind, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} a second.` })),
+    ...links.map((link) => ({ key: linkKey(link), text: `From ${short(link.from)} to ${short(link.to)}: round trip ${roundTrip(link.rtt_us)}, replication lag of ${plural(link.lag ?? 0, "operation")}, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} per second.` })),
   ];
   keep(words, lines, (line) => line.key, () => h("li"), (item, line) => say(item, line.text));
 }

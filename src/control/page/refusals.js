@@ -50,7 +50,7 @@ async function read(signal) {
  */
 function counted(counts) {
   const rows = counts.map((count) => [h("span", { class: "mono" }, count.route), words(count.action), words(count.cause), number(count.total)]);
-  return grid("By route and cause", ["Route", "What", "Cause", "Times"], rows);
+  return grid("By route and cause", ["Route", "Action", "Cause", "Count"], rows);
 }
 
 /**
@@ -59,7 +59,7 @@ function counted(counts) {
  */
 function latest(refusals) {
   const rows = refusals.map((one) => [time(one.at_ms), one.principal ?? "anonymous", h("span", { class: "name" }, one.topic ?? "\u2013"), `${words(one.action)}: ${one.reason}`, nodeLink(one.node), number(one.times)]);
-  return grid("The latest", ["When", "Who", "Topic", "Why", "Node", "Times"], rows);
+  return grid("Most recent", ["Time", "Principal", "Topic", "Reason", "Node", "Count"], rows);
 }
 
 /**

@@ -16,7 +16,7 @@ export function search(pages, go) {
     type: "text", role: "combobox", "aria-label": "Search nodes, topics, sessions, messages", "aria-expanded": "true", "aria-controls": listId,
     "aria-autocomplete": "list", placeholder: "A node, topic, session, message or page", spellcheck: "false", autocomplete: "off", autocapitalize: "none", autofocus: true,
   });
-  const list = h("ul", { id: listId, role: "listbox", "aria-label": "Found" });
+  const list = h("ul", { id: listId, role: "listbox", "aria-label": "Results" });
   const told = h("p", { class: "soft palette-foot", role: "status" });
   const dialog = h("dialog", { class: "palette", "aria-label": "Search" }, h("div", { class: "palette-field" }, icon("search"), input), list, told);
   let found = [];
@@ -47,14 +47,14 @@ export function search(pages, go) {
     found = nearby(pages, text);
     at = 0;
     draw();
-    say(told, "Arrows choose, Enter goes there, Escape closes");
+    say(told, "Arrow keys select, Enter opens, Escape closes");
     if (text.length < 1) return;
     const mine = asked.signal;
     const more = await Promise.all([far("topics", text, mine), far("sessions", text, mine)]);
     if (mine.aborted) return;
     found = [...found, ...more.flat()];
     draw();
-    say(told, found.length === 0 ? "Nothing is called that" : plural(found.length, "match", "matches"));
+    say(told, found.length === 0 ? "No matches" : plural(found.length, "match", "matches"));
   };
   input.addEventListener("input", settled(look, 80));
   input.addEventListener("keydown", (event) => {

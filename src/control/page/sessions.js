@@ -14,12 +14,12 @@ export function sessions({ signal, search, setSearch }) {
   const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, short(it.id)]);
   if (known("node") !== "" && !nodes.some(([id]) => id === known("node"))) nodes.push([known("node"), short(known("node"))]);
   const fields = [
-    field("prefix", "ID begins with", { kind: "search", value: known("prefix"), "data-filter": true }),
-    field("topic", "In topic", { kind: "search", value: known("topic") }),
-    field("path", "At path", { kind: "search", value: known("path") }),
-    field("node", "On node", { kind: "select", value: known("node"), options: [["", "any"], ...nodes] }),
+    field("prefix", "ID prefix", { kind: "search", value: known("prefix"), "data-filter": true }),
+    field("topic", "Topic", { kind: "search", value: known("topic") }),
+    field("path", "Path", { kind: "search", value: known("path") }),
+    field("node", "Node", { kind: "select", value: known("node"), options: [["", "any"], ...nodes] }),
     field("state", "State", { kind: "select", value: known("state"), options: [["", "any"], ["attached", "attached"], ["detached", "detached"]] }),
-    field("principal", "Of user", { kind: "search", value: known("principal") }),
+    field("principal", "Principal", { kind: "search", value: known("principal") }),
     field("transport", "Transport", { kind: "select", value: known("transport"), options: [["", "any"], ...transports.map((it) => [it, transport(it)])] }),
   ];
   const filters = h("form", { class: "filters", role: "search", "aria-label": "Filters", on: { submit: (event) => event.preventDefault() } }, fields);
@@ -34,14 +34,14 @@ export function sessions({ signal, search, setSearch }) {
     { name: "Principal", text: (it) => it.principal ?? "\u2013", hideable: true, kind: "name" },
     { name: "Since", text: (it) => it.connection?.since_ms, draw: (it) => when(it.connection?.since_ms), hideable: true },
     { name: "User agent", text: (it) => it.connection?.user_agent ?? "\u2013", hideable: true, kind: "agent" },
-  ], (it) => it.id, { empty: "No session is like that.", cards: true });
+  ], (it) => it.id, { empty: "No matching sessions.", cards: true });
   const it = panel("All sessions", {}, filters, list.element, turn.element);
   const asked = () => Object.fromEntries(FILTERS.map((name) => [name, filters.elements[name].value.trim()]));
   const again = poll(signal, it, (own) => get(path("sessions") + query({ ...asked(), after: turn.after, limit: 50 }), own), (page) => {
     list.update(page.items ?? []);
     turn.update(page, "session");
     const silent = page.unanswered ?? [];
-    if (silent.length > 0) it.notice(`Without those of ${silent.map(short).join(", ")}, which did not answer.`, "warn");
+    if (silent.length > 0) it.notice(`The list is incomplete: no answer from ${silent.map(short).join(", ")}.`, "warn");
   });
   filters.addEventListener("input", settled(() => {
     turn.begin();
@@ -58,26 +58,26 @@ function by(it) {
 
 export function session({ signal, id, leave }) {
   const figures = {
-    state: figure("State"), transport: figure("Transport"), node: figure("Node"), pending: figure("Pending"), since: figure("Here since"),
+    state: figure("State"), transport: figure("Transport"), node: figure("Node"), pending: figure("Pending"), since: figure("Connected"),
   };
   const tracked = tracking(id);
   const tools = h("div", { class: "row" }, tracked.button, sessionTools(id, () => again(), leave));
   const memberships = table("Topics of the session", [
     { name: "Topic", text: (it) => it.topic, draw: (it) => topicLink(it.topic) },
     { name: "Position", text: (it) => it.position, kind: "mono token", hideable: true },
-    { name: "Stands", text: (it) => (it.left ? "left" : "in") },
+    { name: "Membership", text: (it) => (it.left ? "left" : "joined") },
     { name: "Pending", text: (it) => number(it.pending), kind: "num" },
     ...(may("operate") ? [{ name: "", kind: "tools", text: () => "act", draw: (it) => h("div", { class: "row" }, leaveTool(id, it.topic, () => again())) }] : []),
-  ], (it) => it.topic, { empty: "It is in no topic.", cards: true });
+  ], (it) => it.topic, { empty: "The session is in no topic.", cards: true });
   const add = form("Add to a topic", "operate", [field("topic", "Add to a topic", { required: true, placeholder: "/chat/lobby" })], "Add", ({ topic }) => put(path("topics", topic.trim(), "sessions", id)), {
-    kind: "inline", done: ({ topic }) => `It is in ${topic.trim()}.`, reset: true, then: () => again(),
+    kind: "inline", done: ({ topic }) => `Added to ${topic.trim()}.`, reset: true, then: () => again(),
   });
-  const topics = panel("Topics", { note: "And how far it has read" }, memberships.element, add);
-  const send = form("Send", "operate", [field("message", "Message", { kind: "area", required: true, wide: true, placeholder: "What this session alone is to get" })], "Send", ({ message }) => post(path("sessions", id, "send"), { message }), {
+  const topics = panel("Topics", { note: "With the session's read position in each" }, memberships.element, add);
+  const send = form("Send", "operate", [field("message", "Message", { kind: "area", required: true, wide: true, placeholder: "A message for this session only" })], "Send", ({ message }) => post(path("sessions", id, "send"), { message }), {
     done: (values, told) => `Sent${told?.id ? ` as ${told.id}` : ""}.`,
   });
-  const request = panel("Request", { note: "As the client made it" });
-  const aboutIt = panel("About it", {});
+  const request = panel("Request", { note: "The client's HTTP request" });
+  const aboutIt = panel("Details", {});
   const again = poll(signal, aboutIt, (own) => get(path("sessions", id), own), (told) => {
     const { session: it, memberships: topics, request: asked, ...rest } = told;
     const way = it.connection ?? {};
@@ -96,7 +96,7 @@ export function session({ signal, id, leave }) {
   const ask = h("form", { class: "form inline", "aria-label": "Explain", on: { submit: (event) => {
     event.preventDefault();
     leave(`#/messages/${encodeURIComponent(ask.elements.message.value.trim())}?session=${encodeURIComponent(id)}`);
-  } } }, field("message", "Why did it get a message, or not?", { required: true, placeholder: "id of a message" }), h("div", { class: "form-foot" }, h("button", { type: "submit", class: "primary" }, "Explain")));
+  } } }, field("message", "Trace a message to this session", { required: true, placeholder: "Message ID" }), h("div", { class: "form-foot" }, h("button", { type: "submit", class: "primary" }, "Explain")));
   const element = h("div", {},
     head(`Session ${short(id)}`, { note: h("p", { class: "soft mono" }, id), tools }),
     h("div", { class: "figures" }, Object.values(figures).map((it) => it.element)),
@@ -111,7 +111,7 @@ function leaveTool(id, topic, then) {
   if (topic.startsWith("~")) return null;
   return act("Leave", "operate", () => remove(path("topics", topic, "sessions", id)), {
     then, label: `Remove from ${topic}`, icon: "close", class: "icon-button danger",
-    confirm: { title: "Remove the session from this topic?", says: `It gets nothing more of ${topic}. It stays connected.`, action: "Remove it", done: `Removed from ${topic}` },
+    confirm: { title: "Remove the session from this topic?", says: `The session receives no new messages from ${topic}. It stays connected.`, action: "Remove it", done: `Removed from ${topic}` },
   });
 }
 
@@ -127,9 +127,9 @@ function asAsked({ query, headers, ...more }) {
 
 function sessionTools(id, then, leave) {
   return [
-    act("Resume", "operate", () => post(path("sessions", id, "resume")), {
+    act("Reconnect", "operate", () => post(path("sessions", id, "resume")), {
       class: "quiet", then,
-      confirm: { title: "Resume this session?", says: "Its connection ends now, for its client to connect anew. The session goes on, and misses nothing.", done: `Session ${short(id)} was resumed` },
+      confirm: { title: "Force this client to reconnect?", says: "The node closes the connection, and the client reconnects. The session continues and loses no messages.", done: `Session ${short(id)} was disconnected, so that it reconnects` },
     }),
     act("Close", "operate", () => remove(path("sessions", id)), {
       class: "danger quiet", then: () => leave("#/sessions"),

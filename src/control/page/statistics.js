@@ -2,7 +2,7 @@
 
 import { get, path, put } from "./api.js";
 import { chart } from "./chart.js";
-import { fill, h, mark } from "./dom.js";
+import { fill, h, mark, say } from "./dom.js";
 import { brief, duration, number, rate, transport, transports, words } from "./format.js";
 import { live, watch } from "./live.js";
 import { refusalsPanel } from "./refusals.js";
@@ -13,14 +13,14 @@ const SPANS = [["1 min", 60], ["5 min", 300], ["15 min", 900]];
 export function statistics({ signal }) {
   let span = 300;
   const charts = [
-    chart("Messages a second", [
+    chart("Messages per second", [
       { name: "Delivered", tint: "websocket", of: (it) => it.delivered ?? 0 },
       { name: "Published", tint: "event_stream", of: (it) => it.published ?? 0 },
       { name: "Received", tint: "long_polling", of: (it) => it.received ?? 0 },
     ], rate),
     chart("Connections by transport", transports.map((name) => ({ name: transport(name), tint: name, of: (it) => it.transports?.[name] ?? 0 })), brief, { stacked: true }),
     chart("Pending messages", [{ name: "Pending", tint: "streaming", of: (it) => it.pending ?? 0 }], brief),
-    chart("Slowest link", [{ name: "Round trip, ms", tint: "grpc", of: (it) => it.roundTrip ?? 0 }, { name: "Messages behind", tint: "jsonp", of: (it) => it.lag ?? 0 }], (value) => (value >= 10 ? brief(value) : String(Math.round(value * 100) / 100))),
+    chart("Slowest link", [{ name: "Round trip, ms", tint: "grpc", of: (it) => it.roundTrip ?? 0 }, { name: "Replication lag, operations", tint: "jsonp", of: (it) => it.lag ?? 0 }], (value) => (value >= 10 ? brief(value) : String(Math.round(value * 100) / 100))),
   ];
   const buttons = SPANS.map(([name, seconds]) => h("button", { type: "button", "aria-pressed": String(seconds === span), on: { click: () => choose(seconds) } }, name));
   const update = () => {
@@ -37,7 +37,7 @@ export function statistics({ signal }) {
   update();
   const counted = countedPanel(signal);
   const element = h("div", {},
-    head("Statistics", { tools: h("div", { class: "segments", role: "group", "aria-label": "How far back" }, buttons) }),
+    head("Statistics", { tools: h("div", { class: "segments", role: "group", "aria-label": "Time range" }, buttons) }),
     h("div", { class: "charts" }, charts.map((it) => h("section", { class: "panel" }, it.element))), refusalsPanel(signal), counted);
   return { title: "Statistics", element };
 }
@@ -47,24 +47,32 @@ export function statistics({ signal }) {
  * disconnect reason.
  */
 function countedPanel(signal) {
-  const it = panel("Counted by the nodes", { note: "Since each started, while statistics are on" });
+  const it = panel("Node statistics", { note: "Since each node started, while statistics are on" });
+  const state = h("span", { class: "row soft" });
   const again = poll(signal, it, async (own) => {
     const all = await get(path("nodes"), own);
     return (all.items ?? []).map((node) => ({ id: node.member?.id, statistics: node.statistics ?? null }));
   }, (told) => {
-    showOnce(it.body, told, () => (told.some((node) => node.statistics !== null) ? h("div", { class: "masonry" }, told.map(ofNode)) : h("p", { class: "empty" }, "Nothing is counted: statistics are off, or these nodes have none.")));
+    say(state, switched(told));
+    showOnce(it.body, told, () => (told.some((node) => node.statistics !== null) ? h("div", { class: "masonry" }, told.map(ofNode)) : h("p", { class: "empty" }, "No data: statistics are off.")));
   }, 2_000);
   const button = (on) => act(on ? "Switch on" : "Switch off", "admin", () => put(path("statistics"), { on }), {
     class: "small", done: `Statistics are ${on ? "on" : "off"}`, then: () => again(),
     confirm: on ? undefined : { title: "Switch statistics off?", says: "All nodes stop counting. Their counts are no longer reported.", action: "Switch off", done: "Statistics are off" },
   });
-  fill(it.tools, button(true), button(false));
+  fill(it.tools, state, button(true), button(false));
   return it.element;
+}
+
+/** Describes on how many nodes statistics are on. */
+function switched(nodes) {
+  const on = nodes.filter((node) => node.statistics !== null).length;
+  return on === 0 ? "Off" : on === nodes.length ? "On" : `On for ${on} of ${nodes.length} nodes`;
 }
 
 function ofNode({ id, statistics: told }) {
   const head = h("h3", {}, "Node ", nodeLink(id));
-  if (told === null) return h("section", { class: "inset" }, head, h("p", { class: "soft" }, "It does not count."));
+  if (told === null) return h("section", { class: "inset" }, head, h("p", { class: "soft" }, "Statistics are off."));
   const entries = Object.entries(told);
   const groups = entries.map(([name, it]) => [name, counts(it)]).filter(([, it]) => it !== null);
   const times = entries.filter(([, it]) => it !== null && typeof it === "object" && Number.isFinite(it.p99_ms));
@@ -87,8 +95,8 @@ function counts(it) {
 }
 
 function latencies(times, id) {
-  return h("div", { class: "scroll-inner", tabindex: 0, role: "region", "aria-label": `How long it takes on ${id}` }, h("table", {}, h("caption", { class: "hidden" }, "How long it takes"),
-    h("thead", {}, h("tr", {}, ["How long", "Mean", "Half", "99 %"].map((name, n) => h("th", { scope: "col", class: n > 0 ? "num" : null }, name)))),
+  return h("div", { class: "scroll-inner", tabindex: 0, role: "region", "aria-label": `Latency on ${id}` }, h("table", {}, h("caption", { class: "hidden" }, "Latency"),
+    h("thead", {}, h("tr", {}, ["Latency", "Mean", "p50", "p99"].map((name, n) => h("th", { scope: "col", class: n > 0 ? "num" : null }, name)))),
     h("tbody", {}, times.map(([name, it]) => h("tr", {}, h("th", { scope: "row" }, words(name)), [it.mean_ms, it.p50_ms, it.p99_ms].map((ms) => h("td", { class: "num" }, it.count === 0 ? "\u2013" : duration(ms))))))));
 }
 

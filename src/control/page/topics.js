@@ -9,7 +9,7 @@ import { act, badge, facts, field, figure, form, head, ids, messageLink, nodeLin
 
 export function topics({ signal, search, setSearch }) {
   const turn = pager("topics", () => again());
-  const input = field("prefix", "Names that begin with", { kind: "search", value: search.get("prefix") ?? "", placeholder: "/chat/", "data-filter": true });
+  const input = field("prefix", "Name prefix", { kind: "search", value: search.get("prefix") ?? "", placeholder: "/chat/", "data-filter": true });
   const state = field("state", "State", { kind: "select", value: search.get("state") ?? "", options: [["", "any"], ["closed", "closed"]] });
   const list = table("Topics", [
     { name: "Topic", text: (it) => it.name, draw: (it) => topicLink(it.name) },
@@ -19,7 +19,7 @@ export function topics({ signal, search, setSearch }) {
     { name: "Accepted", text: (it) => brief(tally(it).accepted), kind: "num", hideable: true },
     { name: "Pending", text: (it) => brief(tally(it).pending), kind: "num", hideable: true },
     { name: "State", text: (it) => (it.closed ? "closed" : "open"), draw: (it) => badge(it.closed ? "closed" : "open") },
-  ], (it) => it.name, { empty: "No topic has such a name." });
+  ], (it) => it.name, { empty: "No matching topics." });
   const it = panel("All topics", {}, h("div", { class: "filters", role: "search" }, input, state), list.element, turn.element);
   const prefix = () => input.querySelector("input").value;
   const closed = () => state.querySelector("select").value;
@@ -34,9 +34,9 @@ export function topics({ signal, search, setSearch }) {
   });
   for (const it of [input, state]) it.addEventListener("input", filter);
   const open = form("Open a closed topic", "operate", [field("name", "Name", { required: true, placeholder: "/chat/lobby" })], "Open", ({ name }) => put(path("topics", name)), {
-    kind: "inline", done: ({ name }) => `${name} is not, or no longer, closed.`, reset: true, then: () => again(),
+    kind: "inline", done: ({ name }) => `${name} is open.`, reset: true, then: () => again(),
   });
-  return { title: "Topics", element: h("div", {}, head("Topics"), it.element, schedulesPanel(signal), subscriptionsPanel(signal), open === null ? null : panel("Open a closed topic", { note: "All others are open, and there once somebody joins them" }, open).element) };
+  return { title: "Topics", element: h("div", {}, head("Topics"), it.element, schedulesPanel(signal), subscriptionsPanel(signal), open === null ? null : panel("Open a closed topic", { note: "All other topics are open, and are created on first use" }, open).element) };
 }
 
 function schedulesPanel(signal) {
@@ -87,14 +87,14 @@ export function topic({ signal, id: name }) {
   const figures = {
     people: figure("People"),
     sessions: figure("Sessions"),
-    messages: figure("Messages kept"),
+    messages: figure("Stored messages"),
     bytes: figure("Size"),
     pending: figure("Pending"),
     dropped: figure("Dropped"),
   };
   const tools = h("div", { class: "row" });
-  const books = ledger("What became of its messages");
-  const about = panel("About it", {});
+  const books = ledger("Message outcomes");
+  const about = panel("Details", {});
   let drawn = null;
   const again = poll(signal, about, (own) => get(path("topics", name), own), (told) => {
     const { name: _, sessions: readers, messages: kept, bytes: size, accounting, ...more } = told;
@@ -127,22 +127,22 @@ export function topic({ signal, id: name }) {
 function topicTools(name, closed, then) {
   if (closed) return act("Open", "operate", () => put(path("topics", name)), { class: "primary", done: `${name} is open`, then });
   return [
-    act("Resume all", "operate", () => post(path("topics", name, "resume")), {
+    act("Reconnect all", "operate", () => post(path("topics", name, "resume")), {
       class: "quiet", then,
-      confirm: { title: `Resume all of ${name}?`, says: "The connections of its clients end now, for them to connect anew. Their sessions go on, and miss nothing.", done: `All of ${name} were resumed` },
+      confirm: { title: `Force all clients of ${name} to reconnect?`, says: "The nodes close these connections, and the clients reconnect. Their sessions continue and lose no messages.", done: `The clients of ${name} were disconnected, so that they reconnect` },
     }),
     act("Close", "operate", () => remove(path("topics", name)), {
       class: "danger quiet", then,
-      confirm: { title: `Close ${name}?`, says: ["All sessions leave it, on every node, and until it is opened again nobody may publish to it or join it.", "What was published before, its sessions still get."], action: "Close this topic", done: `${name} is closed` },
+      confirm: { title: `Close ${name}?`, says: ["All sessions leave the topic, on every node. Nobody can publish to it or join it until it is opened again.", "Its sessions still receive the messages that were published before."], action: "Close this topic", done: `${name} is closed` },
     }),
   ];
 }
 
 function publishForm(name, then) {
   return form("Publish", "operate", [
-    field("message", "Message", { kind: "area", required: true, wide: true, placeholder: "What all sessions of this topic are to get" }),
+    field("message", "Message", { kind: "area", required: true, wide: true, placeholder: "A message for the sessions of this topic" }),
     field("whom", "To", { kind: "select", options: [["all", "everybody"], ["to", "only these sessions"], ["except", "all but these sessions"]] }),
-    field("ids", "Sessions", { placeholder: "ids, parted by spaces" }),
+    field("ids", "Sessions", { placeholder: "Session IDs, separated by spaces" }),
   ], "Publish", ({ message, whom, ids: text }) => post(path("topics", name, "publish"), { message, ...(whom === "all" ? {} : { [whom]: ids(text) }) }), {
     done: (values, told) => `Published as ${told?.id ?? "a message"}.`, then,
   });
@@ -152,15 +152,15 @@ function messagesPanel(signal, name) {
   const turn = pager("messages", () => again());
   const list = table(`Messages of ${name}`, [
     { name: "Message", text: (it) => it.id, draw: (it) => messageLink(it.id) },
-    { name: "By", text: (it) => it.origin, draw: (it) => nodeLink(it.origin), hideable: true },
+    { name: "Origin", text: (it) => it.origin, draw: (it) => nodeLink(it.origin), hideable: true },
     { name: "Content", text: (it) => it.text ?? it.base64, draw: content, kind: "words" },
     { name: "Size", text: (it) => bytes(it.bytes), kind: "num", hideable: true },
-    { name: "For", text: whom, hideable: true },
+    { name: "Recipients", text: whom, hideable: true },
     { name: "Stored", text: (it) => time(it.stored_ms), draw: (it) => when(it.stored_ms), hideable: true },
     { name: "Waiting", text: (it) => number(it.waiting), kind: "num" },
     ...(may("operate") ? [{ name: "", text: () => "act", draw: (it) => messageTools(name, it, () => again()), kind: "tools" }] : []),
-  ], (it) => it.id, { empty: "Nothing is kept.", cards: true });
-  const it = panel("Messages", { note: "Kept messages, the newest first. A message's id leads to its recipients" }, list.element, turn.element);
+  ], (it) => it.id, { empty: "No stored messages.", cards: true });
+  const it = panel("Messages", { note: "Stored messages, newest first. Select an ID to see the message's recipients" }, list.element, turn.element);
   const again = poll(signal, it, (own) => get(path("topics", name, "messages") + query({ after: turn.after, limit: 20 }), own), (page) => {
     list.update(page.items ?? []);
     turn.update(page, "message");
@@ -196,16 +196,16 @@ function peoplePanel(signal, name, tell) {
     { name: "Attributes", text: (it) => JSON.stringify(it.attributes), draw: (it) => facts(it.attributes), kind: "words" },
   ], (it) => it.principal ?? it.sessions[0], { empty: "Nobody is here.", cards: true });
   const note = h("p", { class: "soft", role: "status" });
-  const why = table("Why", [
+  const why = table("Sessions of this person", [
     { name: "Session", text: (it) => it.id, draw: (it) => sessionLink(it.id, true) },
-    { name: "Counts", text: (it) => (it.counts ? "yes" : "no") },
+    { name: "Counts as present", text: (it) => (it.counts ? "yes" : "no") },
     { name: "State", text: (it) => it.state, draw: (it) => badge(it.state) },
     { name: "Node", text: (it) => it.node, draw: (it) => nodeLink(it.node) },
     { name: "Path", text: (it) => it.path, kind: "name", hideable: true },
     { name: "Connected", text: (it) => time(it.connection?.since_ms), draw: (it) => when(it.connection?.since_ms) },
   ], (it) => it.id, { empty: "No session is known.", cards: true });
   why.element.hidden = true;
-  const ask = form("Explain", "read", [field("person", "Why is somebody here, or not?", { required: true, placeholder: "a user, or the id of a session" })], "Explain", ({ person }) => get(path("explain", "presence") + query({ person, topic: name })), {
+  const ask = form("Explain", "read", [field("person", "Why is somebody here, or not?", { required: true, placeholder: "Principal or session ID" })], "Explain", ({ person }) => get(path("explain", "presence") + query({ person, topic: name })), {
     kind: "inline",
     done: (_, told) => `${told.present ? "Present" : "Absent"}: ${told.sentence}.`,
     then: ({ counted, others }) => {
@@ -239,16 +239,16 @@ function sessionsPanel(signal, name) {
     { name: "Pending", text: (it) => number(it.pending), kind: "num" },
     ...(may("operate") ? [{ name: "", kind: "tools", text: () => "act", draw: (it) => h("div", { class: "row" }, act("Remove", "operate", () => remove(path("topics", name, "sessions", it.session)), {
       then: () => again(), label: `Remove ${it.session}`, icon: "close", class: "icon-button danger",
-      confirm: { title: "Remove this session from the topic?", says: `Session ${it.session} gets nothing more of ${name}. It stays connected.`, action: "Remove it", done: `Session ${short(it.session)} left ${name}` },
+      confirm: { title: "Remove this session from the topic?", says: `Session ${it.session} receives no new messages from ${name}. It stays connected.`, action: "Remove it", done: `Session ${short(it.session)} left ${name}` },
     })) }] : []),
-  ], (it) => it.session, { empty: "Nobody reads it.", cards: true });
-  const add = form("Add a session", "operate", [field("session", "Add a session", { required: true, placeholder: "id of a session" })], "Add", ({ session }) => put(path("topics", name, "sessions", session.trim())), {
-    kind: "inline", done: ({ session }) => `Session ${short(session.trim())} is in.`, reset: true, then: () => again(),
+  ], (it) => it.session, { empty: "No sessions.", cards: true });
+  const add = form("Add a session", "operate", [field("session", "Add a session", { required: true, placeholder: "Session ID" })], "Add", ({ session }) => put(path("topics", name, "sessions", session.trim())), {
+    kind: "inline", done: ({ session }) => `Session ${short(session.trim())} was added.`, reset: true, then: () => again(),
   });
-  const exclude = form("Keep a message from a session", "operate", [
-    field("message", "Keep message", { required: true, placeholder: "id of a message" }), field("session", "from session", { required: true, placeholder: "id of a session" }),
-  ], "Exclude", ({ message, session }) => post(path("topics", name, "messages", message.trim(), "exclude"), { session: session.trim() }), { kind: "inline", done: "It will not get that message." });
-  const it = panel("Sessions", { note: "How far each has read" }, list.element, turn.element, add, exclude);
+  const exclude = form("Exclude a session from a message", "operate", [
+    field("message", "Withhold message", { required: true, placeholder: "Message ID" }), field("session", "from session", { required: true, placeholder: "Session ID" }),
+  ], "Exclude", ({ message, session }) => post(path("topics", name, "messages", message.trim(), "exclude"), { session: session.trim() }), { kind: "inline", done: "The session will not receive that message." });
+  const it = panel("Sessions", { note: "With the read position of each" }, list.element, turn.element, add, exclude);
   const again = poll(signal, it, (own) => get(path("topics", name, "sessions") + query({ after: turn.after, limit: 20 }), own), (page) => {
     list.update(page.items ?? []);
     turn.update(page, "session");
