@@ -45,7 +45,7 @@ use crate::{
 
 /// Carries messages to or from a stream, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, forbidden, .. } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
     let carrying = match &task.plan.direction {
         Direction::From(topics) => Either::Left(write(task, &client, &forbidden, topics)),
         _ => Either::Right(follow(task, &client)),
@@ -393,7 +393,8 @@ fn is_misplaced(error: &PublishError) -> bool {
 /// Returns whether JetStream has not answered in time.
 pub(super) fn is_timeout(error: &Failure) -> bool {
     let published = error.downcast_ref::<PublishError>();
-    error.is::<Elapsed>() || published.is_some_and(|it| it.kind() == PublishErrorKind::TimedOut)
+    error.is::<Elapsed>()
+        || published.is_some_and(|error| error.kind() == PublishErrorKind::TimedOut)
 }
 
 /// Returns whether the stream refuses this message, and would take others.

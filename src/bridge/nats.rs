@@ -36,7 +36,7 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 
 /// Subscribes to a subject, and publishes its messages to topics.
 async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, dropped, .. } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, dropped, .. } = nats.connect(|options| options).await?;
     let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
         // NATS delivers each message to one member of a queue group, so two nodes may briefly overlap.
@@ -83,7 +83,7 @@ async fn publish_all(
 
 /// Publishes the messages of topics under a subject.
 async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Infallible, Failure> {
-    let Connection { client, mut ended, forbidden, .. } = nats.connect(|it| it).await?;
+    let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
     let outbox = task.outbox(topics, None);
     task.handle_connected();
     let sending = async {

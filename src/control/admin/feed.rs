@@ -142,7 +142,7 @@ async fn name_transports(node: &Node, events: &mut [Value]) {
     for event in events.iter_mut().filter(|event| event["type"] == CONNECTED) {
         let connection = event["uuid"].as_str().and_then(|id| connections.get(id));
         event["transport"] =
-            json!(transport_of(connection.map_or("undefined", |it| &it.transport)));
+            json!(transport_of(connection.map_or("undefined", |connection| &connection.transport)));
     }
 }
 

@@ -419,7 +419,9 @@ impl Conn {
         state.asked.clear();
         state.wake();
         drop(state);
-        channels.into_iter().for_each(|channel| channel.feed.detach(why.detachment()));
+        for channel in channels {
+            channel.feed.detach(why.detachment());
+        }
     }
 }
 
