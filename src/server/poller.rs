@@ -301,11 +301,9 @@ impl Poller {
                 state.is_dropped = true;
                 self.feed.detach(Detachment::Lost);
             } else {
-                // A client in a series is not marked as away: each node greets it again, and the client
-                // knows what it has received.
-                let is_away = self.feed.series.is_none();
+                // Otherwise this node would fight for the session, and end the client's next poll elsewhere.
                 self.feed.hub().with(|core, _| {
-                    core.set_away(self.feed.key(), is_away);
+                    core.set_away(self.feed.key(), true);
                     core.set_implied(self.feed.key(), implied);
                 });
             }

@@ -16,7 +16,9 @@ use exosphere::{
 };
 use http::{Response, request::Parts};
 
-use crate::support::{Client, Place, Received, Stream, post, publish, sees, serve, spawn, until};
+use crate::support::{
+    Client, Place, Received, Stream, meet, post, publish, sees, serve, spawn, until,
+};
 
 /// Trusts `?user=NAME` and `?role=ROLE`. The role is the user's claims.
 pub(crate) async fn sign_in(request: Parts) -> Result<Option<Principal>, Response<Bytes>> {
@@ -246,7 +248,7 @@ async fn operators_see_who_was_refused_and_why() {
     let place = Place::new("refusals");
     let plan = || rooms(&place).authorize("/room/{name}", guests_only_read);
     let (here, there) = (Tower::start(plan()).await, Tower::start(plan()).await);
-    sees(&here.node, 2).await;
+    meet([&here.node, &there.node]).await;
     assert_eq!(post(there.http, "/room/a?user=gil&role=guest", b"text").await.status, 403);
 
     let metrics = there.ask(Some(exosphere::Role::Read), "GET", "/metrics", None).await.body;

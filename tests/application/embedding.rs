@@ -4,7 +4,8 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Received, limit, now, post, publish, sees, serve, spawn, within,
+    self, Client, PATIENCE, Place, Received, limit, meet, now, post, publish, sees, serve, spawn,
+    within,
 };
 use exosphere::{
     Accounting, Close, CloseCode, CloseReason, Ending, Fate, Handler, Level, Message, Node,
@@ -207,7 +208,7 @@ async fn a_new_member_watch_does_not_report_earlier_changes() {
 async fn a_shutdown_sends_clients_to_another_node_where_they_miss_nothing_in_time() {
     let place = Place::new("shutdown");
     let (leaving, staying) = (chat(&place).await, chat(&place).await);
-    sees(&leaving, 2).await;
+    meet([&leaving, &staying]).await;
     let http = [serve(&leaving), serve(&staying)];
     let mut client = Client::new(http[0], "/chat/room").await;
     client.send("before").await;
@@ -237,7 +238,7 @@ async fn a_shutdown_sends_clients_to_another_node_where_they_miss_nothing_in_tim
 async fn messages_accepted_during_a_shutdown_are_not_lost() {
     let place = Place::new("late");
     let (leaving, staying) = (chat(&place).await, chat(&place).await);
-    sees(&leaving, 2).await;
+    meet([&leaving, &staying]).await;
     let mut client = Client::new(serve(&staying), "/chat/room").await;
     let topic = leaving.topic("/chat/room").unwrap();
     support::until("the session is known", || topic.members().len() == 1).await;
@@ -273,7 +274,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     assert_eq!(settled, Some(Ending::Acknowledged));
 
     let second = chat(&place).await;
-    sees(&first, 2).await;
+    meet([&first, &second]).await;
     let mut client = Client::new(serve(&second), "/chat/room").await;
     support::until("the session is known", || topic.members().len() == 1).await;
     let receipt = topic.publish("hello").await.unwrap();
@@ -308,7 +309,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
 async fn each_node_counts_what_became_of_every_message() {
     let place = Place::new("accounting");
     let nodes = [chat(&place).await, chat(&place).await];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let topics = [0, 1].map(|node| nodes[node].topic("/chat/empty").unwrap());
     let mut last = None;
     for _ in 0..3 {
@@ -337,7 +338,7 @@ async fn each_node_counts_what_became_of_every_message() {
 async fn a_message_reaches_only_its_recipients_on_any_node() {
     let place = Place::new("recipients");
     let nodes = [chat(&place).await, chat(&place).await];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
     let mut clients =
         [Client::new(http[0], "/chat/room").await, Client::new(http[1], "/chat/room").await];
@@ -366,7 +367,7 @@ async fn a_message_to_a_session_reaches_it_on_another_node() {
     let (recorder, mut tells) = Recorder::new();
     let start = || place.node().route("/chat/{room}", recorder.clone()).start();
     let nodes = [start().await.unwrap(), start().await.unwrap()];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
     let client = Client::new(http[0], "/chat/room").await;
     let session = ready(&mut tells).await;
@@ -462,7 +463,7 @@ async fn a_session_begins_once_and_ends_once_when_its_client_moves_in_time() {
     let (recorder, mut tells) = Recorder::new();
     let start = || place.node().route("/chat", recorder.clone()).start();
     let nodes = [start().await.unwrap(), start().await.unwrap()];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
     let mut client = Client::new(http[0], "/chat").await;
     let session = ready(&mut tells).await;
@@ -530,7 +531,7 @@ async fn a_client_misses_no_message_although_its_handler_joins_the_topic_late() 
 async fn text_and_binary_messages_arrive_unchanged() {
     let place = Place::new("bytes");
     let nodes = [chat(&place).await, chat(&place).await];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let mut sender = Client::bare(serve(&nodes[0]), "/chat/room").await;
     let mut receiver = Client::bare(serve(&nodes[1]), "/chat/room").await;
     let topic = nodes[0].topic("/chat/room").unwrap();

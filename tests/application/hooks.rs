@@ -7,7 +7,7 @@ use exosphere::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Client, Place, post, sees, serve, until};
+use crate::support::{Client, Place, meet, post, serve, until};
 
 /// What clients send and receive in a [`Room`].
 #[derive(Deserialize, Serialize)]
@@ -68,7 +68,7 @@ async fn a_handler_can_list_who_is_in_its_room_and_the_nodes() {
     let start =
         async || place.node().route("/chat/{room}", list).authenticate(name).start().await.unwrap();
     let nodes = [start().await, start().await];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let mut ana = Client::bare(serve(&nodes[0]), "/chat/a?ana").await;
     let _bob = Client::bare(serve(&nodes[1]), "/chat/a?bob").await;
     let _eve = Client::bare(serve(&nodes[1]), "/chat/b?eve").await;

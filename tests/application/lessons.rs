@@ -4,7 +4,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Sequence, Stream, now, publish, sees, serve, spawn, until,
+    self, Client, PATIENCE, Place, Sequence, Stream, meet, now, publish, serve, spawn, until,
     within,
 };
 use exosphere::{
@@ -159,7 +159,7 @@ async fn issue_2444_a_session_is_the_same_over_any_connection() {
     let (told, mut tells) = mpsc::unbounded_channel();
     let start = || place.node().route("/chat/{room}", Recorder(told.clone())).start();
     let nodes = [start().await.unwrap(), start().await.unwrap()];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
     let mut next = async || within(PATIENCE, "the handler is called", tells.recv()).await.unwrap();
 
@@ -297,7 +297,7 @@ async fn issue_2063_a_client_between_two_polls_stays_a_member() {
     const BURST: u64 = 5;
     let place = Place::new("lesson-2063");
     let (node, other) = (chat(&place).await, chat(&place).await);
-    sees(&node, 2).await;
+    meet([&node, &other]).await;
     let (http, topic) = (serve(&node), other.topic(ROOM).unwrap());
     let (id, _handshake) = poll(http, "0").await;
     joined(&other, 1).await;

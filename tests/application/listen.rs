@@ -2,7 +2,7 @@
 
 use std::{future::IntoFuture, net::SocketAddr};
 
-use crate::support::{Client, PATIENCE, Place, Received, publish, sees, spawn, within};
+use crate::support::{Client, PATIENCE, Place, Received, meet, publish, sees, spawn, within};
 use exosphere::{Node, NodeServer, ServeError};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -71,7 +71,7 @@ async fn a_signal_drains_the_node_and_ends_its_server() {
     let leaving = start(&place).await;
     let elsewhere = place.node().route("/chat/{room}", publish).public_url("https://b.example");
     let staying = elsewhere.start().await.unwrap();
-    sees(&leaving, 2).await;
+    meet([&leaving, &staying]).await;
     let (signal, signalled) = oneshot::channel::<()>();
     let server = leaving.listen("127.0.0.1:0").unwrap().shutdown_on(signalled);
     let http = server.local_addr();

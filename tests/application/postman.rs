@@ -136,7 +136,7 @@ async fn a_message_has_an_id_and_is_settled_once_the_client_confirms_it() {
 async fn an_unconfirmed_message_is_redelivered_unless_the_client_resumes_after_it() {
     let place = Place::new("again");
     let nodes = [chat(&place).await, chat(&place).await];
-    support::sees(&nodes[0], 2).await;
+    support::meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
     let topic = nodes[0].topic(ROOM).unwrap();
     let mut client = Postman::new(http[0]).await;

@@ -9,7 +9,7 @@ use exosphere::{
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::{Client, PATIENCE, Place, get, publish, sees, serve, until, within};
+use crate::support::{Client, PATIENCE, Place, get, meet, publish, serve, until, within};
 
 /// Returns the text of the next message.
 async fn text(subscription: &mut Subscription) -> String {
@@ -116,7 +116,7 @@ async fn a_client_that_joins_gets_the_last_value_of_its_topic() {
         node.last_value("/prices/{symbol}").start().await.unwrap()
     };
     let (one, two) = (start().await, start().await);
-    sees(&one, 2).await;
+    meet([&one, &two]).await;
     let price = one.topic("/prices/EURUSD").unwrap();
     for value in ["1.08", "1.09"] {
         assert_eq!(price.publish(value).await.unwrap().stored(1).await.nodes, 1);
@@ -153,7 +153,7 @@ async fn live_messages_follow_the_history_without_a_gap_or_a_duplicate() {
     let kept = History { messages: 30, ..History::default() };
     let start = async || place.node().history("/chat/{room}", kept).start().await.unwrap();
     let (first, second) = (start().await, start().await);
-    sees(&first, 2).await;
+    meet([&first, &second]).await;
     let [there, here] = [&first, &second].map(|node| node.topic("/chat/lobby").unwrap());
     assert_eq!(here.history(None, 9).older, Older::None);
     for number in 0..20 {

@@ -4,7 +4,7 @@
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    Client, PATIENCE, Place, Stream, get, post, publish, request, sees, serve, spawn, within,
+    Client, PATIENCE, Place, Stream, get, meet, post, publish, request, serve, spawn, within,
 };
 use exosphere::{Limits, Node, Pace, TlsFiles};
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
@@ -113,7 +113,7 @@ async fn an_event_stream_refused_by_a_draining_node_reconnects_to_another() {
     let place = Place::new("events-later");
     let start = || place.node().route("/chat/{room}", publish).start();
     let (leaving, staying) = (start().await.unwrap(), start().await.unwrap());
-    sees(&leaving, 2).await;
+    meet([&leaving, &staying]).await;
     let (http, other) = (serve(&leaving), serve(&staying));
     let accept = ["Accept: text/event-stream"];
     let mut stream = Stream::open(other, "/chat/a", &accept).await;

@@ -16,7 +16,7 @@ use std::{
 use exosphere::{DatagramSocket, Node, StartAt, SubscriptionEvent};
 use tokio::{io::ReadBuf, net::UdpSocket};
 
-use crate::support::{Client, PATIENCE, Place, publish, sees, serve, spawn, until, within};
+use crate::support::{Client, PATIENCE, Place, meet, publish, sees, serve, spawn, until, within};
 
 /// A socket that loses each tenth datagram, with an error.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ async fn nodes_communicate_over_a_lossy_custom_socket_implementation() {
     let first = builder().own_socket(own).start().await.unwrap();
     assert_eq!(first.addr(), addr);
     let second = builder().seed(addr.to_string()).start().await.unwrap();
-    sees(&first, 2).await;
+    meet([&first, &second]).await;
     let mut reader = Client::bare(serve(&second), "/chat/room").await;
     // This message needs several datagrams.
     let long = "x".repeat(100_000);
@@ -115,7 +115,7 @@ async fn lead(broker: Arc<Broker>, node: Node) {
 async fn an_application_can_bring_its_own_broker() {
     let (place, broker) = (Place::new("broker"), Arc::<Broker>::default());
     let nodes = [place.node().start().await.unwrap(), place.node().start().await.unwrap()];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let mut orders = nodes[1].topic("/orders").unwrap().subscribe(StartAt::Now);
     for node in &nodes {
         spawn(follow(Arc::clone(&broker), node.clone()));

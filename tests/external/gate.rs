@@ -26,7 +26,7 @@ use serde_json::json;
 use self::link::{Link, Site};
 use crate::{
     grpc::{Call, Said, serve_grpc},
-    support::{Client, PATIENCE, Place, get, post, sees, serve, spawn, until, within},
+    support::{Client, PATIENCE, Place, get, meet, post, serve, spawn, until, within},
 };
 
 const ROOM: &str = "/room/a";
@@ -231,7 +231,7 @@ impl Table {
         let home = guarded(place.node(), guard, &door).start().await.unwrap();
         let node = guarded(place.node(), guard, &door).filter("record", "*", record);
         let node = node.start().await.unwrap();
-        sees(&node, 2).await;
+        meet([&home, &node]).await;
         let site = Site { http: serve(&node), grpc: serve_grpc(&node) };
         let table =
             Self { guard, door, site, nodes: [home, node], published, kept: Mutex::default() };

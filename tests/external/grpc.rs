@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Client, PATIENCE, Place, Received, post, sees, serve, spawn, until, within};
+use crate::support::{
+    Client, PATIENCE, Place, Received, meet, post, sees, serve, spawn, until, within,
+};
 use bytes::Bytes;
 use exosphere::{Close, CloseCode, Handler, Message, Node, Pace, Principal, Session};
 use futures_util::{StreamExt, stream};
@@ -229,7 +231,7 @@ async fn knowing_a_tracking_id_gives_no_access_to_its_session() {
     let place = Place::new("grpc-holders");
     let builder = || place.node().route("/chat/{room}", Chat).authenticate(authenticate);
     let nodes = [builder().start().await.unwrap(), builder().start().await.unwrap()];
-    sees(&nodes[0], 2).await;
+    meet(nodes.each_ref()).await;
     let grpc = nodes.each_ref().map(serve_grpc);
     let mut alice = Call::by(grpc[0], "alice").await;
     let id = alice.subscribe(Said::new(SUBSCRIBE, "/chat/a")).await;

@@ -13,7 +13,7 @@ use std::sync::{
 use exosphere::{Close, Message, Node, Session, TraceContext};
 use opentelemetry::trace::{SpanKind, TracerProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
-use support::{Client, Place, sees, serve, until};
+use support::{Client, Place, meet, serve, until};
 use tracing::{Id, Instrument, Subscriber, info_span, span::Attributes};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{
@@ -51,7 +51,7 @@ async fn a_delivery_on_another_node_is_part_of_the_trace_of_the_publish() {
 
     let place = Place::new("traces");
     let (here, there) = (start(&place).await, start(&place).await);
-    sees(&here, 2).await;
+    meet([&here, &there]).await;
     let mut client = Client::bare(serve(&there), "/prices").await;
     let topic = here.topic("/prices").unwrap();
     until("the client reads the topic", || topic.members().len() == 1).await;

@@ -115,6 +115,17 @@ pub(crate) async fn sees(node: &exosphere::Node, count: usize) {
     within(PATIENCE, &what, seen).await;
 }
 
+/// Waits until all nodes have links to each other. One node may see another before that one sees it.
+pub(crate) async fn meet<const N: usize>(nodes: [&exosphere::Node; N]) {
+    for node in nodes {
+        sees(node, N).await;
+        let others = nodes.map(exosphere::Node::id).into_iter().filter(|&other| other != node.id());
+        for other in others {
+            until("the nodes are linked", || node.look(|core| core.is_linked(other))).await;
+        }
+    }
+}
+
 /// Waits for something, and panics after a timeout.
 pub(crate) async fn within<T>(
     patience: Duration,

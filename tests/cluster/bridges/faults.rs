@@ -10,7 +10,7 @@ use redis::{aio::MultiplexedConnection, cmd, pipe};
 use rustix::process::Signal;
 
 use super::{Other, nats, redis_server, runs, text};
-use crate::support::{Broker, PATIENCE, Place, publish, sees, serve, until, within};
+use crate::support::{Broker, PATIENCE, Place, meet, publish, serve, until, within};
 
 pub(super) async fn connected(broker: &Broker) -> MultiplexedConnection {
     match Other::redis(broker).await {
@@ -134,7 +134,7 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
     let builder = || place.node().route("/chat/{room}", publish);
     let nodes = [builder().bridge(bridge).start(), builder().start()];
     let nodes = futures_util::future::try_join_all(nodes).await.unwrap();
-    sees(&nodes[0], 2).await;
+    meet([&nodes[0], &nodes[1]]).await;
     until("it is connected", || runs(&nodes[0], "in")).await;
     let url = format!("ws://{}/chat/orders", serve(&nodes[1]));
     let mut client = Client::builder([url]).connect().await.unwrap();
