@@ -10,6 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -30,8 +31,12 @@ use crate::{
         message_of,
     },
     id::{Principal, SessionId, TopicName},
+    proto::Core,
     proto::{Close, CloseCode, CloseReason, Dismissal, Dismissed},
 };
+
+/// How long to wait for another node's call of `ready`, before this node calls it too.
+const READY_ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A route's handler, bound to the session whose events it receives.
 pub(super) struct BoundSession {
@@ -130,6 +135,11 @@ impl BoundSession {
     async fn ready(&self) -> Result<(), Close> {
         let id = self.id();
         let hub = self.session.hub();
+        if hub.look(|core| may_be_ready_elsewhere(core, id)) {
+            // Boxed, because this is rare, and the timer would enlarge every call's future.
+            let news = hub.until(|core| !may_be_ready_elsewhere(core, id));
+            let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, news)).await;
+        }
         let (is_open, known) = hub.look(|core| {
             let replica = core.replica();
             (replica.session(id).is_some(), replica.session_or_closed(id).map(|known| known.ready))
@@ -396,4 +406,12 @@ impl BareSockets {
             }
         }
     }
+}
+
+/// Returns whether another node may have called `ready` for a session, although this one has not heard so. A client
+/// can arrive before that news.
+fn may_be_ready_elsewhere(core: &Core, id: SessionId) -> bool {
+    core.replica().session(id).is_some_and(|session| {
+        !session.ready && (core.is_linked(session.claim.node) || core.is_taking_over(id))
+    })
 }
