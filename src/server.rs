@@ -39,6 +39,7 @@ pub(crate) mod service;
 mod session_socket;
 mod signals;
 mod slots;
+mod socket_task;
 #[cfg(feature = "socketio")]
 pub(crate) mod socketio;
 mod stream;

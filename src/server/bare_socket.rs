@@ -1,5 +1,4 @@
-//! The task that owns a bare WebSocket (one without a session). It relays between the client and
-//! the WebSocket's own handler.
+//! What is spoken on a bare WebSocket (one without a session): whatever the client and the WebSocket's own handler say.
 //!
 //! ```text
 //!              the client closes, breaks a rule, or is lost
@@ -10,27 +9,23 @@
 //! ```
 //!
 //! Backpressure applies in both directions. The task reads from the client only as fast as the
-//! handler keeps up. The handler waits for room in the [`Line`], which the task drains only once
-//! its earlier output is written. So a slow side costs at most what fits in the line and the
-//! mailbox.
+//! handler keeps up. The handler waits for room in the [`Line`], which the task drains only as fast as
+//! the client reads.
 
 use std::{
     borrow::Cow,
-    future::{Future, poll_fn},
     mem,
-    pin::pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     Framing, Incoming, Socket, SocketError, frame,
-    session_socket::{CLOSE_PATIENCE, MAX_MISSED},
-    signals::Alarm,
+    http::Io,
+    socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
 };
 use crate::{
     hub::{
@@ -44,8 +39,7 @@ use crate::{
 const HEARTBEAT_PING: &[u8] = b"exosphere";
 
 /// A bare WebSocket.
-pub(super) struct BareSocket<IO> {
-    socket: Socket<IO>,
+struct BareProtocol {
     line: Arc<Line>,
     mailbox: GatedMailbox<Happening>,
     /// The event that waits for room in the handler's mailbox. Reading from the client pauses
@@ -56,7 +50,8 @@ pub(super) struct BareSocket<IO> {
     heartbeat: Heartbeat,
     /// When the client's credential expires.
     expires: Option<Instant>,
-    alarm: Alarm,
+    /// When the next heartbeat is due.
+    beat_at: Instant,
 }
 
 /// The state of the client's liveness check.
@@ -77,136 +72,123 @@ struct Heartbeat {
     written_bytes: u64,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
-    pub(super) fn new(
-        socket: Socket<IO>,
-        line: Arc<Line>,
-        mailbox: GatedMailbox<Happening>,
-        every: Duration,
-    ) -> Self {
-        let alarm = Alarm::new(clock::now() + every);
-        let heartbeat = Heartbeat { every, ..Heartbeat::default() };
-        Self {
-            socket,
-            line,
-            mailbox,
-            blocked: None,
-            closing: None,
-            heartbeat,
-            expires: None,
-            alarm,
+/// Serves both sides until one of them is done, or the node shuts down. The client is pinged after `every`. Its
+/// credential expires after `time_left`.
+pub(super) fn serve<IO: Io>(
+    socket: Socket<IO>,
+    line: Arc<Line>,
+    mailbox: GatedMailbox<Happening>,
+    every: Duration,
+    time_left: Option<Duration>,
+    tasks: Tasks,
+) -> impl Future<Output = ()> + use<IO> {
+    let now = clock::now();
+    let protocol = BareProtocol {
+        line,
+        mailbox,
+        blocked: None,
+        closing: None,
+        heartbeat: Heartbeat { every, ..Heartbeat::default() },
+        expires: time_left.and_then(|left| now.checked_add(left)),
+        beat_at: now + every,
+    };
+    SocketTask::new(socket, protocol).run(async move {
+        tasks.cancelled().await;
+        going_away("the node is shutting down")
+    })
+}
+
+fn going_away(reason: &'static str) -> WebSocketEnd {
+    WebSocketEnd::Ours { code: CloseCode::GoingAway.get(), reason: reason.into() }
+}
+
+impl SocketProtocol for BareProtocol {
+    type End = WebSocketEnd;
+
+    const LOST: WebSocketEnd = WebSocketEnd::Lost;
+
+    fn is_busy(&self, _: &Socket<impl Io>) -> bool {
+        self.blocked.is_some()
+    }
+
+    fn resume(&mut self, cx: &mut Context<'_>) {
+        if let Some(event) = self.blocked.take_if(|_| self.mailbox.poll_room(cx).is_ready()) {
+            self.mailbox.post(event);
         }
     }
 
-    /// Closes the WebSocket after `time_left`, when the client's credential expires.
-    pub(super) fn end_after(&mut self, time_left: Duration) {
-        self.expires = clock::now().checked_add(time_left);
-        self.set_alarm(clock::now());
+    fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), WebSocketEnd> {
+        self.heartbeat.silent = 0;
+        self.blocked = match incoming {
+            Incoming::Message(message) => Some(Happening::Message(message)),
+            Incoming::Piece { piece, is_last } => Some(Happening::Piece { piece, is_last }),
+            Incoming::Ping(payload) => Some(Happening::Ping(payload)),
+            Incoming::Pong(payload) => self.handle_pong(payload),
+            Incoming::Closed { code, reason } => return Err(WebSocketEnd::Client { code, reason }),
+            Incoming::Failed(SocketError::Violation(violation)) => {
+                return Err(WebSocketEnd::Violation {
+                    code: violation.code(),
+                    reason: violation.to_string(),
+                });
+            }
+            Incoming::Failed(_) => return Err(Self::LOST),
+        };
+        Ok(())
     }
 
-    /// Sets the alarm to the next heartbeat, or to the credential's expiry if that comes first.
-    fn set_alarm(&mut self, now: Instant) {
-        let beat = now + self.heartbeat.every;
-        self.alarm.set(self.expires.map_or(beat, |end| end.min(beat)));
+    fn write(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        cx: &Context<'_>,
+    ) -> Result<bool, WebSocketEnd> {
+        let Poll::Ready(saying) = self.line.poll_next(cx) else { return Ok(false) };
+        match saying {
+            Saying::Message(message) => socket.push(match message.as_text() {
+                Some(text) => frame::text(Framing::Bare, text),
+                None => frame::binary(message.as_bytes()),
+            }),
+            Saying::Ping(payload) => {
+                socket.push(frame::ping_of(&payload));
+                self.heartbeat.asked = Some(payload);
+            }
+            Saying::Close { code, reason } => self.closing = Some((code, reason)),
+        }
+        Ok(true)
     }
 
-    /// Serves both sides until one of them is done, or the node shuts down. Call it once.
-    pub(super) async fn run(&mut self, tasks: &Tasks) {
-        let mut shutdown = pin!(tasks.cancelled());
-        let going = || (CloseCode::GoingAway.get(), "the node is shutting down".into());
-        let end = poll_fn(|cx| match shutdown.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(self.close(going())),
-            Poll::Pending => self.poll_talk(cx),
-        });
-        let end = end.await;
+    fn handle_flushed(&mut self, _: &mut Socket<impl Io>) -> Result<(), WebSocketEnd> {
+        self.closing
+            .take()
+            .map_or(Ok(()), |(code, reason)| Err(WebSocketEnd::Ours { code, reason }))
+    }
+
+    fn timeout(&self) -> Instant {
+        self.expires.map_or(self.beat_at, |end| end.min(self.beat_at))
+    }
+
+    fn handle_timeout(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        now: Instant,
+    ) -> Result<(), WebSocketEnd> {
+        if self.expires.is_some_and(|end| end <= now) {
+            return Err(going_away(EXPIRED));
+        }
+        self.beat_at = now + self.heartbeat.every;
+        self.beat(socket).map_or(Ok(()), Err)
+    }
+
+    fn finish(&mut self, socket: &mut Socket<impl Io>, end: WebSocketEnd) {
+        if let WebSocketEnd::Ours { code, reason } = &end {
+            socket.start_close(*code, reason);
+        }
         debug!(?end, "bare WebSocket closed");
         self.line.end();
         self.mailbox.post(Happening::Closed(end));
-        let closed = poll_fn(|cx| self.socket.poll_shutdown(cx));
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
     }
+}
 
-    fn poll_talk(&mut self, cx: &mut Context<'_>) -> Poll<WebSocketEnd> {
-        if let Poll::Ready(end) = self.poll_incoming(cx) {
-            return Poll::Ready(end);
-        }
-        while let Poll::Ready(now) = self.alarm.poll(cx) {
-            if self.expires.is_some_and(|end| end <= now) {
-                return Poll::Ready(self.close((CloseCode::GoingAway.get(), EXPIRED.into())));
-            }
-            self.set_alarm(now);
-            if let Some(end) = self.beat() {
-                return Poll::Ready(end);
-            }
-        }
-        loop {
-            if let Err(error) = ready!(self.socket.poll_flush(cx)) {
-                debug!(%error, "writing to the WebSocket failed");
-                return Poll::Ready(WebSocketEnd::Lost);
-            }
-            if let Some(closing) = self.closing.take() {
-                return Poll::Ready(self.close(closing));
-            }
-            // The write queue is empty, so take more of the handler's output.
-            ready!(self.poll_line(cx));
-        }
-    }
-
-    /// Moves the handler's output to the write queue while that has room. Pending if nothing was moved.
-    fn poll_line(&mut self, cx: &Context<'_>) -> Poll<()> {
-        let mut taken = Poll::Pending;
-        while self.socket.has_room()
-            && let Poll::Ready(saying) = self.line.poll_next(cx)
-        {
-            taken = Poll::Ready(());
-            match saying {
-                Saying::Message(message) => self.socket.push(match message.as_text() {
-                    Some(text) => frame::text(Framing::Bare, text),
-                    None => frame::binary(message.as_bytes()),
-                }),
-                Saying::Ping(payload) => {
-                    self.socket.push(frame::ping_of(&payload));
-                    self.heartbeat.asked = Some(payload);
-                }
-                Saying::Close { code, reason } => self.closing = Some((code, reason)),
-            }
-        }
-        taken
-    }
-
-    /// Reads what the client sends, as far as the handler keeps up.
-    fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<WebSocketEnd> {
-        loop {
-            if let Some(happening) = self.blocked.take() {
-                if self.mailbox.poll_room(cx).is_pending() {
-                    self.blocked = Some(happening);
-                    return Poll::Pending;
-                }
-                self.mailbox.post(happening);
-            }
-            let incoming = ready!(self.socket.poll_next(cx));
-            self.heartbeat.silent = 0;
-            self.blocked = match incoming {
-                Incoming::Message(message) => Some(Happening::Message(message)),
-                Incoming::Piece { piece, is_last } => Some(Happening::Piece { piece, is_last }),
-                Incoming::Ping(payload) => Some(Happening::Ping(payload)),
-                Incoming::Pong(payload) => self.handle_pong(payload),
-                Incoming::Closed { code, reason } => {
-                    return Poll::Ready(WebSocketEnd::Client { code, reason });
-                }
-                Incoming::Failed(SocketError::Violation(violation)) => {
-                    let code = violation.code();
-                    let reason = violation.to_string();
-                    return Poll::Ready(WebSocketEnd::Violation { code, reason });
-                }
-                Incoming::Failed(error) => {
-                    debug!(%error, "reading from the WebSocket failed");
-                    return Poll::Ready(WebSocketEnd::Lost);
-                }
-            };
-        }
-    }
-
+impl BareProtocol {
     fn handle_pong(&mut self, payload: Bytes) -> Option<Happening> {
         self.heartbeat.asked.take_if(|asked| *asked == payload);
         let is_heartbeat = payload == HEARTBEAT_PING && mem::take(&mut self.heartbeat.is_asked);
@@ -214,9 +196,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
     }
 
     /// Handles a heartbeat that is due. Returns `Some` if the client has timed out.
-    fn beat(&mut self) -> Option<WebSocketEnd> {
+    fn beat(&mut self, socket: &mut Socket<impl Io>) -> Option<WebSocketEnd> {
         let heartbeat = &mut self.heartbeat;
-        let queue = self.socket.queue();
+        let queue = socket.queue();
         let is_stuck = !queue.is_empty() && queue.written_bytes() == heartbeat.written_bytes;
         heartbeat.written_bytes = queue.written_bytes();
         heartbeat.stuck = if is_stuck { heartbeat.stuck + 1 } else { 0 };
@@ -224,19 +206,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BareSocket<IO> {
         heartbeat.silent += u32::from(self.blocked.is_none());
         if heartbeat.silent.max(heartbeat.stuck) > MAX_MISSED {
             let reason = "the client sent or read nothing for too long";
-            self.socket.start_close(CloseCode::GoingAway.get(), reason);
+            socket.start_close(CloseCode::GoingAway.get(), reason);
             return Some(WebSocketEnd::Lost);
         }
         if heartbeat.asked.is_none() {
             heartbeat.is_asked = true;
-            self.socket.push(frame::ping_of(HEARTBEAT_PING));
+            socket.push(frame::ping_of(HEARTBEAT_PING));
         }
         None
-    }
-
-    fn close(&mut self, (code, reason): (u16, Cow<'static, str>)) -> WebSocketEnd {
-        self.socket.start_close(code, &reason);
-        WebSocketEnd::Ours { code, reason }
     }
 }
 
@@ -252,7 +229,7 @@ mod tests {
         hub::{Callee, HEARTBEAT, Mailbox, Over},
         message::Message,
         proto::Close,
-        server::FrameReader,
+        server::{FrameReader, socket_task::CLOSE_PATIENCE},
     };
 
     /// A handler that records each event, and takes a while for each.
@@ -287,10 +264,10 @@ mod tests {
         let (tasks, line) = (Tasks::default(), Arc::new(Line::new()));
         let mailbox = GatedMailbox::unchecked(Arc::new(Mailbox::new(notes.clone(), tasks.clone())));
         let socket = Socket::new(server, Bytes::new(), FrameReader::in_pieces(1024));
-        let mut conversation = BareSocket::new(socket, Arc::clone(&line), mailbox, HEARTBEAT);
+        let serving = serve(socket, Arc::clone(&line), mailbox, HEARTBEAT, None, tasks);
         let lived = async move {
             let begin = clock::now();
-            conversation.run(&tasks).await;
+            serving.await;
             clock::now() - begin
         };
         (client, line, lived)

@@ -1,4 +1,4 @@
-//! The task that owns a WebSocket which is attached to a session.
+//! What is spoken on a WebSocket that is attached to a session.
 //!
 //! ```text
 //!            the client closes, breaks a rule, is silent for too long, or is gone
@@ -18,42 +18,31 @@
 //! is due.
 
 use std::{
-    future::poll_fn,
+    future::pending,
     sync::Arc,
-    task::{Context, Poll, Waker, ready},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
-
-use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
     dialect::{Decoded, Dialect},
     feed::BUDGET,
     frame,
+    http::Io,
     marking::Marking,
     negotiation::AskedHeartbeat,
-    signals::{Alarm, Signals, Wakers},
+    socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
 };
 use crate::{
     hub::{
-        Call, FanOutTarget, Full, WantedMark, clock,
+        Call, Full, WantedMark, clock,
         logging::{debug, trace},
     },
     id::{PushKey, TopicName},
     message::Message,
     proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
 };
-
-/// How many messages and control frames the task reads before it writes and yields to other tasks.
-const MAX_READ: usize = 32;
-
-/// After how many unanswered heartbeats a client counts as gone.
-pub(super) const MAX_MISSED: u32 = 2;
-
-/// How long a client may take to confirm that the connection is closed.
-pub(super) const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How serving a client ended.
 enum End {
@@ -66,18 +55,12 @@ enum End {
 }
 
 /// A WebSocket that is attached to a session.
-pub(super) struct SessionSocket<IO> {
-    socket: Socket<IO>,
+struct SessionProtocol {
     feed: Feed,
     dialect: Dialect,
     marking: Marking,
-    signals: Arc<Signals>,
-    /// The waker that `signals` call.
-    task: Waker,
     /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
-    /// True if reading is paused because the write queue has no room for a reply.
-    is_held: bool,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
     marked: Option<(Mark, u64)>,
     /// The number of the heartbeat ping that is unanswered.
@@ -85,7 +68,6 @@ pub(super) struct SessionSocket<IO> {
     /// The number of the last ping.
     pings: u64,
     heartbeat: Heartbeat,
-    alarm: Alarm,
 }
 
 /// Why reading from a client is paused.
@@ -108,101 +90,145 @@ struct Heartbeat {
     is_silent: bool,
 }
 
-/// A socket that its task shares with the hub's fan-out loop. The loop never waits for the lock, so the task may
-/// hold it while a handler runs.
-struct SharedSocket<IO> {
-    socket: Mutex<SessionSocket<IO>>,
-    wakers: Wakers,
+/// Serves the client of a session until it is gone.
+///
+/// This is not an `async fn`, because its future would reserve space for its arguments.
+pub(super) fn serve<IO: Io>(
+    mut socket: Socket<IO>,
+    feed: Feed,
+    negotiation: &Negotiation,
+    path: &TopicName,
+) -> impl Future<Output = ()> + use<IO> {
+    let now = clock::now();
+    let dialect = Dialect::new(negotiation, path);
+    let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
+    let hello = dialect.hello(&feed, &negotiation.holder);
+    greeting.into_iter().chain(hello).for_each(|frame| socket.push(frame));
+    let every = negotiation.heartbeat.or(feed.hub().heartbeat());
+    let heartbeat = Heartbeat {
+        every,
+        due: now + every,
+        missed: 0,
+        written: false,
+        is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
+    };
+    debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
+    let (hub, key) = (Arc::clone(feed.hub()), feed.key());
+    let protocol = SessionProtocol {
+        feed,
+        marking: Marking::new(dialect.marks_within(), now),
+        dialect,
+        blocked: Some(Blocked::Takeover),
+        marked: None,
+        beaten: None,
+        pings: 0,
+        heartbeat,
+    };
+    let task = SocketTask::new(socket, protocol);
+    hub.set_writable(key, task.target());
+    task.run(pending()) // The hub ends the attachment when the node shuts down.
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> FanOutTarget for SharedSocket<IO> {
-    fn try_queue(&self) -> bool {
-        let Some(mut it) = self.socket.try_lock() else { return false };
-        if it.blocked.is_some() || it.is_held || !it.socket.queue().is_empty() {
-            return false;
+impl SocketProtocol for SessionProtocol {
+    type End = End;
+
+    const LOST: End = End::Gone(Detachment::Lost);
+
+    fn is_busy(&self, socket: &Socket<impl Io>) -> bool {
+        // A client that speaks postman gets a reply to each message, which needs room.
+        self.blocked.is_some() || self.dialect.is_postman() && !socket.has_room()
+    }
+
+    fn resume(&mut self, cx: &mut Context<'_>) {
+        if matches!(self.blocked, Some(Blocked::Mailbox(_)))
+            && self.feed.mailbox().poll_room(cx).is_ready()
+            && let Some(Blocked::Mailbox(call)) = self.blocked.take()
+        {
+            self.feed.mailbox().post(call);
         }
-        let cx = Context::from_waker(&self.wakers.turn);
-        let due = it.alarm.due();
-        // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
-        matches!(it.write_next(&cx), Ok(false))
-            && (it.alarm.due() == due
-                || it.alarm.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
     }
 
-    fn try_flush(&self) -> bool {
-        self.socket.try_lock().is_some_and(|mut it| it.socket.try_flush(&self.wakers.turn))
+    fn receive(&mut self, socket: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
+        self.heartbeat.missed = 0;
+        match incoming {
+            Incoming::Message(message) => self
+                .handle_message(socket, message)
+                .map_err(|close| End::Closed(close, Detachment::Violation)),
+            Incoming::Ping(_) => Ok(()),
+            Incoming::Pong(payload) => {
+                if let Some(number) = frame::pong_number(&payload) {
+                    self.handle_pong(number);
+                }
+                Ok(())
+            }
+            Incoming::Piece { .. } => unreachable!("a session reads only whole messages"),
+            Incoming::Closed { code, .. } if code == CloseCode::Normal.get() => Err(End::Done),
+            Incoming::Closed { code, reason } => {
+                debug!(code, reason, "client closed the WebSocket");
+                Err(End::Gone(Detachment::Left))
+            }
+            Incoming::Failed(SocketError::Violation(_)) => Err(End::Gone(Detachment::Violation)),
+            Incoming::Failed(_) => Err(Self::LOST),
+        }
     }
 
-    fn wake(&self) {
-        self.wakers.turn.wake_by_ref();
-    }
-}
-
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
-    pub(super) fn new(
-        mut socket: Socket<IO>,
-        feed: Feed,
-        negotiation: &Negotiation,
-        path: &TopicName,
-    ) -> Self {
-        let now = clock::now();
-        let dialect = Dialect::new(negotiation, path);
-        let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
-        let hello = dialect.hello(&feed, &negotiation.holder);
-        greeting.into_iter().chain(hello).for_each(|frame| socket.push(frame));
-        let every = negotiation.heartbeat.or(feed.hub().heartbeat());
-        let heartbeat = Heartbeat {
-            every,
-            due: now + every,
-            missed: 0,
-            written: false,
-            is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+        let topic = self.dialect.mark_topic();
+        let from = self.marking.with_messages_from();
+        let mark = self.marked.is_none().then_some(WantedMark { from, topic });
+        let polled =
+            self.feed.poll(BUDGET, mark, cx).map_err(|close| End::Closed(close, Detachment::Other));
+        let Poll::Ready((mut batch, now)) = polled? else {
+            return Ok(false);
         };
-        debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
-        Self {
-            socket,
-            feed,
-            marking: Marking::new(dialect.marks_within(), now),
-            dialect,
-            signals: Signals::new(),
-            task: Waker::noop().clone(),
-            blocked: Some(Blocked::Takeover),
-            is_held: false,
-            marked: None,
-            beaten: None,
-            pings: 0,
-            alarm: Alarm::new(heartbeat.due),
-            heartbeat,
-        }
+        self.write_batch(socket, &mut batch, now);
+        Ok(batch.more)
     }
 
-    /// Serves the client until it is gone.
-    ///
-    /// This is not an `async fn`, because its future would reserve space for a second copy of `self`.
-    pub(super) fn run(self) -> impl Future<Output = ()> {
-        let wakers = self.signals.wakers();
-        let hub = Arc::clone(self.feed.hub());
-        let key = self.feed.key();
-        let shared = Arc::new(SharedSocket { socket: Mutex::new(self), wakers });
-        hub.set_writable(key, Arc::downgrade(&shared) as _);
-        async move {
-            poll_fn(|cx| {
-                let mut socket = shared.socket.lock();
-                socket.poll_serve(cx, &shared.wakers).map(|end| socket.finish(end))
-            })
-            .await;
-            let closed = poll_fn(|cx| shared.socket.lock().socket.poll_shutdown(cx));
-            // Boxed, or every client's task would reserve space for this timer all the time.
-            let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
-        }
+    fn check_ended(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<(), End> {
+        let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), cx) else {
+            return Ok(());
+        };
+        let _ = self.write(socket, cx); // What was sent before the close, if anything.
+        Err(End::Closed(close, Detachment::Other))
     }
 
-    /// Starts to close the connection, and detaches the session.
-    fn finish(&mut self, end: End) {
+    /// Retries a push that the core deferred, or checks whether a takeover has finished. Only now does the hub have
+    /// this task's waker, so that no wake-up is missed.
+    fn handle_flushed(&mut self, socket: &mut Socket<impl Io>) -> Result<(), End> {
+        match self.blocked.take() {
+            Some(Blocked::Push(key, message)) => self.push(socket, key, message),
+            Some(Blocked::Takeover) => {
+                let is_due = self.feed.hub().look(|core| core.is_taking_over(self.feed.session()));
+                self.blocked = is_due.then_some(Blocked::Takeover);
+            }
+            blocked => self.blocked = blocked,
+        }
+        Ok(())
+    }
+
+    fn timeout(&self) -> Instant {
+        let beat = self.heartbeat.due;
+        self.mark_due().map_or(beat, |mark| mark.min(beat))
+    }
+
+    fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
+        if self.heartbeat.due <= now
+            && let Some(close) = self.beat(socket, now)
+        {
+            return Err(End::Closed(close, Detachment::Lost));
+        }
+        if self.mark_due().is_some_and(|due| due <= now) {
+            self.mark(socket, self.feed.mark(self.dialect.mark_topic()));
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, socket: &mut Socket<impl Io>, end: End) {
         let why = match end {
             End::Closed(close, why) => {
                 debug!(code = close.code.get(), reason = %close.reason, "closing WebSocket");
-                self.socket.start_close(close.code.get(), &close.reason);
+                socket.start_close(close.code.get(), &close.reason);
                 why
             }
             End::Done => {
@@ -212,7 +238,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
             End::Gone(why) => {
                 debug!(
-                    written_bytes = self.socket.queue().written_bytes(),
+                    written_bytes = socket.queue().written_bytes(),
                     ?why,
                     "client disconnected, its session can be resumed"
                 );
@@ -221,139 +247,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         };
         self.feed.detach(why);
     }
+}
 
-    fn poll_serve(&mut self, cx: &mut Context<'_>, wakers: &Wakers) -> Poll<End> {
-        if !self.task.will_wake(cx.waker()) {
-            self.task.clone_from(cx.waker());
-            self.signals.register(cx.waker());
-        }
-        let hub_waker = Context::from_waker(&wakers.turn);
-        // Check first whether the attachment has ended: the task must then stop reading, and must
-        // close even if the write queue is full.
-        if self.signals.turn.is_set()
-            && (self.signals.reading.is_set() || !self.socket.has_room())
-            && let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), &hub_waker)
-        {
-            let _ = self.write_next(&hub_waker); // What was sent before the close, if anything.
-            return Poll::Ready(End::Closed(close, Detachment::Other));
-        }
-        if let Poll::Ready(end) = self.poll_incoming(cx, &wakers.reading) {
-            return Poll::Ready(end);
-        }
-        loop {
-            let has_all = match self.poll_turns(&hub_waker) {
-                Poll::Ready(close) => return Poll::Ready(End::Closed(close, Detachment::Other)),
-                Poll::Pending => self.socket.has_room(),
-            };
-            if let Poll::Ready(close) = self.poll_alarm(&mut Context::from_waker(&wakers.timing)) {
-                return Poll::Ready(End::Closed(close, Detachment::Lost));
-            }
-            match self.socket.poll_flush(cx) {
-                Poll::Ready(Ok(())) if has_all => {
-                    // Retry only now that the hub has this task's waker, so that no wake-up is missed.
-                    self.retry();
-                    if std::mem::take(&mut self.is_held) {
-                        self.signals.reading.set();
-                    }
-                    if self.blocked.is_none() && self.signals.reading.is_set() {
-                        cx.waker().wake_by_ref();
-                    }
-                    return Poll::Pending;
-                }
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => {
-                    debug!(%error, "writing to the WebSocket failed");
-                    return Poll::Ready(End::Gone(Detachment::Lost));
-                }
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-    }
-
-    /// Writes messages from the logs to the queue, as far as there is room. Ready once the session
-    /// has ended. If it is pending and there is still room, everything was taken.
-    fn poll_turns(&mut self, cx: &Context<'_>) -> Poll<Close> {
-        while self.socket.has_room() && self.signals.turn.take() {
-            match self.write_next(cx) {
-                Ok(true) => self.signals.turn.set(),
-                Ok(false) => {}
-                Err(close) => return Poll::Ready(close),
-            }
-        }
-        Poll::Pending
-    }
-
-    /// Writes one batch to the queue, if there is one. Returns whether there is more.
-    fn write_next(&mut self, cx: &Context<'_>) -> Result<bool, Close> {
-        let topic = self.dialect.mark_topic();
-        let from = self.marking.with_messages_from();
-        let mark = self.marked.is_none().then_some(WantedMark { from, topic });
-        let Poll::Ready((mut batch, now)) = self.feed.poll(BUDGET, mark, cx)? else {
-            return Ok(false);
-        };
-        self.write(&mut batch, now);
-        Ok(batch.more)
-    }
-
-    /// Reads what the client sends, as far as the handler keeps up.
-    fn poll_incoming(&mut self, cx: &mut Context<'_>, reading: &Waker) -> Poll<End> {
-        match self.blocked.take() {
-            Some(Blocked::Mailbox(call)) if self.feed.mailbox().poll_room(cx).is_ready() => {
-                self.feed.mailbox().post(call);
-                self.signals.reading.set();
-            }
-            blocked => self.blocked = blocked,
-        }
-        if self.blocked.is_some() || !self.signals.reading.take() {
-            return Poll::Pending;
-        }
-        let mut reader = Context::from_waker(reading);
-        let mut read = 0;
-        while self.may_read()
-            && let Poll::Ready(incoming) = self.socket.poll_next(&mut reader)
-        {
-            self.heartbeat.missed = 0;
-            match incoming {
-                Incoming::Message(message) => {
-                    if let Err(close) = self.handle_message(message) {
-                        return Poll::Ready(End::Closed(close, Detachment::Violation));
-                    }
-                    if self.blocked.is_some() {
-                        return self.poll_incoming(cx, reading);
-                    }
-                }
-                Incoming::Ping(_) => {}
-                Incoming::Pong(payload) => {
-                    frame::pong_number(&payload).into_iter().for_each(|it| self.handle_pong(it));
-                }
-                Incoming::Piece { .. } => unreachable!("a session reads only whole messages"),
-                Incoming::Closed { code, .. } if code == CloseCode::Normal.get() => {
-                    return Poll::Ready(End::Done);
-                }
-                Incoming::Closed { code, reason } => {
-                    debug!(code, reason, "client closed the WebSocket");
-                    return Poll::Ready(End::Gone(Detachment::Left));
-                }
-                Incoming::Failed(error) => {
-                    debug!(%error, "reading from the WebSocket failed");
-                    return Poll::Ready(End::Gone(match error {
-                        SocketError::Violation(_) => Detachment::Violation,
-                        SocketError::Ended | SocketError::Io(_) | SocketError::NoRoom => {
-                            Detachment::Lost
-                        }
-                    }));
-                }
-            }
-            read += 1;
-            if read == MAX_READ {
-                self.signals.reading.set();
-                cx.waker().wake_by_ref();
-                break;
-            }
-        }
-        Poll::Pending
-    }
-
+impl SessionProtocol {
     /// Handles a pong, which also answers all earlier pings. A number that was never sent has no
     /// effect.
     fn handle_pong(&mut self, number: u64) {
@@ -373,13 +269,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     }
 
     /// Sends a ping, and returns its number.
-    fn ping(&mut self) -> u64 {
+    fn ping(&mut self, socket: &mut Socket<impl Io>) -> u64 {
         self.pings += 1;
-        self.socket.push(frame::ping(self.pings));
+        socket.push(frame::ping(self.pings));
         self.pings
     }
 
-    fn handle_message(&mut self, message: Message) -> Result<(), Close> {
+    fn handle_message(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        message: Message,
+    ) -> Result<(), Close> {
         match self.dialect.read(message)? {
             Decoded::Message(message) => self.tell(Call::Message(message)),
             Decoded::Fleeting(message) => {
@@ -387,7 +287,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
             Decoded::Heartbeat => self.tell(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
-            Decoded::Push(key, message) => self.push(key, message),
+            Decoded::Push(key, message) => self.push(socket, key, message),
         }
         Ok(())
     }
@@ -399,33 +299,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
     }
 
     /// Passes a push to the core, or keeps it until the core accepts it.
-    fn push(&mut self, key: PushKey, message: Message) {
+    fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
         match self.feed.push(&key, &message) {
             Ok(Push::Later) => self.blocked = Some(Blocked::Push(key, message)),
             Ok(Push::Refused(refused)) => {
-                self.socket.push(self.dialect.refused(key, &refused.to_string()));
+                socket.push(self.dialect.refused(key, &refused.to_string()));
             }
             Ok(_) => {}
-            Err(close) => self.socket.push(self.dialect.refused(key, &close.reason)),
-        }
-    }
-
-    /// Retries a push that the core deferred, or checks whether a takeover has finished. Resumes reading from
-    /// the client once nothing blocks it.
-    fn retry(&mut self) {
-        match self.blocked.take() {
-            Some(Blocked::Push(key, message)) => self.push(key, message),
-            Some(Blocked::Takeover) => {
-                let is_due = self.feed.hub().look(|core| core.is_taking_over(self.feed.session()));
-                self.blocked = is_due.then_some(Blocked::Takeover);
-            }
-            blocked => {
-                self.blocked = blocked;
-                return;
-            }
-        }
-        if self.blocked.is_none() {
-            self.signals.reading.set();
+            Err(close) => socket.push(self.dialect.refused(key, &close.reason)),
         }
     }
 
@@ -434,23 +315,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
             trace!(number = mark.get(), "client acknowledged the messages up to a mark");
             self.feed.acknowledge(mark);
-            if self.marking.due().is_some() {
-                self.set_alarm();
-            }
         }
     }
 
-    /// Returns true if the write queue has room for a reply to the next message, or no reply is needed.
-    fn may_read(&mut self) -> bool {
-        self.is_held = self.dialect.is_postman() && !self.socket.has_room();
-        !self.is_held
-    }
-
-    fn write(&mut self, batch: &mut Batch, now: Instant) {
+    fn write_batch(&mut self, socket: &mut Socket<impl Io>, batch: &mut Batch, now: Instant) {
         for acknowledgement in batch.acknowledged.drain(..) {
-            self.socket.push(self.dialect.acknowledged(acknowledgement));
+            socket.push(self.dialect.acknowledged(acknowledgement));
         }
-        self.dialect.write(batch, |frame| self.socket.push(frame.clone()));
+        self.dialect.write(batch, |frame| socket.push(frame.clone()));
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
@@ -464,39 +336,20 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
             }
         }
         if mark.is_some() {
-            self.mark(mark);
-        }
-        if self.next_alarm() != self.alarm.due() {
-            self.set_alarm(); // While messages flow, each write postpones the alarm.
+            self.mark(socket, mark);
         }
     }
 
     /// Asks the client to confirm what it was sent, if there is a mark for that.
-    fn mark(&mut self, mark: Option<(Mark, Option<Position>)>) {
+    fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
         self.marking.handle_mark();
         let Some((mark, position)) = mark else { return };
         if !self.dialect.is_postman() {
-            self.ping();
+            self.ping(socket);
         } else {
-            self.socket.push(self.dialect.mark(mark, position.as_ref()));
+            socket.push(self.dialect.mark(mark, position.as_ref()));
         }
         self.marked = Some((mark, self.pings));
-    }
-
-    fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
-        while self.signals.timing.take() {
-            let now = ready!(self.alarm.poll(cx));
-            if self.heartbeat.due <= now
-                && let Some(close) = self.beat(now)
-            {
-                return Poll::Ready(close);
-            }
-            if self.mark_due().is_some_and(|due| due <= now) {
-                self.mark(self.feed.mark(self.dialect.mark_topic()));
-            }
-            self.set_alarm();
-        }
-        Poll::Pending
     }
 
     /// Returns the deadline for a standalone mark. Only one mark may be unacknowledged at a time.
@@ -504,20 +357,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         self.marking.due().filter(|_| self.marked.is_none())
     }
 
-    /// Returns when a mark or a heartbeat is due.
-    fn next_alarm(&self) -> Instant {
-        let beat = self.heartbeat.due;
-        self.mark_due().map_or(beat, |mark| mark.min(beat))
-    }
-
-    /// Sets the alarm to what is due next.
-    fn set_alarm(&mut self) {
-        self.alarm.set(self.next_alarm());
-        self.signals.timing.set();
-    }
-
     /// Sends a heartbeat, or returns the close reason if the client has missed too many.
-    fn beat(&mut self, now: Instant) -> Option<Close> {
+    fn beat(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Option<Close> {
         let heartbeat = &mut self.heartbeat;
         heartbeat.due = now + heartbeat.every;
         // Reading pauses while the handler does not keep up, so missing pongs do not count then.
@@ -527,9 +368,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SessionSocket<IO> {
         }
         let is_due = !std::mem::take(&mut heartbeat.written) && !heartbeat.is_silent;
         if self.dialect.has_heartbeats() && is_due {
-            self.socket.push(self.dialect.heartbeat());
+            socket.push(self.dialect.heartbeat());
         }
-        self.beaten = Some(self.ping());
+        self.beaten = Some(self.ping(socket));
         None
     }
 }

@@ -10,10 +10,9 @@ use tokio::net::TcpStream;
 use tracing::Span;
 
 use super::{
-    Feed, FrameReader, Negotiation, Reservation, Slot, Socket,
-    bare_socket::BareSocket,
+    Feed, FrameReader, Negotiation, Reservation, Slot, Socket, bare_socket,
     http::{Io, Watched},
-    session_socket::SessionSocket,
+    session_socket,
 };
 use crate::{
     hub::{Bare, Happening, Tasks, logging::debug},
@@ -63,7 +62,7 @@ impl Upgrade for Attach {
         let Self { feed, negotiation, path, slot, memory } = self;
         let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
         let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
-        SessionSocket::new(socket, feed, &negotiation, &path).run().map(|()| drop(permit))
+        session_socket::serve(socket, feed, &negotiation, &path).map(|()| drop(permit))
     }
 }
 
@@ -86,15 +85,9 @@ impl Upgrade for Converse {
         let Bare { mailbox, line, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes)).within(memory);
         mailbox.post(Happening::Opened(request));
-        let mut conversation = BareSocket::new(socket, line, mailbox, heartbeat);
-        time_left.into_iter().for_each(|left| conversation.end_after(left));
         let permit = slot.map(|slot| slot.permit);
-        async move {
-            conversation.run(&tasks).await;
-            drop(conversation);
-            drop(counted);
-            drop(permit);
-        }
+        bare_socket::serve(socket, line, mailbox, heartbeat, time_left, tasks)
+            .map(|()| drop((counted, permit)))
     }
 }
 

@@ -9,17 +9,20 @@ use crate::{
     hub::{HEARTBEAT, Hub},
     id::SessionId,
     proto::{Presence, Recipients},
-    server::feed::tests::{SESSION, connect, path},
+    server::{
+        feed::tests::{SESSION, connect, path},
+        socket_task::CLOSE_PATIENCE,
+    },
 };
 
 /// Attaches a client that connects with this query, and returns the client, the hub and the
 /// attachment.
-fn attach(query: &str) -> (DuplexStream, Arc<Hub>, SessionSocket<DuplexStream>) {
+fn attach(query: &str) -> (DuplexStream, Arc<Hub>, impl Future<Output = ()> + use<>) {
     let (feed, negotiation) = connect(query);
     let hub = Arc::clone(feed.hub());
     let (client, server) = tokio::io::duplex(4096);
     let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
-    (client, hub, SessionSocket::new(socket, feed, &negotiation, &path()))
+    (client, hub, serve(socket, feed, &negotiation, &path()))
 }
 
 /// Returns the recorded reason why a client is gone, after it sent `bytes` and closed its side.
@@ -30,7 +33,7 @@ async fn why_gone(bytes: &[u8], is_shut_down: bool) -> Presence {
     }
     client.write_all(bytes).await.unwrap();
     client.shutdown().await.unwrap();
-    attachment.run().await;
+    attachment.await;
     hub.with(|core, _| core.replica().session(SESSION).unwrap().presence)
 }
 
@@ -58,7 +61,7 @@ async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
              &X-Atmosphere-Transport=websocket"
         ));
         let begin = clock::now();
-        attachment.run().await;
+        attachment.await;
         let lived = clock::now() - begin;
         assert!(lived <= HEARTBEAT * patience + CLOSE_PATIENCE, "{asked}: {lived:?}");
         let mut written = Vec::new();
@@ -100,7 +103,7 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
             client.write_all(b"\x88\x82\0\0\0\0\x03\xe9").await.unwrap();
             client.shutdown().await.unwrap();
         };
-        tokio::join!(attachment.run(), answers);
+        tokio::join!(attachment, answers);
         let connection = crate::Connection::new(crate::Transport::WebSocket, crate::Evidence::Pong);
         let fresh = SessionId::from_bits(8);
         let back = hub.attach(
@@ -134,7 +137,7 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
         let feed = Feed::new(Arc::clone(hub), first.mailbox().clone(), attached);
         let (client, server) = tokio::io::duplex(64);
         let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
-        let mut task = Box::pin(SessionSocket::new(socket, feed, &asked, &path()).run());
+        let mut task = Box::pin(serve(socket, feed, &asked, &path()));
         assert!(futures_util::poll!(&mut task).is_pending());
         clients.push(client);
         tasks.push(task);
@@ -188,7 +191,7 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
             let feed = Feed::new(Arc::clone(hub), first.mailbox().clone(), attached);
             let (client, server) = tokio::io::duplex(64);
             let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
-            let serving = SessionSocket::new(socket, feed, &asked, &room).run();
+            let serving = serve(socket, feed, &asked, &room);
             hub.tasks().spawn(tracing::Span::none(), serving);
             tasks.spawn(read_numbers(client, MESSAGES, has_read.clone()));
         }
@@ -209,7 +212,7 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
                 fastest.wait_for(|&read| read > number).await.unwrap();
                 // The core has not counted what was read under the lock of a topic.
                 let given = hub.statistics().unwrap().given;
-                was_lent |= given > hub.look(|core| core.deliveries().given);
+                was_lent |= given > hub.look(|core| core.view().deliveries().given);
             }
             assert!(was_lent);
         });

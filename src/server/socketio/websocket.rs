@@ -1,18 +1,17 @@
-//! The WebSocket of a client of Socket.IO: the upgrade from polls, and the task that owns it.
+//! The WebSocket of a client of Socket.IO: the upgrade from polls, and what is spoken on it.
 //!
 //! The client confirms delivery by answering WebSocket pings, which its application never sees. Engine.IO
 //! has pings of its own, by which the client notices that the node is gone.
 
 use std::{
     future::{Future, poll_fn},
-    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::Span;
 
@@ -25,24 +24,20 @@ use super::{
     polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
-    hub::{Applicant, FanOutTarget, Intent, clock, logging::debug},
+    hub::{Applicant, Intent, clock, logging::debug},
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Mark, Position},
     server::{
         FrameReader, Incoming, Reservation, Slot, Socket, frame,
         http::Io,
         marking::Marking,
-        session_socket::CLOSE_PATIENCE,
-        signals::{Alarm, Signals, Wakers},
+        socket_task::{CLOSE_PATIENCE, SocketProtocol, SocketTask},
         upgraded::Upgrade,
     },
 };
 
 /// How long after an event a client is asked to confirm it, at the latest.
 const MARK_WITHIN: Duration = Duration::from_millis(750);
-
-/// How many messages the task reads before it yields.
-const MAX_READ: usize = 64;
 
 /// A WebSocket that a client has opened.
 pub(in crate::server) struct Opening {
@@ -65,11 +60,12 @@ impl Upgrade for Opening {
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
             let Some((conn, parser)) = conn else { return close(&mut socket).await };
-            let shared = SharedSocket::new(socket, conn, parser);
+            let task = SocketTask::new(socket, EngineProtocol::new(Arc::clone(&conn), parser));
+            conn.state.lock().set_writable(task.target());
+            let tasks = endpoint.tasks.clone();
             // Continue in a new task, so that the memory of the upgrade's future is freed.
             endpoint.tasks.spawn(Span::current(), async move {
-                shared.run().await;
-                drop(shared);
+                task.run(tasks.cancelled().map(|()| End::SentAway)).await;
                 drop(slot);
             });
         }
@@ -233,72 +229,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
     }
 }
 
-/// A WebSocket that its task shares with the hub's fan-out loop. The loop never waits for the lock.
-struct SharedSocket<IO> {
-    task: Mutex<SocketTask<IO>>,
-    wakers: Wakers,
-}
-
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> SharedSocket<IO> {
-    fn new(socket: Socket<IO>, conn: Arc<Conn>, parser: Parser) -> Arc<Self> {
-        let task = SocketTask::new(socket, Arc::clone(&conn), parser);
-        let shared = Arc::new(Self { wakers: task.signals.wakers(), task: Mutex::new(task) });
-        conn.state.lock().set_writable(Arc::downgrade(&shared) as _);
-        shared
-    }
-
-    /// Serves the client until it is gone.
-    async fn run(&self) {
-        let tasks = self.task.lock().conn.endpoint.tasks.clone();
-        let mut shutdown = pin!(tasks.cancelled());
-        poll_fn(|cx| {
-            let mut task = self.task.lock();
-            task.poll_serve(cx, &self.wakers, shutdown.as_mut()).map(|why| task.finish(why))
-        })
-        .await;
-        let closed = poll_fn(|cx| self.task.lock().socket.poll_shutdown(cx));
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
-    }
-}
-
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send> FanOutTarget for SharedSocket<IO> {
-    fn try_queue(&self) -> bool {
-        let task =
-            self.task.try_lock().filter(|it| it.work.is_none() && it.socket.queue().is_empty());
-        let now = clock::now();
-        // The heartbeat is left to the task, which reads the client's pong first.
-        let Some(mut task) = task.filter(|it| now < it.beat_at) else { return false };
-        match task.write(&Context::from_waker(&self.wakers.turn), now) {
-            Ok(false) => {
-                let timing = &mut Context::from_waker(&self.wakers.timing);
-                !task.update_alarm() || task.alarm.poll(timing).is_pending()
-            }
-            Ok(true) => false,
-            Err(why) => {
-                task.conn.end(why, None);
-                false
-            }
-        }
-    }
-
-    fn try_flush(&self) -> bool {
-        self.task.try_lock().is_some_and(|mut it| it.socket.try_flush(&self.wakers.turn))
-    }
-
-    fn wake(&self) {
-        self.wakers.turn.wake_by_ref();
-    }
-}
-
-/// A WebSocket that carries a connection.
-struct SocketTask<IO> {
-    socket: Socket<IO>,
+/// What is spoken on a WebSocket that carries a connection.
+struct EngineProtocol {
     conn: Arc<Conn>,
     parser: Parser,
     /// Pending work that must finish before the task reads the next packet.
     work: Option<Work>,
-    signals: Arc<Signals>,
-    alarm: Alarm,
     /// The number of WebSocket pings sent.
     pings: u64,
     /// The marks that the client confirms with its pong to the last ping.
@@ -308,128 +244,65 @@ struct SocketTask<IO> {
     beat_at: Instant,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
-    fn new(socket: Socket<IO>, conn: Arc<Conn>, parser: Parser) -> Self {
-        let now = clock::now();
-        Self {
-            socket,
-            conn,
-            parser,
-            work: None,
-            signals: Signals::new(),
-            alarm: Alarm::new(now),
-            pings: 0,
-            marks: Vec::new(),
-            marking: Marking::new(MARK_WITHIN, now),
-            beat_at: now,
-        }
+impl SocketProtocol for EngineProtocol {
+    type End = End;
+
+    const LOST: End = End::Silent;
+    const WRITES_AFTER_INPUT: bool = true;
+
+    fn is_busy(&self, _: &Socket<impl Io>) -> bool {
+        self.work.is_some()
     }
 
-    /// Ends the connection, and starts to close the WebSocket.
-    fn finish(&mut self, why: End) {
-        self.conn.end(why, None);
-        self.conn.endpoint.remove(&self.conn);
-        let code = match why {
-            End::SentAway => CloseCode::GoingAway,
-            End::Malformed => CloseCode::Protocol,
-            End::Left | End::Silent => CloseCode::Normal,
-        };
-        self.socket.start_close(code.get(), "");
+    fn resume(&mut self, cx: &mut Context<'_>) {
+        self.work.take_if(|work| work.as_mut().poll(cx).is_ready());
     }
 
-    /// Sets the alarm to the next mark or heartbeat. Returns whether it has changed, and so must be polled.
-    fn update_alarm(&mut self) -> bool {
-        let due = self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at));
-        let has_changed = self.alarm.due() != due;
-        if has_changed {
-            self.alarm.set(due);
-        }
-        has_changed
-    }
-
-    fn poll_serve(
-        &mut self,
-        cx: &mut Context<'_>,
-        Wakers { reading, timing, turn }: &Wakers,
-        mut shutdown: Pin<&mut impl Future>,
-    ) -> Poll<End> {
-        self.signals.register(cx.waker());
-        loop {
-            let read = self.read(cx, &mut Context::from_waker(reading));
-            let has_more =
-                match read.and_then(|()| self.write(&Context::from_waker(turn), clock::now())) {
-                    Ok(has_more) => has_more,
-                    Err(end) => return Poll::Ready(end),
-                };
-            if self.update_alarm() {
-                self.signals.timing.set();
-            }
-            // Check the timer and the shutdown only when signalled, not at each delivery: polling `shutdown`
-            // takes locks that all clients share.
-            if self.signals.timing.take() {
-                let timing = &mut Context::from_waker(timing);
-                if shutdown.as_mut().poll(timing).is_ready() {
-                    return Poll::Ready(End::SentAway);
+    fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
+        let packet = match incoming {
+            Incoming::Message(message) => match message.as_text() {
+                Some(text) => packet::parse(text)?,
+                None => EnginePacket::Binary(message.as_bytes().clone()),
+            },
+            Incoming::Pong(payload) => {
+                if frame::pong_number(&payload) == Some(self.pings) {
+                    self.conn.acknowledge_all(std::mem::take(&mut self.marks));
                 }
-                if self.alarm.poll(timing).is_ready() {
-                    self.signals.timing.set();
-                    continue;
-                }
-            }
-            match self.socket.poll_flush(cx) {
-                Poll::Ready(Ok(())) if has_more => {}
-                Poll::Ready(Err(error)) => {
-                    debug!(%error, "writing to the WebSocket failed");
-                    return Poll::Ready(End::Silent);
-                }
-                _ => return Poll::Pending,
-            }
-        }
-    }
-
-    /// Handles what the client sends, one packet after the other.
-    fn read(&mut self, cx: &mut Context<'_>, reading: &mut Context<'_>) -> Result<(), End> {
-        for _ in 0..MAX_READ {
-            if let Some(work) = &mut self.work {
-                if work.as_mut().poll(cx).is_pending() {
-                    return Ok(());
-                }
-                self.work = None;
-                self.signals.reading.set();
-            }
-            if !self.signals.reading.take() {
                 return Ok(());
             }
-            let Poll::Ready(incoming) = self.socket.poll_next(reading) else { return Ok(()) };
-            self.signals.reading.set(); // There may be more.
-            let incoming = match incoming {
-                Incoming::Message(message) => match message.as_text() {
-                    Some(text) => packet::parse(text)?,
-                    None => EnginePacket::Binary(message.as_bytes().clone()),
-                },
-                Incoming::Pong(payload) => {
-                    if frame::pong_number(&payload) == Some(self.pings) {
-                        self.conn.acknowledge_all(std::mem::take(&mut self.marks));
-                    }
-                    continue;
-                }
-                Incoming::Ping(_) => continue,
-                Incoming::Piece { .. } => unreachable!("a client sends only whole messages"),
-                Incoming::Closed { .. } => return Err(End::Left),
-                Incoming::Failed(error) => {
-                    debug!(%error, "reading from the WebSocket failed");
-                    return Err(End::Silent);
-                }
-            };
-            self.work = self.conn.receive(&mut self.parser, incoming)?;
-            self.beat_at = self.conn.state.lock().due();
-        }
-        cx.waker().wake_by_ref();
+            Incoming::Ping(_) => return Ok(()),
+            Incoming::Piece { .. } => unreachable!("a client sends only whole messages"),
+            Incoming::Closed { .. } => return Err(End::Left),
+            Incoming::Failed(_) => return Err(Self::LOST),
+        };
+        self.work = self.conn.receive(&mut self.parser, packet)?;
+        self.beat_at = self.conn.state.lock().due();
         Ok(())
     }
 
-    /// Queues the due heartbeat, events and mark while there is room. Returns whether there may be more.
-    fn write(&mut self, cx: &Context<'_>, now: Instant) -> Result<bool, End> {
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+        let before = socket.queue().waiting_bytes();
+        let mut has_more = true;
+        while has_more && socket.has_room() {
+            // End the connection at once: if the fan-out loop is the caller, the task must find the same error.
+            has_more = self.conn.write(socket, cx).inspect_err(|&why| self.conn.end(why, None))?;
+        }
+        if socket.queue().waiting_bytes() != before {
+            let now = clock::now();
+            let is_mark_due = self.marks.is_empty() && now >= self.marking.with_messages_from();
+            self.marking.handle_messages(now);
+            if is_mark_due {
+                self.mark(socket, now);
+            }
+        }
+        Ok(has_more)
+    }
+
+    fn timeout(&self) -> Instant {
+        self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at))
+    }
+
+    fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
         if now >= self.beat_at {
             let mut state = self.conn.state.lock();
             state.is_busy = self.work.is_some();
@@ -438,25 +311,39 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> SocketTask<IO> {
             }
             self.beat_at = state.due();
         }
-        let before = self.socket.queue().waiting_bytes();
-        let mut has_more = true;
-        while has_more && self.socket.has_room() {
-            has_more = self.conn.write(&mut self.socket, cx)?;
+        if self.mark_due().is_some_and(|due| due <= now) {
+            self.mark(socket, now);
         }
-        let mut is_mark_due = self.mark_due().is_some_and(|due| due <= now);
-        if self.socket.queue().waiting_bytes() != before {
-            is_mark_due |= self.marks.is_empty() && now >= self.marking.with_messages_from();
-            self.marking.handle_messages(now);
+        Ok(())
+    }
+
+    fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
+        self.conn.end(why, None);
+        self.conn.endpoint.remove(&self.conn);
+        let code = match why {
+            End::SentAway => CloseCode::GoingAway,
+            End::Malformed => CloseCode::Protocol,
+            End::Left | End::Silent => CloseCode::Normal,
+        };
+        socket.start_close(code.get(), "");
+    }
+}
+
+impl EngineProtocol {
+    fn new(conn: Arc<Conn>, parser: Parser) -> Self {
+        let now = clock::now();
+        let marking = Marking::new(MARK_WITHIN, now);
+        Self { conn, parser, work: None, pings: 0, marks: Vec::new(), marking, beat_at: now }
+    }
+
+    /// Asks the client to confirm what it was sent, if there is anything.
+    fn mark(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
+        self.marking.handle_mark();
+        self.marks = self.conn.state.lock().mark(now);
+        if !self.marks.is_empty() {
+            self.pings += 1;
+            socket.push(frame::ping(self.pings));
         }
-        if is_mark_due {
-            self.marking.handle_mark();
-            self.marks = self.conn.state.lock().mark(now);
-            if !self.marks.is_empty() {
-                self.pings += 1;
-                self.socket.push(frame::ping(self.pings));
-            }
-        }
-        Ok(has_more)
     }
 
     /// Returns when a mark is due even if no further event is written. Only one may be unconfirmed at a time.
