@@ -29,17 +29,22 @@
 mod accounting;
 mod announcement;
 mod attachment;
+mod attachments;
 mod attributes;
 mod audience;
 mod batching;
 mod closure;
 mod core;
+mod deadlines;
+mod dependencies;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod dice;
+mod disk;
 mod dismissal;
 mod durability;
 mod durable_readers;
 mod entry;
+mod exclusives;
 mod explanation;
 mod fleeting;
 mod flight;
@@ -49,10 +54,13 @@ mod history;
 mod idle_topics;
 mod inbox;
 mod journal;
+mod large_topics;
 mod lease;
 mod ledger;
 pub mod licensing;
 mod live_topic;
+mod liveness;
+mod log_reader;
 mod news;
 #[cfg(feature = "socketio")]
 mod offsets;
@@ -61,9 +69,12 @@ mod orphans;
 mod pace;
 mod pattern;
 mod peer;
+mod peers;
 mod position;
+mod posts;
 pub mod progress;
 mod published_keys;
+mod pushes;
 mod recipients;
 mod recorder;
 mod records;
@@ -72,34 +83,39 @@ mod roster;
 #[cfg(any(feature = "client", feature = "node"))]
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod saved_text;
+mod schedules;
 mod session;
 mod shared_map;
 mod snapshot;
 mod subscriptions;
+mod sweep_timer;
+mod takeovers;
 mod testimony;
+#[cfg(test)]
+pub(crate) mod testing;
 mod time;
 mod topic_log;
 mod topics;
+mod view;
+mod watches;
 pub mod wire;
 mod withdrawals;
 mod work;
 
 pub use accounting::{Accounting, DropCause, Dropped, Ending, Tally};
 pub use announcement::{Announcement, InvalidAnnouncement, MemberState};
-pub use attachment::{AttachmentKey, Batch, Budget, Gap, Mark, Parting};
+pub use attachment::{Batch, Budget, Gap, Mark, Parting};
+pub use attachments::AttachmentKey;
 pub use attributes::{Attribute, Attributes};
 #[cfg(feature = "node")]
 pub(crate) use audience::Identity;
 pub use audience::{Audience, AudienceKey, Person};
 pub use closure::{Closure, Closures};
-pub use core::{
-    Attached, Core, CoreEvent, CoreLimits, Ended, ExclusiveReader, Fate, Lag, LeaseState,
-    LimitKind, NearLimit, Outputs, Pending, Post, PostKey, Posted, Push, Refused, Scheduled,
-    StoredPush, Usage, Verdict, WatchKey,
-};
+pub use core::{Attached, Core, CoreEvent, CoreLimits, Ended, Outputs, Push, Refused};
 pub use dismissal::{Dismissal, Dismissed};
 pub use durability::{Durability, Level, SlowConsumers};
 pub use entry::Entry;
+pub use exclusives::{ExclusiveReader, LeaseState};
 pub use explanation::{Explanation, Outcome};
 pub use fleeting::Fleeting;
 pub use flight::{Deliveries, FlightLimits};
@@ -117,11 +133,14 @@ pub use peer::Lane;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
+pub use posts::{Post, PostKey, Posted};
+pub use pushes::StoredPush;
 pub use recipients::Recipients;
 pub use recorder::{Recorded, Work};
 pub use records::{Record, Records};
 pub use replica::{Change, Replica};
 pub use roster::{Departure, Member, MemberEvent, Roster};
+pub use schedules::Scheduled;
 pub use session::{
     Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
     SessionRecord, SessionState, Stamp,
@@ -135,6 +154,8 @@ pub use testimony::{InTopic, Kept, Step, Testimony, What};
 pub use time::Time;
 pub use topic_log::{Cursor, History, LogLimits, TopicLog};
 pub use topics::{TopicKey, TopicState, Topics};
+pub use view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View};
+pub use watches::{Verdict, WatchKey};
 
 /// The values in the chapter "Derived values" of `proto-notes.md`, which every version must derive alike.
 #[cfg(test)]

@@ -133,7 +133,7 @@ impl World {
 
     /// Returns the number of sessions and of messages of each node.
     fn numbers(&self) -> Vec<(usize, usize)> {
-        let numbers = |core: &Core| (core.replica().session_count(), core.usage().messages);
+        let numbers = |core: &Core| (core.replica().session_count(), core.view().usage().messages);
         self.cores.values().map(numbers).collect()
     }
 
@@ -164,7 +164,7 @@ fn fill(world: &mut World, node: NodeId, sessions: usize) {
         });
     }
     let mut number = 0;
-    while world.cores[&node].usage().log_bytes < world.limits.logs_bytes / 100 * 95 {
+    while world.cores[&node].view().usage().log_bytes < world.limits.logs_bytes / 100 * 95 {
         let message = Message::text("x".repeat(1_000));
         world.with(node, |core, now| {
             let topic = topic(number % sessions);
@@ -203,7 +203,7 @@ fn a_cluster_at_its_limits_accepts_a_node_heals_a_partition_and_writes_a_checkpo
     let first = world.start(1);
     fill(&mut world, first, sessions);
     println!("full: {:?}", world.numbers());
-    let messages = world.cores[&first].usage().messages;
+    let messages = world.cores[&first].view().usage().messages;
 
     let second = world.start(2);
     world.until("a second node has joined", World::agree);
@@ -231,5 +231,5 @@ fn a_cluster_at_its_limits_accepts_a_node_heals_a_partition_and_writes_a_checkpo
 
     let stored = store(&mut world, first);
     assert_eq!(stored.replica().session_count(), sessions);
-    assert_eq!(stored.usage().messages, messages + 2);
+    assert_eq!(stored.view().usage().messages, messages + 2);
 }

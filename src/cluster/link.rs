@@ -285,7 +285,7 @@ impl GreetError {
 /// Returns the state of the link to a peer, as QUIC and the core measure it.
 pub(super) fn report(hub: &Hub, peer: NodeId, connection: &Connection) -> LinkReport {
     let stats = connection.stats();
-    let lag = hub.with(|core, _| core.lag_of(peer));
+    let lag = hub.with(|core, _| core.view().lag_of(peer));
     LinkReport {
         from: hub.id().to_string(),
         to: peer.to_string(),

@@ -24,7 +24,6 @@ mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    hash::BuildHasherDefault,
     panic::resume_unwind,
     sync::{
         Arc, OnceLock, Weak,
@@ -36,10 +35,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
 
-use self::turns::KeyHasher;
 use super::{
     Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe, Tasks,
     clock, gate::note_opened, statistics::Counters,
@@ -120,7 +119,8 @@ struct State {
     ///
     /// A slot outlives the core's attachment, to tell the task why that ended. The core may reuse the key's
     /// index in the meantime, so this cannot be a `Vec` with that index.
-    slots: HashMap<AttachmentKey, Slot, BuildHasherDefault<KeyHasher>>,
+    /// The hasher needs no defence against chosen keys, because this node assigns them by counting.
+    slots: FxHashMap<AttachmentKey, Slot>,
     live: LiveTopics,
     /// The tasks that wait for messages, at most one for each subscription.
     subscribers: BTreeMap<SubscriptionKey, Waker>,

@@ -19,7 +19,7 @@ impl Node {
     /// [`explain_everywhere`](Self::explain_everywhere).
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
-        let testify = |core: &Core| core.testify(message, session, None, calendar);
+        let testify = |core: &Core| core.view().testify(message, session, None, calendar);
         let testimony = self.inner.hub.look_after_loan(Some(session), testify);
         Explanation::of(message, session, &[testimony], Vec::new())
     }
@@ -136,14 +136,14 @@ impl Node {
         topic: Option<&TopicName>,
     ) -> Testimony {
         let calendar = calendar();
-        let testify = |core: &Core| core.testify(message, session, topic, calendar);
+        let testify = |core: &Core| core.view().testify(message, session, topic, calendar);
         self.inspect_session(Some(session), testify).await
     }
 
     /// Returns what became of a message on this node.
     pub(super) async fn fate_report(&self, message: MessageId) -> FateReport {
         let report = FateReport { node: self.id().to_string(), ..FateReport::default() };
-        match self.inspect(|core| core.fate(message)).await {
+        match self.inspect(|core| core.view().fate(message)).await {
             Fate::Pending(pending) => FateReport {
                 fate: KEPT.to_owned(),
                 topic: Some(pending.topic.to_string()),

@@ -134,7 +134,7 @@ impl Node {
             answered: true,
             version: VERSION.to_owned(),
             uptime_ms: millis(clock::now().saturating_duration_since(self.inner.since)),
-            sessions: self.inner.hub.with(|core, _| core.attached()),
+            sessions: self.inner.hub.with(|core, _| core.view().attached()),
             connections: self.open_connections(),
             totals: self.totals(),
             ..member(&Member::new(self.id(), self.addr(), Some(announcement)))
@@ -199,7 +199,7 @@ fn journal(core: &Core, own: NodeId) -> JournalReport {
 }
 
 fn usage(core: &Core) -> UsageReport {
-    let usage = core.usage();
+    let usage = core.view().usage();
     UsageReport {
         messages: usage.messages,
         log_bytes: usage.log_bytes,

@@ -52,8 +52,10 @@ impl Node {
     }
 
     fn write_messages(&self, page: &mut MetricsPage) {
-        let (accounting, usage, scheduled) =
-            self.inner.hub.with(|core, _| (core.accounting(), core.usage(), core.scheduled()));
+        let (accounting, usage, scheduled) = self
+            .inner
+            .hub
+            .with(|core, _| (core.accounting(), core.view().usage(), core.scheduled()));
         write_tally(page, "messages", "published on this node", &accounting.published);
         let stored = "stored on this node, whichever node published them";
         write_tally(page, "stored_messages", stored, &accounting.stored);
@@ -71,7 +73,8 @@ impl Node {
 
     fn write_sessions(&self, page: &mut MetricsPage) {
         let hub = &self.inner.hub;
-        let (detached, people) = hub.with(|core, _| (core.detached(), core.people_if_counted()));
+        let (detached, people) =
+            hub.with(|core, _| (core.view().detached(), core.people_if_counted()));
         let help = "Sessions of this node, by whether their clients are connected, and by transport; detached sessions have none.";
         let mut sessions = page.gauge("sessions", help);
         for (transport, open) in hub.counters().open() {

@@ -11,70 +11,17 @@
 use std::{sync::Arc, time::Instant};
 
 use super::{
-    Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog, TopicState,
-    fleeting::ClientQueue, live_topic::LentReader, topics::Retired,
+    AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog, TopicState,
+    fleeting::ClientQueue,
+    live_topic::LentReader,
+    log_reader::{LogReader, Meaning},
+    topics::Retired,
 };
 use crate::id::{Epoch, MessageId, SessionId, TopicName};
 
 /// After how many batches from one topic, with no mark or other topic between them, a reader is lent. A loan
 /// costs more than it saves if it is shorter.
 const BUSY_AFTER: u8 = 3;
-
-/// An attachment's key among those of its node. It means nothing on other nodes, and is never used again.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct AttachmentKey {
-    index: usize,
-    generation: u64,
-}
-
-impl AttachmentKey {
-    /// Returns a number that distinguishes the attachment from all others of its node.
-    pub(super) fn number(self) -> u64 {
-        self.generation
-    }
-}
-
-/// The attachments of a node.
-#[derive(Debug, Default)]
-pub(super) struct Attachments {
-    slots: Vec<Option<(u64, Attachment)>>,
-    free: Vec<usize>,
-    generation: u64,
-}
-
-impl Attachments {
-    pub(super) fn insert(&mut self, attachment: Attachment) -> AttachmentKey {
-        self.generation += 1;
-        let index = self.free.pop().unwrap_or(self.slots.len());
-        if index == self.slots.len() {
-            self.slots.push(None);
-        }
-        self.slots[index] = Some((self.generation, attachment));
-        AttachmentKey { index, generation: self.generation }
-    }
-
-    pub(super) fn remove(&mut self, key: AttachmentKey) -> Option<Attachment> {
-        let slot = self.slots.get_mut(key.index)?;
-        let (_, attachment) = slot.take_if(|(generation, _)| *generation == key.generation)?;
-        self.free.push(key.index);
-        Some(attachment)
-    }
-
-    /// Updates the positions of all attachments after origins were retired.
-    pub(super) fn retire(&mut self, retired: &Retired<'_>) {
-        self.slots.iter_mut().flatten().for_each(|(_, attachment)| attachment.retire(retired));
-    }
-
-    pub(super) fn get(&self, key: AttachmentKey) -> Option<&Attachment> {
-        let (generation, attachment) = self.slots.get(key.index)?.as_ref()?;
-        (*generation == key.generation).then_some(attachment)
-    }
-
-    pub(super) fn get_mut(&mut self, key: AttachmentKey) -> Option<&mut Attachment> {
-        let (generation, attachment) = self.slots.get_mut(key.index)?.as_mut()?;
-        (*generation == key.generation).then_some(attachment)
-    }
-}
 
 /// A gap: messages for a session were dropped, and the session continues after them.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -167,13 +114,12 @@ impl Mark {
 #[derive(Debug)]
 struct Reader {
     topic: TopicKey,
-    cursor: Cursor,
-    sent: Position,
+    log: LogReader,
     until: Option<Position>,
     /// True if the client has reported its own position in this topic, so no other node knows that position
     /// better.
     is_told: bool,
-    /// True while the reader is in a [`LiveTopic`](super::LiveTopic). `cursor` and `sent` lag behind then.
+    /// True while the reader is in a [`LiveTopic`](super::LiveTopic). `log` lags behind then.
     is_lent: bool,
 }
 
@@ -272,16 +218,15 @@ impl Attachment {
                 if reader.until != member.until {
                     // The session may have joined the topic again. Rewind the cursor, as the session then needs
                     // messages that were skipped after its leave.
-                    (reader.until, reader.cursor) = (member.until.clone(), Cursor::default());
+                    (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
                 }
-                reader.sent.merge(&member.acknowledged);
+                reader.log.given.merge(&member.acknowledged);
             }
             None => {
                 self.readers.reserve_exact(1); // Most clients read one topic, and `push` reserves four.
                 self.readers.push(Reader {
                     topic,
-                    cursor: Cursor::default(),
-                    sent: member.acknowledged.clone(),
+                    log: LogReader::new(member.acknowledged.clone()),
                     until: member.until.clone(),
                     is_told: false,
                     is_lent: false,
@@ -291,9 +236,9 @@ impl Attachment {
     }
 
     /// Updates the positions of all readers after origins were retired.
-    fn retire(&mut self, retired: &Retired<'_>) {
+    pub(super) fn retire(&mut self, retired: &Retired<'_>) {
         for reader in &mut self.readers {
-            retired.update(reader.topic, &mut reader.sent);
+            retired.update(reader.topic, &mut reader.log.given);
             if let Some(until) = &mut reader.until {
                 retired.update(reader.topic, until);
             }
@@ -339,13 +284,13 @@ impl Attachment {
         &self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
     ) -> impl Iterator<Item = TopicKey> {
-        let has_more = move |it: &&Reader| topic(it.topic).log.read(it.cursor).is_some();
+        let has_more = move |it: &&Reader| topic(it.topic).log.read(it.log.cursor).is_some();
         self.readers.iter().filter(has_more).map(|it| it.topic)
     }
 
     /// Returns whether unread messages were lost.
     pub(super) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
-        self.readers.iter().any(|it| !it.sent.includes(topic(it.topic).log.lost()))
+        self.readers.iter().any(|it| !it.log.given.includes(topic(it.topic).log.lost()))
     }
 
     /// Adds the next messages to `batch`, up to `budget`. If `only_told` is set, reads only the
@@ -420,11 +365,11 @@ impl Attachment {
         log: &TopicLog,
     ) -> Option<(LentReader, &Position)> {
         let reader = self.readers.iter().find(|reader| reader.topic == topic)?;
-        let has_all = reader.cursor == log.end() && reader.sent.includes(log.lost());
-        let (session, mark, from) = (self.session, self.last_mark, reader.cursor);
+        let has_all = reader.log.cursor == log.end() && reader.log.given.includes(log.lost());
+        let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
         let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
         let is_fit = self.waiting && has_all && reader.until.is_none() && !self.is_lent();
-        is_fit.then_some((lent, &reader.sent))
+        is_fit.then_some((lent, &reader.log.given))
     }
 
     /// Records that the reader of `topic` was lent.
@@ -447,10 +392,10 @@ impl Attachment {
         self.unmarked_messages += read.len() as u64;
         // The session may have left the topic since the driver last looked.
         let Some(reader) = self.readers.iter_mut().find(|reader| reader.is_lent) else { return };
-        read.for_each(|id| _ = reader.sent.advance(id.origin, id.seq.next()));
+        read.for_each(|id| _ = reader.log.given.advance(id.origin, id.seq.next()));
         // If a leave or a join has rewound the cursor, it stays there.
-        if reader.cursor == lent.from {
-            reader.cursor = lent.next;
+        if reader.log.cursor == lent.from {
+            reader.log.cursor = lent.next;
         }
         reader.is_lent = false;
         if !self.waiting {
@@ -471,7 +416,7 @@ impl Attachment {
 
     /// Returns the position in `topic` up to which messages were handed to the transport.
     pub(super) fn given(&self, topic: TopicKey) -> Option<&Position> {
-        self.readers.iter().find(|reader| reader.topic == topic).map(|reader| &reader.sent)
+        self.readers.iter().find(|reader| reader.topic == topic).map(|reader| &reader.log.given)
     }
 
     /// Confirms `mark` if it is outstanding. Returns the number of messages it covers, and its positions.
@@ -499,7 +444,7 @@ impl Attachment {
     }
 
     fn sent(&self) -> Vec<(TopicKey, Position)> {
-        self.readers.iter().map(|reader| (reader.topic, reader.sent.clone())).collect()
+        self.readers.iter().map(|reader| (reader.topic, reader.log.given.clone())).collect()
     }
 }
 
@@ -507,8 +452,10 @@ impl Reader {
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
     /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
     fn is_overtaken(&self, topic: &TopicState) -> bool {
-        let is_begun = self.cursor != Cursor::default() && !self.is_lent;
-        is_begun && self.cursor < topic.log.start() && !self.sent.includes(topic.log.lost())
+        let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
+        is_begun
+            && self.log.cursor < topic.log.start()
+            && !self.log.given.includes(topic.log.lost())
     }
 
     /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
@@ -522,44 +469,40 @@ impl Reader {
     ) -> bool {
         let mut skipped = false;
         let given = batch.entries.len();
-        if self.cursor == topic.log.end() && self.sent.includes(topic.log.lost()) {
+        if self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost()) {
             return skipped;
         }
-        if !self.sent.includes(topic.log.lost()) {
+        if !self.log.given.includes(topic.log.lost()) {
             batch.is_late |= self.is_overtaken(topic);
-            let from = self.sent.clone();
-            self.sent.merge(topic.log.lost());
-            batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
+            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(topic.log.lost())));
         }
         while left.has_room()
-            && let Some((entry, next)) = topic.log.read(self.cursor)
+            && let Some(mut next) = self.log.peek(&topic.log)
         {
-            let has_left = self.until.as_ref().is_some_and(|until| !until.covers(entry.place()));
-            let is_new = !has_left && !self.sent.covers(entry.place());
-            let is_missed =
-                |until| topic.log.is_missed_duplicate(entry, session, (&self.sent, until));
-            let is_gap = is_new && (entry.is_gap() || self.until.as_ref().is_some_and(is_missed));
-            if is_gap && batch.entries.len() > given {
+            let entry = next.entry;
+            if let Some(until) = &self.until {
+                if !until.covers(entry.place()) {
+                    self.log.leave_out(&next); // The session may join again and then need this message.
+                    continue;
+                }
+                if next.meaning == Meaning::Message
+                    && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
+                {
+                    next.meaning = Meaning::Gap;
+                }
+            }
+            if next.meaning == Meaning::Gap && batch.entries.len() > given {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
-            self.cursor = next;
-            if has_left {
-                continue; // The session may join again and then need this message.
-            }
-            if is_gap {
-                let from = self.sent.clone();
-                self.sent.pass(entry.place());
-                batch.gaps.push(Gap { topic: topic.name.clone(), from, to: self.sent.clone() });
-                continue;
-            }
-            if is_new && entry.to().include(session) {
+            if let Some(gap) = self.log.take(&next, &topic.name) {
+                batch.gaps.push(gap);
+            } else if next.meaning == Meaning::Message && entry.to().include(session) {
                 left.spend(entry);
                 batch.entries.push(Arc::clone(entry));
             } else {
                 skipped = true;
             }
-            self.sent.pass(entry.place());
         }
         skipped
     }

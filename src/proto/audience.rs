@@ -14,6 +14,8 @@
 //! 2. `dues` has exactly these times, and the times at which unused audiences are forgotten.
 //! 3. `watchers` lists each watched principal with its audience and its watch.
 
+mod changes;
+
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,

@@ -14,11 +14,8 @@
 //! that are attached here read the replica's logs.
 
 mod disk;
-mod doubts;
 mod exclusive;
-mod explain;
 mod fleeting;
-mod journaling;
 mod last_words;
 mod lending;
 mod limits;
@@ -28,6 +25,9 @@ mod posts;
 mod presence;
 mod pushes;
 mod reading;
+mod receipts;
+mod recording;
+mod released;
 mod reports;
 mod restoration;
 mod retirement;
@@ -35,15 +35,12 @@ mod schedules;
 mod standstill;
 mod steering;
 mod subscribing;
-mod survey;
 mod sweep;
 mod takeover;
 #[cfg(test)]
 mod tests;
-mod watches;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -52,46 +49,43 @@ use bytes::Bytes;
 
 use super::{
     Accounting, AttachmentKey, Change, CloseReason, Detachment, Op, Position, Recipients, Replica,
-    SessionState, Tail, Time, TopicKey, What,
-    attachment::Attachments,
+    SessionState, Time, View, What,
+    attachments::Attachments,
     audience::Audiences,
-    batching::Batching,
+    deadlines::Deadlines,
+    dependencies::Dependencies,
+    disk::Disk,
     entry::GAP_KEY,
+    exclusives::Exclusives,
     flight::{Flight, Happened},
+    large_topics::LargeTopics,
     lease::Standstill,
     orphans::Orphans,
-    peer::{Lane, Peer},
-    recorder::Recorder,
+    peer::Lane,
+    peers::Peers,
+    posts::Posts,
+    pushes::Pushes,
     records::{SCHEDULE, SUBSCRIPTION},
+    schedules::Schedules,
     subscriptions::Subscriptions,
+    sweep_timer::SweepTimer,
+    takeovers::Takeovers,
     time::Calendar,
+    watches::Watches,
+    wire::Encoded,
 };
 use crate::{
-    id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
+    id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
 };
-use doubts::Doubts;
-use exclusive::Exclusives;
-use lending::Readers;
 use limits::check_message;
-use posts::Posts;
-use pushes::{PATIENT_FOR, Pushes};
-use reports::LargeTopics;
+use outputs::Queues;
+use pushes::PATIENT_FOR;
 use restoration::Restoration;
-use schedules::Schedules;
-use sweep::weight;
-use takeover::Takeovers;
-use watches::Watches;
 
-pub use exclusive::{ExclusiveReader, LeaseState};
-pub use explain::{Fate, Pending};
 pub use limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
-pub use posts::{Post, PostKey, Posted};
-pub use pushes::{Push, StoredPush};
-pub use schedules::Scheduled;
-pub use survey::{Lag, LimitKind, NearLimit, Usage};
-pub use watches::{Verdict, WatchKey};
+pub use pushes::Push;
 
 /// The result of attaching a client.
 #[derive(Clone, Copy, Debug)]
@@ -115,66 +109,33 @@ pub struct Core {
     id: NodeId,
     limits: CoreLimits,
     replica: Replica,
-    /// The tails of this node's journal and of its peers' journals.
-    tails: BTreeMap<NodeId, Tail>,
-    peers: BTreeMap<NodeId, Peer>,
-    /// The other nodes that membership believes to be alive.
-    live: BTreeSet<NodeId>,
-    /// The dead nodes, and since when each has been dead.
-    dead: BTreeMap<NodeId, Instant>,
-    /// The nodes that this node has heard of but the membership protocol does not list, and since when.
-    strangers: BTreeMap<NodeId, Instant>,
-    attachments: Attachments,
-    attached: BTreeMap<SessionId, AttachmentKey>,
-    readers: BTreeMap<TopicKey, Readers>,
-    /// The detached sessions of this node, by the time at which each will be closed.
-    deadlines: BTreeSet<(Instant, SessionId)>,
-    deadline_of: BTreeMap<SessionId, Instant>,
-    orphans: Orphans,
-    /// For each origin, when a peer was last asked for its operations, and the first one that was missing
-    /// then.
-    pulls: BTreeMap<NodeId, (Instant, Seq)>,
+    peers: Peers,
+    dependencies: Dependencies,
     /// The snapshot that is being restored, and the operations that are held back until the restore ends.
     restoring: Option<Restoration>,
+    disk: Disk,
+    attachments: Attachments,
+    /// When the detached sessions of this node will be closed.
+    deadlines: Deadlines<SessionId>,
     takeovers: Takeovers,
-    doubts: Doubts,
-    batching: Batching,
-    /// How much of this node's journal a push or a receipt waits for peers to store.
-    awaited: Seq,
+    orphans: Orphans,
     pushes: Pushes,
     posts: Posts,
+    large: LargeTopics,
     subscriptions: Subscriptions,
     exclusives: Exclusives,
     schedules: Schedules,
     standstill: Standstill,
-    calendar: Calendar,
-    next_sweep: Option<Instant>,
-    next_repeat: Option<Instant>,
-    large: LargeTopics,
-    snapshots_made: u64,
-    /// How far this node's own journal is stored on its disk. `None` without a working disk.
-    durable: Option<Seq>,
-    /// The records that wait for the disk.
-    recorder: Option<Recorder>,
     watches: Watches,
     /// The presence indexes that callers have requested.
     audiences: Audiences,
     /// The flight recorder: recent events, used to explain what became of a message.
     flight: Flight,
-    /// The last message that was published here, until the driver takes it from [`Outputs`].
-    published: Option<MessageId>,
+    calendar: Calendar,
+    sweeps: SweepTimer,
+    queues: Queues,
     /// True once this node is about to leave.
     leaving: bool,
-    /// See [`Outputs::has_news`].
-    news: bool,
-    /// True while changes are being handled. Changes that they cause are then queued.
-    is_handling: bool,
-    events: VecDeque<CoreEvent>,
-    wakes: Vec<AttachmentKey>,
-    /// See [`Outputs::lent`].
-    lent_due: Vec<TopicKey>,
-    /// The lanes on which there may be something to send, each to one peer or to all.
-    lanes_due: BTreeSet<(Lane, Option<NodeId>)>,
 }
 
 impl Core {
@@ -184,47 +145,28 @@ impl Core {
             id,
             limits,
             replica: Replica::new(id, limits.log),
-            tails: BTreeMap::from([(id, Tail::new(Seq::FIRST, limits.tail))]),
-            peers: BTreeMap::new(),
-            live: BTreeSet::new(),
-            dead: BTreeMap::new(),
-            strangers: BTreeMap::new(),
-            attachments: Attachments::default(),
-            attached: BTreeMap::new(),
-            readers: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
-            deadline_of: BTreeMap::new(),
-            orphans: Orphans::default(),
-            pulls: BTreeMap::new(),
+            peers: Peers::new(id, limits.tail),
+            dependencies: Dependencies::default(),
             restoring: None,
+            disk: Disk::default(),
+            attachments: Attachments::default(),
+            deadlines: Deadlines::default(),
             takeovers: Takeovers::default(),
-            doubts: Doubts::default(),
-            batching: Batching::default(),
-            awaited: Seq::FIRST,
+            orphans: Orphans::default(),
             pushes: Pushes::default(),
             posts: Posts::default(),
+            large: LargeTopics::default(),
             subscriptions: Subscriptions::default(),
             exclusives: Exclusives::default(),
             schedules: Schedules::default(),
             standstill: Standstill::default(),
-            calendar: Calendar::default(),
-            next_sweep: None,
-            next_repeat: None,
-            large: LargeTopics::default(),
-            snapshots_made: 0,
-            durable: None,
-            recorder: None,
             watches: Watches::default(),
             audiences: Audiences::default(),
             flight: Flight::new(limits.flight),
-            published: None,
+            calendar: Calendar::default(),
+            sweeps: SweepTimer::default(),
+            queues: Queues::default(),
             leaving: false,
-            news: false,
-            is_handling: false,
-            events: VecDeque::new(),
-            wakes: Vec::new(),
-            lent_due: Vec::new(),
-            lanes_due: BTreeSet::new(),
         }
     }
 
@@ -334,12 +276,12 @@ impl Core {
         let Some(session) = self.session_of(key) else {
             return;
         };
-        self.remove_attachment(key);
+        self.attachments.remove(key);
         self.flight.set_now(now);
         self.flight.record(session, Happened::Step(What::Detached(why)));
         if let Some(epoch) = self.replica.session(session).map(|session| session.claim.epoch) {
             self.commit(Op::SessionDetached { session, epoch, why }, now);
-            self.set_deadline(session, now + kept);
+            self.deadlines.set(session, now + kept);
             if session.is_for_one_connection() {
                 self.close_abandoned(session, now);
             }
@@ -350,7 +292,7 @@ impl Core {
     pub fn close(&mut self, session: SessionId, reason: CloseReason, now: Instant) {
         if let Some(owner) = self.replica.owner(session) {
             // Exactly one node notifies the handler, even if others claim the session meanwhile.
-            let owner = if self.live.contains(&owner) { owner } else { self.id };
+            let owner = if self.peers.liveness.is_live(owner) { owner } else { self.id };
             self.commit(Op::SessionClosed { session, owner, reason }, now);
         }
     }
@@ -375,8 +317,8 @@ impl Core {
         now: Instant,
     ) -> Result<(), Refused> {
         self.check_staying()?;
-        let epoch = self.epoch_for(session, topic)?;
-        if self.membership_is_open(session, topic) {
+        let epoch = self.replica.epoch_for(session, topic).ok_or(Refused::NoSession)?;
+        if self.replica.is_member(session, topic) {
             return Ok(());
         }
         if self.replica.topics_of(session).len() >= SessionState::MAX_TOPICS {
@@ -400,8 +342,8 @@ impl Core {
         now: Instant,
     ) -> Result<(), Refused> {
         self.check_staying()?;
-        let epoch = self.epoch_for(session, topic)?;
-        if self.membership_is_open(session, topic) {
+        let epoch = self.replica.epoch_for(session, topic).ok_or(Refused::NoSession)?;
+        if self.replica.is_member(session, topic) {
             let until = self.replica.topics().end_of(topic, self.replica.applied());
             self.commit(Op::Left { session, epoch, topic: topic.clone(), until }, now);
         }
@@ -435,17 +377,51 @@ impl Core {
         &self.replica
     }
 
+    /// Returns what operators can see of this node.
+    pub fn view(&self) -> View<'_> {
+        let Self {
+            id, limits, replica, peers, attachments, deadlines, subscriptions, flight, ..
+        } = self;
+        View { id: *id, limits, replica, peers, attachments, deadlines, subscriptions, flight }
+    }
+
+    /// Returns the limits of this node.
+    pub fn limits(&self) -> &CoreLimits {
+        &self.limits
+    }
+
     /// Returns the counts of what became of the messages that this node stored.
     pub fn accounting(&self) -> Accounting {
         self.replica.topics().accounting()
     }
 
+    /// Appends an operation to this node's journal and applies it.
+    fn commit(&mut self, op: Op, now: Instant) -> MessageId {
+        self.take_last_words(&op);
+        let id = MessageId::new(self.id, self.replica.applied().get(self.id));
+        if matches!(op, Op::Published { .. }) {
+            self.queues.note_published(id);
+        }
+        let encoded = Encoded::op(id, &op);
+        self.flight.set_now(now);
+        self.note_op(self.id, &op);
+        self.disk.record(&encoded);
+        let copies = self.limits.durability.peers();
+        self.peers.announce(id, &op, encoded.len(), copies, &self.replica, now);
+        self.peers.tails.push(id, encoded, &self.limits);
+        let applied = self.replica.apply(id, op, now);
+        debug_assert!(applied, "a node's own operation is always the next one");
+        self.handle_changes(now);
+        id
+    }
+
     fn handle_changes(&mut self, now: Instant) {
-        if std::mem::replace(&mut self.is_handling, true) {
+        if self.replica.is_polled() {
             return; // Nested handling of thousands of changes would overflow the stack.
         }
+        self.replica.set_polled(true);
         while let Some(change) = self.replica.poll_change() {
-            self.note_presence(&change, now);
+            self.audiences.handle_change(&change, &self.replica, self.limits.presence_grace, now);
             match change {
                 Change::Claimed { session, lost } => {
                     for topic in self.replica.topics_of(session).to_vec() {
@@ -460,11 +436,11 @@ impl Core {
                     topics.into_iter().for_each(|topic| self.index_session(session.id, topic));
                     self.note_closed(&session, reason);
                     self.end_attachment(session.id, Ended::Closed(reason));
-                    self.clear_deadline(session.id);
-                    self.forget_giving_up(session.id);
-                    self.look_at_session(session.id);
+                    self.deadlines.clear(&session.id);
+                    self.pushes.forget_giving_up(session.id);
+                    self.watches.handle_session(session.id, &mut self.replica);
                     if owner == self.id {
-                        self.events.push_back(CoreEvent::SessionEnded { session, reason });
+                        self.queues.push(CoreEvent::SessionEnded { session, reason });
                     }
                 }
                 Change::AttributesChanged(_) | Change::Detached(_) => {}
@@ -482,39 +458,20 @@ impl Core {
                 Change::RetiredElsewhere => self.retire_dead(now),
                 Change::TopicClosed => self.leave_closed(now),
                 Change::Withdrawn { topic, id } => {
-                    self.look_at_withdrawn(id);
-                    self.recall_all(topic); // A live topic still has the old recipients.
+                    self.watches.handle_withdrawn(id, &mut self.replica);
+                    self.attachments.recall_all(topic); // A live topic still has the old recipients.
                     self.wake_readers(topic);
                 }
                 Change::MembershipChanged { session, topic } => {
-                    if let Some(&key) = self.attached.get(&session) {
-                        self.follow(key, session, topic);
-                    }
-                    self.look_at_session(session);
+                    self.attachments.follow(session, topic, self.replica.topics());
+                    self.watches.handle_session(session, &mut self.replica);
                     self.report_session(session, topic);
                 }
             }
         }
-        self.is_handling = false;
-        self.look_at_ended();
+        self.replica.set_polled(false);
+        self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
-    }
-
-    /// Returns the epoch with which this node stamps a join or a leave. Within one epoch, the
-    /// decision of the node with the higher id wins. So if such a node made the last decision, this
-    /// node uses the next epoch.
-    fn epoch_for(&self, session: SessionId, topic: &TopicName) -> Result<Epoch, Refused> {
-        let claimed = self.replica.session(session).ok_or(Refused::NoSession)?.claim.epoch;
-        let member = self.replica.membership(session, topic).map(|member| member.stamp);
-        let Some(last) = member.max(self.replica.departed(session, topic)) else {
-            return Ok(claimed);
-        };
-        let later = if last.node > self.id { last.epoch.next() } else { last.epoch };
-        Ok(claimed.max(later))
-    }
-
-    fn membership_is_open(&self, session: SessionId, topic: &TopicName) -> bool {
-        self.replica.membership(session, topic).is_some_and(|member| member.until.is_none())
     }
 
     /// Returns the position from which a joining session reads: the end of what this node knows, or
@@ -524,7 +481,7 @@ impl Core {
         if let Some(member) = self.replica.membership(session, topic) {
             return member.acknowledged.clone();
         }
-        match self.attachment(session).and_then(|it| it.resumes.as_deref()) {
+        match self.attachments.of(session).and_then(|it| it.resumes.as_deref()) {
             Some((named, position)) if named == topic => position.clone(),
             _ => self.replica.topics().start_of(topic, self.replica.applied()),
         }
@@ -545,23 +502,9 @@ impl Core {
     /// Updates the scheduled message or the exclusive subscription whose replicated record has changed.
     fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
         if name.starts_with(SCHEDULE) {
-            self.look_at_schedule(name);
+            self.schedules.handle_record(name, self.replica.records());
         } else if name.starts_with(SUBSCRIPTION) {
             self.handle_reader_record(name, now);
         }
     }
-
-    /// Returns how many live nodes rank before this one for the job `name`: a scheduled message or an
-    /// exclusive subscription. Each job has its own ranking.
-    fn rank(&self, name: &str) -> u32 {
-        let place = SessionId::from_bits(hash(name).into());
-        let own = weight(place, self.id);
-        self.live.iter().map(|&node| u32::from(weight(place, node) > own)).sum()
-    }
-}
-
-/// Returns the FNV-1a hash of a name, which is the same on every node.
-pub(super) fn hash(name: &str) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }

@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use super::{Position, Selection, TopicState, core::hash, records::SUBSCRIPTION, replica::Origins};
+use super::{
+    Position, Selection, TopicState, liveness::hash, records::SUBSCRIPTION, replica::Origins,
+};
 use crate::id::TopicName;
 
 /// The topic of the subscriptions that only choose a node for a job. Nothing is published there.

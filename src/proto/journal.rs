@@ -8,10 +8,13 @@
 //! 1. The tail holds exactly the operations `start..next`, in order.
 //! 2. `bytes` is the memory that they take, and the tail never exceeds its limits.
 
-use std::{collections::VecDeque, num::NonZeroUsize};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    num::NonZeroUsize,
+};
 
-use super::wire::Encoded;
-use crate::id::Seq;
+use super::{CoreLimits, Position, wire::Encoded};
+use crate::id::{MessageId, NodeId, Seq};
 
 /// How much of a journal is kept. At the limit the oldest operation is dropped. A peer that still
 /// lacked it receives a snapshot instead.
@@ -123,6 +126,64 @@ impl Tail {
         debug_assert!(self.ops.len() <= self.limits.ops.get());
         debug_assert!(self.bytes <= self.limits.bytes.get());
         debug_assert!(!self.ops.is_empty() || self.bytes == 0);
+    }
+}
+
+/// The tails of this node's journal and of its peers' journals.
+#[derive(Debug)]
+pub(super) struct Tails(BTreeMap<NodeId, Tail>);
+
+impl Tails {
+    pub(super) fn new(own: NodeId, limits: TailLimits) -> Self {
+        Self(BTreeMap::from([(own, Tail::new(Seq::FIRST, limits))]))
+    }
+
+    pub(super) fn get(&self, origin: NodeId) -> Option<&Tail> {
+        self.0.get(&origin)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Tail> {
+        self.0.values()
+    }
+
+    /// Appends an applied operation to its origin's tail.
+    pub(super) fn push(&mut self, id: MessageId, encoded: Encoded, limits: &CoreLimits) {
+        let tail = self.0.entry(id.origin).or_insert_with(|| Tail::new(id.seq, limits.tail));
+        if tail.next() != id.seq {
+            tail.restart(id.seq);
+        }
+        tail.push(encoded);
+        self.shrink(limits);
+    }
+
+    /// Drops the oldest operations of the largest tails until all fit the memory budget, if there is one.
+    pub(super) fn shrink(&mut self, limits: &CoreLimits) {
+        while limits.memory_bytes.is_some()
+            && self.iter().map(Tail::bytes).sum::<usize>() > limits.tails_bytes()
+            && let Some(largest) = self.0.values_mut().max_by_key(|tail| tail.bytes())
+        {
+            largest.pop();
+        }
+    }
+
+    /// Drops what every live node has.
+    pub(super) fn trim(&mut self, stable: &Position) {
+        for (&origin, tail) in &mut self.0 {
+            tail.trim(stable.get(origin));
+        }
+    }
+
+    /// Empties the tails that a snapshot has overtaken, by moving the replica from `before` to `applied`.
+    pub(super) fn skip(&mut self, before: &Position, applied: &Position) {
+        for (&origin, tail) in &mut self.0 {
+            if applied.get(origin) > before.get(origin) {
+                tail.restart(applied.get(origin));
+            }
+        }
+    }
+
+    pub(super) fn forget(&mut self, origin: NodeId) {
+        self.0.remove(&origin);
     }
 }
 

@@ -20,6 +20,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use slab::Slab;
+
 use super::{AttachmentKey, Batch, Budget, Cursor, Entry, Mark, Position, TopicKey, TopicLog};
 use crate::id::SessionId;
 
@@ -48,8 +50,7 @@ pub struct LiveTopic<W> {
     messages: VecDeque<Supplied>,
     /// The place of the first message in the topic's log.
     start: Cursor,
-    readers: Vec<Option<(LentReader, W)>>,
-    free: Vec<usize>,
+    readers: Slab<(LentReader, W)>,
     /// How many loans have started at each place.
     starts: BTreeMap<Cursor, usize>,
     waiting: Vec<W>,
@@ -89,8 +90,7 @@ impl<W: Clone> LiveTopic<W> {
             topic,
             messages: VecDeque::new(),
             start: Cursor::default(),
-            readers: Vec::new(),
-            free: Vec::new(),
+            readers: Slab::new(),
             starts: BTreeMap::new(),
             waiting: Vec::new(),
             common: Position::new(),
@@ -106,7 +106,7 @@ impl<W: Clone> LiveTopic<W> {
     /// and reads from the core.
     pub fn read(&mut self, loan: Loan, mut left: Budget, now: Instant, batch: &mut Batch) -> bool {
         let end = self.end();
-        let Some(Some((reader, waiter))) = self.readers.get_mut(loan.place) else { return false };
+        let Some((reader, waiter)) = self.readers.get_mut(loan.place) else { return false };
         if reader.key != loan.key || reader.is_interrupted || end.since(reader.from) > MAX_READ {
             return false;
         }
@@ -130,7 +130,7 @@ impl<W: Clone> LiveTopic<W> {
 
     /// Makes the next [`read`](Self::read) of a reader refuse, because the driver has other news for it.
     pub fn interrupt(&mut self, loan: Loan) {
-        if let Some(Some((reader, _))) = self.readers.get_mut(loan.place) {
+        if let Some((reader, _)) = self.readers.get_mut(loan.place) {
             reader.is_interrupted |= reader.key == loan.key;
         }
     }
@@ -157,8 +157,7 @@ impl<W: Clone> LiveTopic<W> {
 
     /// Returns all present loans.
     pub fn loans(&self) -> Vec<Loan> {
-        let places = self.readers.iter().enumerate();
-        places.filter_map(|(place, it)| Some(Loan { key: it.as_ref()?.0.key, place })).collect()
+        self.readers.iter().map(|(place, (reader, _))| Loan { key: reader.key, place }).collect()
     }
 
     /// Adds a reader that has everything before `sent`. Returns `None` if it is not at the end.
@@ -172,11 +171,7 @@ impl<W: Clone> LiveTopic<W> {
         self.furthest.merge(sent);
         *self.starts.entry(reader.from).or_default() += 1;
         self.waiting.push(waiter.clone());
-        let place = self.free.pop().unwrap_or(self.readers.len());
-        if place == self.readers.len() {
-            self.readers.push(None);
-        }
-        self.readers[place] = Some((reader, waiter));
+        let place = self.readers.insert((reader, waiter));
         Some(Loan { key: reader.key, place })
     }
 
@@ -192,19 +187,17 @@ impl<W: Clone> LiveTopic<W> {
 
     /// Returns the reader of a loan that has not ended, and the messages that it has read.
     pub(super) fn progress(&self, loan: Loan) -> Option<(LentReader, Iter<'_, Supplied>)> {
-        let (reader, _) = self.readers.get(loan.place)?.as_ref()?;
+        let (reader, _) = self.readers.get(loan.place)?;
         let read = reader.from.since(self.start)..reader.next.since(self.start);
         (reader.key == loan.key).then(|| (*reader, self.messages.range(read)))
     }
 
     /// Removes a reader, and the messages that were kept only for it.
     pub(super) fn dismiss(&mut self, loan: Loan) {
-        let place = self.readers.get_mut(loan.place);
-        let Some((reader, _)) = place.and_then(|it| it.take_if(|(it, _)| it.key == loan.key))
-        else {
+        if self.readers.get(loan.place).is_none_or(|(reader, _)| reader.key != loan.key) {
             return;
-        };
-        self.free.push(loan.place);
+        }
+        let (reader, _) = self.readers.remove(loan.place);
         self.unrecorded -= reader.next.since(reader.from) as u64;
         if let btree_map::Entry::Occupied(mut loans) = self.starts.entry(reader.from) {
             *loans.get_mut() -= 1;

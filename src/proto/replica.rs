@@ -31,6 +31,7 @@
 mod change;
 mod fold;
 mod origins;
+mod questions;
 mod readers;
 mod restore;
 
@@ -154,6 +155,8 @@ pub struct Replica {
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
     told: Position,
     changes: VecDeque<Change>,
+    /// True while the core handles `changes`.
+    is_polled: bool,
 }
 
 impl Replica {
@@ -178,6 +181,7 @@ impl Replica {
             origins: Origins::new(own),
             told: Position::new(),
             changes: VecDeque::new(),
+            is_polled: false,
         }
     }
 

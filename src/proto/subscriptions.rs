@@ -18,7 +18,7 @@ use std::{
 };
 
 use super::{
-    Budget, Entry, Gap, Pattern, Position, Replica, Time, TopicKey, TopicState, Topics,
+    Budget, Entry, Gap, Pattern, Position, Replica, Time, TopicKey, Topics,
     durable_readers::DurableReaders, topics::Retired,
 };
 use crate::id::TopicName;
@@ -110,7 +110,7 @@ pub(super) struct Subscriptions {
     /// The exclusive subscriptions of all nodes.
     pub(super) durable: DurableReaders,
     /// True once this node has had a link.
-    pub(super) has_joined: bool,
+    has_joined: bool,
     pub(super) wakes: Vec<SubscriptionKey>,
 }
 
@@ -231,8 +231,12 @@ impl Subscriptions {
     }
 
     /// Wakes the subscribers of a topic that has new messages, or has lost some.
-    pub(super) fn handle_change(&mut self, key: TopicKey, name: &TopicName) {
-        for subscription in self.of(key, name) {
+    pub(super) fn handle_change(&mut self, key: TopicKey, topics: &Topics) {
+        if self.all.is_empty() {
+            return;
+        }
+        let Some(topic) = topics.try_get(key) else { return };
+        for subscription in self.of(key, &topic.name) {
             if let Some(it) = self.all.get_mut(&subscription) {
                 it.grown.insert(key);
             }
@@ -253,8 +257,9 @@ impl Subscriptions {
         }
     }
 
-    /// Notifies subscriptions that a topic is about to be closed.
-    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) {
+    /// If a topic is idle, notifies its subscriptions that it is about to be closed.
+    pub(super) fn close_if_idle(&mut self, key: TopicKey, topics: &Topics) {
+        let Some(topic) = topics.try_get(key).filter(|topic| topic.is_idle()) else { return };
         for subscription in self.of(key, &topic.name) {
             let it = self.all.get_mut(&subscription);
             if it.is_some_and(|it| it.handle_closed(key, topic)) {
@@ -263,16 +268,45 @@ impl Subscriptions {
         }
     }
 
-    /// Notes that this node has joined a cluster that had the operations `earlier`.
-    pub(super) fn handle_joined(&mut self, earlier: &Position) {
-        self.all.values_mut().for_each(|it| it.handle_joined(earlier));
+    /// Notes what a peer has, in case this node has just joined its cluster.
+    pub(super) fn handle_link(&mut self, have: &Position, replica: &Replica) {
+        let own = replica.origins().own();
+        let is_first_link = !std::mem::replace(&mut self.has_joined, true);
+        if is_first_link && replica.known().iter().all(|(origin, _)| origin == own) {
+            let mut earlier = have.clone();
+            earlier.forget(own);
+            for subscription in self.all.values_mut() {
+                subscription.handle_joined(&earlier);
+            }
+        }
     }
 
-    /// Notes that the first snapshot of that cluster has brought the past of its topics.
-    pub(super) fn skip_past(&mut self, topics: &Topics) {
-        for it in self.all.values_mut() {
-            it.handle_joined(&topics.end_of_all(&it.topics, &Position::new()));
+    /// Wakes all subscribers after a snapshot was restored. `before` is this node's earlier position.
+    pub(super) fn handle_restored(&mut self, before: &Position, replica: &Replica) {
+        // The first snapshot of a cluster brings the past of its topics.
+        if before.iter().all(|(origin, _)| origin == replica.origins().own()) {
+            for subscription in self.all.values_mut() {
+                subscription.handle_joined(
+                    &replica.topics().end_of_all(&subscription.topics, &Position::new()),
+                );
+            }
         }
+        self.wake_all();
+    }
+
+    /// Returns the position up to which every recipient and every subscription of this node has the messages of a
+    /// topic. Returns `None` if there is neither.
+    pub(super) fn read_by_all(&self, topic: TopicKey, replica: &Replica) -> Option<Position> {
+        self.hold(topic, &replica.topics().get(topic).name, replica.settled(topic))
+    }
+
+    /// Does the same as [`read_by_all`](Self::read_by_all), but includes the exclusive subscriptions of all nodes.
+    pub(super) fn had_by_all(&self, topic: TopicKey, replica: &Replica) -> Option<Position> {
+        self.durable.hold(
+            replica.topics().get(topic),
+            replica.origins(),
+            self.read_by_all(topic, replica),
+        )
     }
 
     /// Wakes all subscribers that wait.
@@ -304,10 +338,6 @@ impl Subscriptions {
 
     pub(super) fn len(&self) -> usize {
         self.all.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.all.is_empty()
     }
 
     /// Returns the subscriptions that read a topic.

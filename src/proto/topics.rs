@@ -23,6 +23,8 @@ use std::{
     time::Instant,
 };
 
+use slab::Slab;
+
 use super::{
     Accounting, DropCause, Ending, Entry, History, LogLimits, NodeEvent, Pattern, Position,
     Recipients, Selection, TopicLog,
@@ -35,8 +37,7 @@ use crate::id::{MessageId, NodeId, Seq, TopicName};
 /// The topics of a node.
 #[derive(Debug)]
 pub struct Topics {
-    slots: Vec<Option<TopicState>>,
-    free: Vec<usize>,
+    slots: Slab<TopicState>,
     names: BTreeMap<TopicName, TopicKey>,
     /// How many topics are private.
     private: usize,
@@ -69,8 +70,7 @@ impl Topics {
     /// Creates the empty topic table of node `own`. `limits` applies to each topic.
     pub fn new(own: NodeId, limits: LogLimits) -> Self {
         Self {
-            slots: Vec::new(),
-            free: Vec::new(),
+            slots: Slab::new(),
             names: BTreeMap::new(),
             private: 0,
             due: BTreeSet::new(),
@@ -95,11 +95,7 @@ impl Topics {
             return key;
         }
         let log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
-        let key = TopicKey(self.free.pop().unwrap_or(self.slots.len()));
-        if key.0 == self.slots.len() {
-            self.slots.push(None);
-        }
-        self.slots[key.0] = Some(TopicState::new(name.clone(), log));
+        let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));
         self.names.insert(name.clone(), key);
         if name.private_session().is_none() {
             self.opened += 1;
@@ -196,9 +192,8 @@ impl Topics {
     }
 
     fn close_idle(&mut self, key: TopicKey) {
-        if let Some(slot) = self.slots.get_mut(key.0)
-            && let Some(topic) = slot.take_if(|topic| topic.is_idle())
-        {
+        if self.slots.get(key.0).is_some_and(TopicState::is_idle) {
+            let topic = self.slots.remove(key.0);
             self.due.remove(&key);
             self.idle.remove(key);
             self.rouse(key);
@@ -208,7 +203,6 @@ impl Topics {
                 self.ledger.events.tell(|| NodeEvent::TopicClosed(topic.name.clone()));
             }
             self.private -= usize::from(topic.name.private_session().is_some());
-            self.free.push(key.0);
         }
     }
 
@@ -251,10 +245,8 @@ impl Topics {
     pub fn set_limits(&mut self, limits: LogLimits) -> Vec<TopicKey> {
         self.limits = limits;
         let mut shrunk = Vec::new();
-        for (at, slot) in self.slots.iter_mut().enumerate() {
-            if let Some(topic) = slot
-                && topic.log.set_limits(limits, &mut self.ledger)
-            {
+        for (at, topic) in &mut self.slots {
+            if topic.log.set_limits(limits, &mut self.ledger) {
                 shrunk.push(TopicKey(at));
             }
         }
@@ -367,7 +359,7 @@ impl Topics {
     /// If the topic was closed. A caller that holds a key is a member, or has just opened the topic.
     pub fn get(&self, key: TopicKey) -> &TopicState {
         super::work::step();
-        self.slots[key.0].as_ref().expect("a key in use is of an open topic")
+        self.slots.get(key.0).expect("a key in use is of an open topic")
     }
 
     /// Returns the topic at `key`, to be changed.
@@ -387,7 +379,7 @@ impl Topics {
     /// Returns the topic at `key`, to be changed, and schedules a check.
     fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
         self.rouse(key);
-        let topic = self.slots[key.0].as_mut().expect("a key in use is of an open topic");
+        let topic = self.slots.get_mut(key.0).expect("a key in use is of an open topic");
         self.due.insert(key);
         (topic, &mut self.ledger)
     }
@@ -395,7 +387,7 @@ impl Topics {
     /// Returns the topic at `key`, if it is still open.
     pub fn try_get(&self, key: TopicKey) -> Option<&TopicState> {
         super::work::step();
-        self.slots.get(key.0)?.as_ref()
+        self.slots.get(key.0)
     }
 
     /// Returns the topic at `key`, to be changed, if it is still open.

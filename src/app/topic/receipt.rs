@@ -112,7 +112,7 @@ impl Receipt {
         self.hub.with(|core, _| {
             let nodes = core.stored_on(self.id);
             let level = level(nodes, core.is_on_disk(self.id));
-            MessageReport { nodes, level, fate: core.fate(self.id) }
+            MessageReport { nodes, level, fate: core.view().fate(self.id) }
         })
     }
 }

@@ -44,7 +44,7 @@ impl Samples {
         if self.wakes.is_multiple_of(SAMPLE_EVERY)
             && counters.is_on()
             && let Some(first) = batch.entries.first()
-            && let Some(stored) = core.stored_at(first.id())
+            && let Some(stored) = core.view().stored_at(first.id())
             && since <= stored
         {
             counters.delivery.record(clock::now().saturating_duration_since(stored));
@@ -89,7 +89,7 @@ impl Hub {
     /// Returns what was counted. `None` while counting is off.
     pub(crate) fn statistics(&self) -> Option<Statistics> {
         let (deliveries, unrecorded) = self.locked(|state| {
-            self.counters.is_on().then(|| (state.core.deliveries(), state.live.unrecorded()))
+            self.counters.is_on().then(|| (state.core.view().deliveries(), state.live.unrecorded()))
         })?;
         Some(Statistics {
             given: deliveries.given + unrecorded,

@@ -299,7 +299,7 @@ mod tests {
         let id = busy.publish();
         assert_eq!(busy.read(), Ok(vec![id]));
         assert_eq!(busy.hub.statistics().unwrap().given, 11);
-        let testify = |core: &Core| core.testify(id, SESSION, None, |_| 0);
+        let testify = |core: &Core| core.view().testify(id, SESSION, None, |_| 0);
         assert!(busy.hub.look_after_loan(Some(SESSION), testify).is_given);
 
         let busy = Busy::new();

@@ -1,7 +1,6 @@
 //! Decides what each attachment does next: write, wait or end.
 
 use std::{
-    hash::Hasher,
     task::{Context, Poll},
     time::Instant,
 };
@@ -172,27 +171,4 @@ fn mark_in(
 ) -> Option<(Mark, Option<Position>)> {
     let mark = core.mark(key)?;
     Some((mark, topic.and_then(|topic| core.marked(key, topic)).cloned()))
-}
-
-/// A fast hasher for the keys of attachments. Each delivery looks up a key twice. The hasher needs
-/// no defence against chosen keys, because this node assigns them by counting.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct KeyHasher(u64);
-
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|&byte| self.write_u64(byte.into()));
-    }
-
-    fn write_usize(&mut self, number: usize) {
-        self.write_u64(number as u64);
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0.rotate_left(5) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0 ^ (self.0 >> 32)
-    }
 }

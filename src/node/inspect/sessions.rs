@@ -88,7 +88,7 @@ impl Node {
         while found.len() < limit && search.goes_on() {
             let look = |core: &Core| {
                 let mut compared = 0;
-                for session in core.sessions_after(search.after).take(SLICE) {
+                for session in core.view().sessions_after(search.after).take(SLICE) {
                     if found.len() == limit || compared >= MAX_COMPARED {
                         return;
                     }
@@ -99,7 +99,7 @@ impl Node {
                         compared += to_compare(core, session.id);
                     }
                 }
-                search.is_over = core.sessions_after(search.after).next().is_none();
+                search.is_over = core.view().sessions_after(search.after).next().is_none();
             };
             self.inspect(look).await;
         }
@@ -336,7 +336,8 @@ fn to_compare(core: &Core, session: SessionId) -> usize {
 
 fn report(core: &Core, session: &SessionRecord) -> SessionReport {
     let topics = core.replica().topics_of(session.id);
-    let pending = topics.iter().map(|&topic| core.pending_in(topic, session.id, PENDING_WITHIN));
+    let pending =
+        topics.iter().map(|&topic| core.view().pending_in(topic, session.id, PENDING_WITHIN));
     SessionReport {
         id: session.id.to_string(),
         path: session.path.to_string(),
@@ -361,7 +362,7 @@ fn details(core: &Core, session: &SessionRecord) -> SessionDetails {
         Some(MembershipReport {
             topic: topic.name.as_str().to_owned(),
             position: member.acknowledged.token(),
-            pending: core.pending_in(key, session.id, PENDING_WITHIN_ALONE),
+            pending: core.view().pending_in(key, session.id, PENDING_WITHIN_ALONE),
             left: member.until.is_some(),
         })
     });

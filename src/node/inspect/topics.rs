@@ -48,7 +48,8 @@ impl Node {
             let look = |core: &Core| {
                 let first = from.clone();
                 let mut seen = 0;
-                for (name, key) in core.topics_from(first.as_ref().map(String::as_str)).take(SLICE)
+                for (name, key) in
+                    core.view().topics_from(first.as_ref().map(String::as_str)).take(SLICE)
                 {
                     seen += 1;
                     from = Bound::Excluded(name.as_str().to_owned());
@@ -83,7 +84,7 @@ impl Node {
     ) -> Page<ScheduleReport> {
         let now_ms = now_ms();
         self.inner.hub.with(|core, now| {
-            let reports = core.scheduled_after(after.unwrap_or_default()).map(|it| {
+            let reports = core.view().scheduled_after(after.unwrap_or_default()).map(|it| {
                 let report = ScheduleReport {
                     topic: it.topic.to_string(),
                     name: it.name.to_owned(),
@@ -106,15 +107,16 @@ impl Node {
     ) -> Page<SubscriptionReport> {
         let calendar = calendar();
         self.inner.hub.look(|core| {
-            let reports = core.exclusive_readers_after(after.unwrap_or_default()).map(|it| {
-                let report = SubscriptionReport {
-                    topics: it.topics.to_owned(),
-                    name: it.name.to_owned(),
-                    node: it.node.map(|node| node.to_string()),
-                    changed_ms: calendar(it.since),
-                };
-                (it.key, report)
-            });
+            let reports =
+                core.view().exclusive_readers_after(after.unwrap_or_default()).map(|it| {
+                    let report = SubscriptionReport {
+                        topics: it.topics.to_owned(),
+                        name: it.name.to_owned(),
+                        node: it.node.map(|node| node.to_string()),
+                        changed_ms: calendar(it.since),
+                    };
+                    (it.key, report)
+                });
             Page::first(reports, limit)
         })
     }
@@ -160,8 +162,8 @@ impl Node {
             let entries: Vec<_> = rest.take(limit.get() + 1).collect();
             let counts = entries.len().saturating_mul(members.len()) <= MAX_COMPARED;
             let entries = entries.into_iter().map(|entry| {
-                let stored = core.stored_at(entry.id());
-                (Arc::clone(entry), stored, counts.then(|| core.waiting(key, entry)))
+                let stored = core.view().stored_at(entry.id());
+                (Arc::clone(entry), stored, counts.then(|| core.view().waiting(key, entry)))
             });
             Some((entries.collect::<Vec<_>>(), log.len()))
         };
@@ -198,7 +200,7 @@ impl Node {
                     node: session.map(|it| it.claim.node.to_string()).unwrap_or_default(),
                     state: session.map_or("detached", state_of).to_owned(),
                     position: member.acknowledged.token(),
-                    pending: core.pending_in(key, id, PENDING_WITHIN),
+                    pending: core.view().pending_in(key, id, PENDING_WITHIN),
                 };
                 (id, report)
             });

@@ -72,7 +72,7 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
 
 /// Returns the kind and the text of each warning about a limit, that of the machine included.
 fn of_limits(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
-    let near = hub.with(|core, _| core.near_limits());
+    let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
     near.chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
 }

@@ -7,11 +7,12 @@
 use std::time::Instant;
 
 use super::Core;
+use crate::proto::schedules::Schedules;
 use crate::{
     id::Seq,
     proto::{
-        Position, Recorded, TopicKey, Work, lease::Awaited, progress::Report, recorder::Recorder,
-        snapshot::Snapshot, wire::Encoded, wire::Frame, wire::SnapshotPart,
+        Position, Recorded, Work, disk::Disk, lease::Awaited, progress::Report, wire::Frame,
+        wire::SnapshotPart,
     },
 };
 
@@ -30,9 +31,9 @@ impl Core {
         match frame {
             Frame::Operation { id, op, encoded } => {
                 self.replica.recall(id.origin);
-                let is_next = self.has_room_for(id.origin) && self.apply_next(id, op, now);
+                let is_next = self.replica.has_room_for(id.origin) && self.apply_next(id, op, now);
                 if is_next {
-                    self.push_tail(id, encoded);
+                    self.peers.tails.push(id, encoded, &self.limits);
                     self.handle_changes(now);
                 }
                 is_next
@@ -50,14 +51,15 @@ impl Core {
         }
         self.flight.set_now(now);
         self.flight.handle_missed();
-        self.date_schedules(now);
+        if let Some(today) = self.calendar.at(now) {
+            Schedules::date(&mut self.replica, today, now);
+        }
         self.handle_changes(now);
     }
 
     /// Enables storing operations on a disk. No operation counts as durable yet.
     pub fn handle_disk(&mut self) {
-        self.durable = Some(Seq::FIRST);
-        self.recorder = Some(Recorder::new());
+        self.disk = Disk::new();
     }
 
     /// Returns what must be stored next, if there is anything.
@@ -65,130 +67,62 @@ impl Core {
         if self.restoring.is_some() {
             return None; // This node's state is incomplete.
         }
-        let recorder = self.recorder.as_mut()?;
-        let replica = &self.replica;
-        let made = &mut self.snapshots_made;
-        let now = self.flight.now();
-        recorder.poll(replica.applied().get(self.id), || {
-            *made += 1;
-            Snapshot::new(replica, *made, &Position::new(), now)
-        })
+        let journal = self.replica.applied().get(self.id);
+        self.disk.poll_work(&self.replica, journal, self.flight.now())
     }
 
     /// Notes that the records of a `Work` batch, and all earlier ones, are on the disk.
     pub fn handle_stored(&mut self, up_to: Recorded, now: Instant) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.handle_stored(up_to);
-            self.handle_disk_changed(now);
-        }
+        self.disk.handle_stored(up_to);
+        self.handle_disk_changed(now);
     }
 
     /// Notes that the checkpoint of a `Work` batch is on the disk, and has this many bytes.
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.handle_checkpointed(bytes);
-            self.durable.get_or_insert(Seq::FIRST); // A disk that had failed works again.
-            self.handle_disk_changed(now);
-        }
+        self.disk.handle_checkpointed(bytes);
+        self.handle_disk_changed(now);
     }
 
-    /// Updates the durable position, watches and push acknowledgements after the disk has stored more or has
-    /// failed. This never marks a failed disk as working again.
+    /// Updates watches and push acknowledgements after the disk has stored more or has failed.
     fn handle_disk_changed(&mut self, now: Instant) {
-        if let (Some(durable), Some(recorder)) = (&mut self.durable, &self.recorder) {
-            *durable = recorder.durable().journal.max(*durable);
-        }
-        self.news = true;
-        self.look_at_disk();
+        self.queues.note_news();
+        self.watches.handle_disk(&self.disk);
         self.acknowledge_pushes(now);
     }
 
     /// Handles a failure of the disk. Nothing more is stored there, and nothing counts as stored there, until
     /// it has been [tried again](Self::retry_disk) with success.
     pub fn handle_disk_failed(&mut self, now: Instant) {
-        self.durable = None;
-        if let Some(recorder) = &mut self.recorder {
-            recorder.suspend();
-        }
+        self.disk.handle_failed();
         self.handle_disk_changed(now);
     }
 
     /// Retries a failed disk. The disk counts as working once it has stored a checkpoint. Until then, no push or
     /// watch waits for it.
     pub fn retry_disk(&mut self) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.resume();
-        }
+        self.disk.retry();
     }
 
     /// Queues all acknowledgements of sessions for the disk at once, as this node may be about to stop.
     pub fn flush_progress(&mut self, now: Instant) {
         self.finish_restorations(now);
-        self.record_progress(true, now);
+        self.disk.record_progress(&self.replica, true, self.limits.steps_at_once(), now);
     }
 
     /// Returns the end of the part of this node's journal that is on its disk. Returns `None` if there is no
     /// disk, or if it has failed and does not work again. Nothing may wait for the disk then.
     pub fn durable(&self) -> Option<Seq> {
-        self.durable
+        self.disk.durable()
     }
 
     /// Returns whether [`poll_work`](Self::poll_work) has something.
     pub fn has_work(&self) -> bool {
-        self.restoring.is_none() && self.recorder.as_ref().is_some_and(Recorder::has_work)
+        self.restoring.is_none() && self.disk.has_work()
     }
 
     /// Returns whether everything that this node knows is on its disk, or will never be stored there.
     pub fn is_stored(&self) -> bool {
-        self.recorder.as_ref().is_none_or(Recorder::is_idle)
-    }
-
-    /// Returns how many records have been queued for the disk so far.
-    pub(super) fn recorded(&self) -> u64 {
-        self.recorder.as_ref().map_or(0, Recorder::count)
-    }
-
-    /// Returns whether the disk has stored the first `recorded` records, of all journals. The number comes from
-    /// an earlier call of [`recorded`](Self::recorded).
-    pub(super) fn has_stored(&self, recorded: u64) -> bool {
-        self.recorder.as_ref().is_some_and(|recorder| recorder.durable().count >= recorded)
-    }
-
-    /// Queues an applied operation for the disk.
-    pub(super) fn record(&mut self, op: &Encoded) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.push(op.clone());
-        }
-    }
-
-    /// Requests a new checkpoint, as this node has learned something that no operation contains.
-    pub(super) fn record_all(&mut self) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.interrupt();
-        }
-    }
-
-    /// Notes that sessions have acknowledged more of a topic, which is stored later.
-    pub(super) fn note_progress(&mut self, topic: TopicKey) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.note_progress(topic);
-        }
-    }
-
-    /// Queues the read positions of all nodes' sessions for the disk, if that is due.
-    pub(super) fn record_progress(&mut self, is_last: bool, now: Instant) {
-        let Some(recorder) = &mut self.recorder else {
-            return;
-        };
-        for key in recorder.poll_progress(is_last, self.limits.steps_at_once(), now) {
-            if let Some(topic) = self.replica.topics().try_get(key) {
-                let known = self.replica.known().clone();
-                let all = topic.members.iter().map(|(&id, member)| (id, &member.acknowledged));
-                if let Some(report) = Report::of(known, topic.name.clone(), all) {
-                    recorder.push(Encoded::report(&report));
-                }
-            }
-        }
+        self.disk.is_idle()
     }
 
     /// Loads a report, which covers all sessions that were in the topic when it was made.
@@ -209,7 +143,7 @@ impl Core {
         // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
         // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
-            let settled = self.had_by_all(key);
+            let settled = self.subscriptions.had_by_all(key, &self.replica);
             let all = self.replica.applied().clone();
             self.replica.topics_mut().trim(key, settled.as_ref(), &all, now);
         }
@@ -219,13 +153,13 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use crate::id::MessageId;
     use std::time::Duration;
 
     use super::*;
     use crate::{
-        id::{NodeId, PushKey, SessionId, TopicName},
+        id::{MessageId, NodeId, PushKey, SessionId, TopicName},
         message::Message,
+        proto::wire::Encoded,
         proto::{
             Budget, CoreLimits, Detachment, Durability, Holder, Level, Op, Presence, Push,
             Recipients,
@@ -335,7 +269,7 @@ mod tests {
     fn a_checkpoint_contains_the_same_as_the_journal() {
         let (now, mut disk) = (start(), Disk::default());
         let mut before = node(&mut disk, now);
-        before.record_all();
+        before.disk.record_all();
         disk.store(&mut before, now);
         assert!(disk.records.is_empty());
         assert_eq!(read(&mut disk.load(2, now), now), ["unread"]);
@@ -472,7 +406,7 @@ mod tests {
             core.set_calendar(MINUTE, now);
             core.publish_later((&topic(), "end"), &"m".into(), 60 * MINUTE, None, now).unwrap();
             if is_in_checkpoint {
-                core.record_all();
+                core.disk.record_all();
             }
             disk.store(&mut core, now);
             let published = |core: &mut Core, after: Duration| {

@@ -1,24 +1,21 @@
-//! Exclusive subscriptions: of all nodes that have one with the same name, one reads.
-//!
-//! A replicated record names the reading node, which a [`Lease`] chooses, and the position up to which the application
-//! has handled everything. All nodes keep the later messages. If the reader dies, another one continues there.
+//! Chooses the readers of [exclusive subscriptions](crate::proto::exclusives), and records their positions.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use super::{Core, Refused};
+use crate::proto::{
+    LeaseState,
+    exclusives::{Exclusives, ReaderRecord},
+};
 use crate::{
-    id::{MessageId, NodeId, Seq},
+    id::MessageId,
     proto::{
         Op, Position, Record, Selection, StartAt, SubscriptionKey,
         durable_readers::DurableReaders,
-        lease::{ANSWER_TIMEOUT, Claim, Holder, Lease, Step},
+        lease::{Claim, Holder, Lease, Step},
         records::SUBSCRIPTION,
     },
 };
@@ -28,73 +25,6 @@ const TELL_EVERY: Duration = Duration::from_millis(250);
 
 /// How often an idle reader reports its position, so that the record does not expire.
 const RENEW_EVERY: Duration = Duration::from_secs(86_400);
-
-/// The value of an exclusive subscription's replicated record.
-#[derive(Debug, Deserialize, Serialize)]
-struct ReaderRecord {
-    /// The position up to which the application has handled all messages.
-    handled: Position,
-    /// False if the node that set the record no longer reads.
-    is_taken: bool,
-}
-
-impl ReaderRecord {
-    fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("writing to memory does not fail").into()
-    }
-}
-
-/// Whether an exclusive subscription is the one that reads.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum LeaseState {
-    /// It is not, or it is no exclusive subscription.
-    Waiting,
-    /// It is.
-    Holding {
-        /// A number that is higher for each later reader.
-        epoch: u64,
-    },
-    /// It was, but its node stood still and may have been replaced.
-    InDoubt,
-}
-
-/// An exclusive subscription, as all nodes know it.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ExclusiveReader<'a> {
-    /// The pagination cursor for continuing a list after this subscription.
-    pub key: &'a str,
-    /// The topic or the pattern.
-    pub topics: &'a str,
-    /// The name of the subscription.
-    pub name: &'a str,
-    /// The live node that reads, if one does.
-    pub node: Option<NodeId>,
-    /// When its position or its node changed last.
-    pub since: Instant,
-}
-
-/// The exclusive subscriptions of a node.
-#[derive(Debug, Default)]
-pub(super) struct Exclusives {
-    all: BTreeMap<SubscriptionKey, Exclusive>,
-    /// The subscriptions by record name. If two have the same name, the older one reads.
-    named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
-    /// The subscriptions that ended while they were reading, each with its last position.
-    ended: Vec<(Arc<str>, Position)>,
-    /// Until when a new node waits for the peers that it was told of.
-    expects_peers_until: Option<Instant>,
-    /// How many subscriptions are jobs, and read no messages.
-    jobs: usize,
-}
-
-#[derive(Debug)]
-struct Exclusive {
-    /// The name of the record.
-    name: Arc<str>,
-    lease: Lease,
-}
 
 impl Core {
     /// Begins to read topics for the application on one node of the cluster. Of all subscriptions with the same
@@ -110,16 +40,13 @@ impl Core {
         now: Instant,
     ) -> (SubscriptionKey, Position) {
         let name = DurableReaders::record_of(&topics, name);
-        self.exclusives.jobs += usize::from(DurableReaders::is_job(&name));
+        self.exclusives.count_job(&name); // Before peers are told what this node needs.
         let (key, position) = self.subscribe(topics, start);
         self.subscriptions.make_exclusive(key);
-        self.exclusives.named.entry(Arc::clone(&name)).or_default().insert(key);
-        self.exclusives
-            .all
-            .insert(key, Exclusive { name: Arc::clone(&name), lease: Lease::default() });
+        self.exclusives.insert(key, &name);
         self.hand_over_ended(now);
-        self.look_at_exclusive(&name, now);
-        self.schedule_sweep(now);
+        self.check_exclusive(&name, now);
+        self.sweeps.soon(now);
         (key, position)
     }
 
@@ -152,13 +79,12 @@ impl Core {
 
     /// Notes that this new node was told of peers. Its exclusive subscriptions wait a moment for those.
     pub fn expect_peers(&mut self, now: Instant) {
-        self.exclusives.expects_peers_until = Some(now + ANSWER_TIMEOUT);
+        self.exclusives.expect_peers(now);
     }
 
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
-        let claim = self.exclusives.all.get(&key).and_then(|exclusive| exclusive.lease.held());
-        match claim {
+        match self.exclusives.held(key) {
             Some(_) if self.flight.now().is_some_and(|now| !self.standstill.is_current(now)) => {
                 LeaseState::InDoubt
             }
@@ -167,72 +93,27 @@ impl Core {
         }
     }
 
-    /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
-    pub fn exclusive_readers_after(
-        &self,
-        after: &str,
-    ) -> impl Iterator<Item = ExclusiveReader<'_>> {
-        self.replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
-            let turn: ReaderRecord = rmp_serde::from_slice(value).ok()?;
-            let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
-            let node = Some(record.by.origin).filter(|&it| turn.is_taken && !self.has_gone(it));
-            Some(ExclusiveReader { key, topics, name, node, since: record.since })
-        })
-    }
-
-    /// Returns whether this node has exclusive subscriptions.
-    pub(super) fn has_exclusives(&self) -> bool {
-        !self.exclusives.all.is_empty()
-    }
-
-    /// Returns whether any exclusive subscription of this node does not read yet.
-    pub(super) fn awaits_turn(&self) -> bool {
-        self.exclusives
-            .named
-            .values()
-            .any(|keys| keys.iter().all(|key| self.exclusives.all[key].lease.held().is_none()))
-    }
-
-    /// Returns how many subscriptions are jobs.
-    pub(super) fn jobs(&self) -> usize {
-        self.exclusives.jobs
-    }
-
-    /// Removes an exclusive subscription that ends. If it was the reader, queues its last position, so that
-    /// another subscription with the same name can continue there.
-    pub(super) fn end_exclusive(&mut self, key: SubscriptionKey) {
-        let Some(Exclusive { name, .. }) = self.exclusives.all.remove(&key) else { return };
-        self.exclusives.jobs -= usize::from(DurableReaders::is_job(&name));
-        if let Some(named) = self.exclusives.named.get_mut(&name) {
-            named.remove(&key);
-            if named.is_empty() {
-                self.exclusives.named.remove(&name);
-            }
-        }
-        if let Some(handled) = self.subscriptions.reading_from(key) {
-            self.exclusives.ended.push((name, handled.clone()));
-        }
-    }
-
     /// Decides which of this node's exclusive subscriptions read, and reports their positions to peers.
-    pub(super) fn look_at_exclusives(&mut self, now: Instant) {
+    pub(super) fn check_exclusives(&mut self, now: Instant) {
         self.hand_over_ended(now);
-        for name in self.exclusives.named.keys().cloned().collect::<Vec<_>>() {
-            self.look_at_exclusive(&name, now);
+        for name in self.exclusives.names() {
+            self.check_exclusive(&name, now);
         }
     }
 
     /// Handles a change of the record `name`.
     pub(super) fn handle_reader_record(&mut self, name: &Arc<str>, now: Instant) {
-        let handled = self.reader_record(name).map(|(_, value)| value.handled);
+        let handled = ReaderRecord::read(name, &self.replica).map(|(_, value)| value.handled);
         self.subscriptions.durable.set(name, handled);
-        self.look_at_exclusive(name, now);
+        self.check_exclusive(name, now);
     }
 
-    /// Like `look_at_exclusives`, for the subscriptions that share the record `name`.
-    fn look_at_exclusive(&mut self, name: &Arc<str>, now: Instant) {
-        let named = self.exclusives.named.get(name).filter(|_| self.restoring.is_none());
-        let keys: Vec<_> = named.into_iter().flatten().copied().collect();
+    /// Like `check_exclusives`, for the subscriptions that share the record `name`.
+    fn check_exclusive(&mut self, name: &Arc<str>, now: Instant) {
+        if self.restoring.is_some() {
+            return;
+        }
+        let keys = self.exclusives.named(name);
         let Some((&first, others)) = keys.split_first() else { return };
         if self.replica.records().get(name).is_some() {
             others.iter().for_each(|&key| self.subscriptions.wait(key));
@@ -243,8 +124,9 @@ impl Core {
     /// Reports the final positions of ended subscriptions to other nodes.
     fn hand_over_ended(&mut self, now: Instant) {
         if self.restoring.is_none() {
-            for (name, handled) in std::mem::take(&mut self.exclusives.ended) {
-                if self.reader_record(&name).is_some_and(|(record, _)| record.by.origin == self.id)
+            for (name, handled) in self.exclusives.take_ended() {
+                if ReaderRecord::read(&name, &self.replica)
+                    .is_some_and(|(record, _)| record.by.origin == self.id)
                 {
                     self.set_handled(&name, handled, false, now);
                 }
@@ -252,32 +134,16 @@ impl Core {
         }
     }
 
-    fn reader_record(&self, name: &str) -> Option<(Record, ReaderRecord)> {
-        let (record, value) = self.replica.records().get(name)?;
-        Some((record.clone(), rmp_serde::from_slice(value).ok()?))
-    }
-
-    /// Returns who reads, as far as this node can tell.
-    fn holder(&self, known: Option<&(Record, ReaderRecord)>, now: Instant) -> Holder {
-        let is_early = self.live.is_empty()
-            && self.exclusives.expects_peers_until.is_some_and(|until| now < until);
-        match known.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
-            Some(node) if node == self.id => Holder::This,
-            Some(node) if self.live.contains(&node) => Holder::Other,
-            Some(node) if !self.has_gone(node) => Holder::Unknown,
-            _ if is_early || known.is_none() && !self.is_caught_up() => Holder::Unknown,
-            _ => Holder::Nobody,
-        }
-    }
-
     fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
-        let known = self.reader_record(name);
-        let (holder, rank) = (self.holder(known.as_ref(), now), self.rank(name));
-        let Some(claimed) = self.exclusives.all.get(&key).map(|it| it.lease.claimed_by()) else {
-            return;
-        };
-        let is_answered = claimed.is_some_and(|id| self.is_answered(id));
-        let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) else { return };
+        let known = ReaderRecord::read(name, &self.replica);
+        let (holder, rank) = (
+            self.exclusives.holder(known.as_ref(), &self.replica, &self.peers, now),
+            self.peers.liveness.rank(name),
+        );
+        let Some(lease) = self.exclusives.lease(key) else { return };
+        let is_answered = lease
+            .claimed_by()
+            .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
         let step = lease.decide(holder, rank, is_answered, now);
         let may_claim = !self.leaving && self.standstill.is_current(now);
         let is_ours = self.subscriptions.reading_from(key).is_some();
@@ -286,7 +152,7 @@ impl Core {
         }
         match (step, known) {
             (Step::Claim, known) if may_claim => {
-                self.claim_reader(key, name, known.map(|(_, it)| it.handled), now)
+                self.claim_reader(key, name, known.map(|(_, value)| value.handled), now)
             }
             (Step::Begin, Some((_, value))) => {
                 self.subscriptions.resume(key, value.handled, &self.replica)
@@ -320,11 +186,11 @@ impl Core {
             handled.or_else(|| self.subscriptions.handled(key).cloned()).unwrap_or_default();
         let claim = Claim::new(self.replica.records().next_number(), self.calendar.at(now));
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
-        if let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) {
+        if let Some(lease) = self.exclusives.lease(key) {
             lease.handle_claim(id, claim, now);
         }
         // A node that has met nobody may be about to join a cluster that has this record. That one must win.
-        let is_blind = self.live.is_empty() && !self.replica.records().contains(name);
+        let is_blind = self.peers.liveness.is_alone() && !self.replica.records().contains(name);
         let number = if is_blind { 1 } else { claim.number() };
         let value = Some(ReaderRecord { handled, is_taken: true }.encode());
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
@@ -335,7 +201,8 @@ impl Core {
         if self.subscriptions.durable.records().len() < DurableReaders::MAX {
             return true;
         }
-        let unread = self.exclusive_readers_after("").filter(|reader| reader.node.is_none());
+        let unread =
+            Exclusives::list(&self.replica, &self.peers, "").filter(|reader| reader.node.is_none());
         let oldest = unread
             .min_by_key(|reader| reader.since)
             .map(|reader| format!("{SUBSCRIPTION}{}", reader.key));
@@ -351,7 +218,7 @@ impl Core {
         now: Instant,
     ) {
         let Some(handled) = self.subscriptions.reading_from(key).cloned() else { return };
-        let Some(Exclusive { lease, .. }) = self.exclusives.all.get_mut(&key) else { return };
+        let Some(lease) = self.exclusives.lease(key) else { return };
         if self.leaving && self.subscriptions.is_waiting(key) {
             *lease = Lease::default();
             self.subscriptions.wait(key);
@@ -359,7 +226,7 @@ impl Core {
         }
         let number = lease.held().map_or(0, Claim::number);
         let every = if handled == told.handled { RENEW_EVERY } else { TELL_EVERY };
-        if record.number < number && !self.live.is_empty() && self.is_caught_up() {
+        if record.number < number && !self.peers.liveness.is_alone() && self.is_caught_up() {
             // The claim was made alone, and has won. Later epochs must be higher than its own.
             let value = Some(ReaderRecord { handled, is_taken: true }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
@@ -371,11 +238,5 @@ impl Core {
     /// Updates the replicated record with the handled position, and whether this node keeps reading.
     fn set_handled(&mut self, name: &Arc<str>, handled: Position, is_taken: bool, now: Instant) {
         self.update_record(name, Some(ReaderRecord { handled, is_taken }.encode()), now);
-    }
-
-    /// Returns whether a node is known to be gone, or was never heard of.
-    fn has_gone(&self, node: NodeId) -> bool {
-        let is_known = node == self.id || self.replica.known().get(node) > Seq::FIRST;
-        self.is_gone(node) || !is_known
     }
 }

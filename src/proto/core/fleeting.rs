@@ -1,12 +1,7 @@
 //! Routes fleeting messages, which are never stored, to connected clients and to their nodes.
 
-use std::collections::BTreeSet;
-
 use super::{Core, Lane, Refused, check_message};
-use crate::{
-    id::{NodeId, TopicName},
-    proto::{AttachmentKey, Fleeting},
-};
+use crate::proto::Fleeting;
 
 /// How many sessions of a topic are looked at to find the nodes that need a message. If there are more, all
 /// nodes get it.
@@ -29,51 +24,15 @@ impl Core {
         if let Some(session) = topic.private_session() {
             self.replica.session(session).ok_or(Refused::NoSession)?;
         }
-        for node in self.readers_of(topic, MAX_LOOKED_AT) {
-            if let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.linked) {
+        for node in self.peers.readers_of(topic, MAX_LOOKED_AT, &self.replica) {
+            if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.linked) {
                 let dropped = peer.fleeting.push(message.clone());
                 self.flight.count_fleeting(0, dropped);
-                self.lanes_due.insert((Lane::Journal, Some(node)));
+                self.peers.wake(Lane::Journal, Some(node));
             }
         }
-        self.give_fleeting(message);
+        self.attachments.give_fleeting(message, self.replica.topics(), &mut self.flight);
         Ok(())
-    }
-
-    /// Passes a fleeting message to its recipients whose clients are connected to this node.
-    pub(super) fn give_fleeting(&mut self, message: &Fleeting) {
-        let name = message.entry.topic();
-        let topics = self.replica.topics();
-        let topic = topics.find(name).filter(|_| name.private_session().is_none());
-        let readers: Vec<AttachmentKey> = match name.private_session() {
-            Some(session) => self.attachment_of(session).into_iter().collect(),
-            None => {
-                let readers = topic.and_then(|it| self.readers.get(&it)).into_iter();
-                readers.flat_map(|it| it.direct.iter().chain(&it.lent)).copied().collect()
-            }
-        };
-        for key in readers {
-            if let Some(attachment) = self.attachments.get_mut(key)
-                && attachment.is_recipient(topic, &message.entry)
-            {
-                let dropped = attachment.fleeting.push(message.clone());
-                self.flight.count_fleeting(1, dropped);
-                self.wake(key);
-            }
-        }
-    }
-
-    /// Returns the nodes whose clients may read a topic, or all nodes if it has over `at_most` sessions.
-    pub(super) fn readers_of(&self, topic: &TopicName, at_most: usize) -> BTreeSet<NodeId> {
-        let owner = |session| self.replica.owner(session);
-        if let Some(session) = topic.private_session() {
-            return owner(session).into_iter().collect();
-        }
-        let Some(topic) = self.replica.topics().by_name(topic) else { return BTreeSet::new() };
-        if topic.members.len() > at_most {
-            return self.linked_peers().into_iter().collect();
-        }
-        topic.members.keys().copied().filter_map(owner).collect()
     }
 }
 
@@ -83,9 +42,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        id::SessionId,
+        id::{NodeId, SessionId, TopicName},
         proto::{
-            Budget, CoreLimits, Holder, Position, Recipients,
+            AttachmentKey, Budget, CoreLimits, Holder, Position, Recipients,
             wire::{Encoded, Frame},
         },
     };

@@ -21,7 +21,7 @@ impl Core {
             return;
         }
         for topic in self.replica.topics_of(session).to_vec() {
-            self.follow(key, session, topic);
+            self.attachments.follow(session, topic, self.replica.topics());
         }
         if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.forget_loan();
@@ -29,7 +29,7 @@ impl Core {
         let mut batch = Box::<Batch>::default();
         self.read_into(key, BUDGET, &mut batch);
         if !batch.is_empty() {
-            self.events.push_back(CoreEvent::LastWords { key, batch });
+            self.queues.push(CoreEvent::LastWords { key, batch });
         }
     }
 }

@@ -10,19 +10,10 @@
 //!
 //! So a lent reader never gets a message before older news from the core.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::time::Instant;
 
 use super::Core;
 use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey};
-
-/// The attachments that read a topic on this node.
-#[derive(Debug, Default)]
-pub(super) struct Readers {
-    /// Those that read from the core.
-    pub(super) direct: BTreeSet<AttachmentKey>,
-    /// Those that read from the live topic.
-    pub(super) lent: BTreeSet<AttachmentKey>,
-}
 
 impl Core {
     /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.
@@ -39,16 +30,11 @@ impl Core {
         live: &mut LiveTopic<W>,
         waiter: W,
     ) -> Option<Loan> {
-        let is_held = self.is_to_close(key) || self.is_asking(self.session_of(key)?);
-        let attachment = self.attachments.get_mut(key).filter(|_| !is_held)?;
+        if self.is_to_close(key) || self.is_asking(self.session_of(key)?) {
+            return None;
+        }
         let log = &self.replica.topics().try_get(live.topic)?.log;
-        let readers = self.readers.get_mut(&live.topic)?;
-        let (reader, sent) = attachment.to_lend(key, live.topic, log)?;
-        let loan = live.admit(reader, sent, waiter)?;
-        attachment.lend(live.topic);
-        readers.direct.remove(&key);
-        readers.lent.insert(key);
-        Some(loan)
+        self.attachments.lend(key, log, live, waiter)
     }
 
     /// Ends a loan, and records what the reader has read. Does nothing if the loan has ended.
@@ -59,11 +45,7 @@ impl Core {
         if let Some(attachment) = self.attachments.get_mut(reader.key) {
             attachment.take_back(&reader, read.map(|it| it.entry.id()));
         }
-        if let Some(readers) = self.readers.get_mut(&live.topic)
-            && readers.lent.remove(&reader.key)
-        {
-            readers.direct.insert(reader.key);
-        }
+        self.attachments.end_loan(reader.key, live.topic);
         live.dismiss(loan);
     }
 
@@ -79,28 +61,5 @@ impl Core {
         let waiting = live.take_waiting();
         live.loans().into_iter().for_each(|loan| self.take_back(loan, live));
         waiting
-    }
-
-    /// Asks the driver to supply a topic whose log has changed, if it has lent readers.
-    pub(super) fn note_log_changed(&mut self, topic: TopicKey) {
-        let is_lent = self.readers.get(&topic).is_some_and(|readers| !readers.lent.is_empty());
-        if is_lent && self.lent_due.last() != Some(&topic) {
-            self.lent_due.push(topic);
-        }
-    }
-
-    /// Asks the driver to take an attachment back, if it is lent.
-    pub(super) fn recall(&mut self, key: AttachmentKey) {
-        if self.attachments.get(key).is_some_and(|attachment| attachment.is_lent()) {
-            self.wake(key);
-        }
-    }
-
-    /// Asks the driver to take back all lent readers of a topic.
-    pub(super) fn recall_all(&mut self, topic: TopicKey) {
-        let lent = self.readers.get(&topic).into_iter().flat_map(|readers| &readers.lent);
-        for key in lent.copied().collect::<Vec<_>>() {
-            self.wake(key);
-        }
     }
 }

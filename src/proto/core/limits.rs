@@ -109,7 +109,7 @@ impl CoreLimits {
     }
 
     /// Returns how much memory the tails of all journals may take together, in bytes.
-    pub(super) fn tails_bytes(&self) -> usize {
+    pub(in crate::proto) fn tails_bytes(&self) -> usize {
         self.share(10)
     }
 
@@ -120,7 +120,7 @@ impl CoreLimits {
 
     /// Returns how much memory an incoming snapshot may take, in bytes. It is enough for a cluster at these
     /// limits. A larger snapshot is refused.
-    pub(super) fn snapshot_bytes(&self) -> usize {
+    pub(in crate::proto) fn snapshot_bytes(&self) -> usize {
         let sessions = self.sessions.saturating_mul(SNAPSHOT_BYTES_PER_SESSION);
         sessions.saturating_add(self.logs_in_snapshot()).max(MIN_SNAPSHOT_BYTES).min(self.share(65))
     }
@@ -191,7 +191,7 @@ impl Core {
         for topic in self.replica.topics_mut().set_limits(limits.log) {
             self.wake_readers(topic);
         }
-        self.shrink_tails();
+        self.peers.tails.shrink(&self.limits);
         self.handle_changes(now);
     }
 
@@ -199,9 +199,9 @@ impl Core {
     /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
         self.leaving = true;
-        self.await_copies(usize::MAX);
+        self.peers.await_copies(usize::MAX, self.replica.applied());
         // Sweep at once, so that other nodes can take over this node's duties.
-        self.next_sweep = self.flight.now().or(self.next_sweep);
+        self.sweeps.set(self.flight.now().or_else(|| self.sweeps.due()));
     }
 
     /// Returns an error if this node is about to leave.
@@ -223,8 +223,7 @@ impl Core {
 
     /// Closes the session whose client has been away for the longest, if any client is away.
     pub fn give_up_longest_gone(&mut self, now: Instant) {
-        if let Some(&(_, session)) = self.deadlines.first() {
-            self.clear_deadline(session);
+        if let Some(session) = self.deadlines.pop_first() {
             self.close_abandoned(session, now);
         }
     }

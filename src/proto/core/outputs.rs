@@ -5,7 +5,8 @@ use std::{
     time::Instant,
 };
 
-use super::{Core, Lane, PostKey, Verdict, WatchKey};
+use super::Core;
+use crate::proto::{Lane, PostKey, Verdict, WatchKey};
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
@@ -71,24 +72,49 @@ impl Outputs<'_> {
     }
 }
 
+/// The outputs that belong to no other part of the core.
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    events: VecDeque<CoreEvent>,
+    published: Option<MessageId>,
+    has_news: bool,
+}
+
+impl Queues {
+    pub(super) fn push(&mut self, event: CoreEvent) {
+        self.events.push_back(event);
+    }
+
+    pub(super) fn note_published(&mut self, id: MessageId) {
+        self.published = Some(id);
+    }
+
+    /// See [`Outputs::has_news`].
+    pub(super) fn note_news(&mut self) {
+        self.has_news = true;
+    }
+}
+
 impl Core {
     /// Lends the output queues to the driver. Nothing is copied or allocated.
     #[inline]
     pub fn outputs(&mut self) -> Outputs<'_> {
+        let (wakes, lent) = self.attachments.outputs();
+        let (answers, ended) = self.pushes.outputs();
         Outputs {
-            events: &mut self.events,
-            wakes: &mut self.wakes,
-            lent: &mut self.lent_due,
+            events: &mut self.queues.events,
+            wakes,
+            lent,
             subscriptions: &mut self.subscriptions.wakes,
-            lanes: &mut self.lanes_due,
-            verdicts: &mut self.watches.verdicts,
-            posted: &mut self.posts.posted,
-            answers: &mut self.pushes.answers,
-            ended: &mut self.pushes.ended,
+            lanes: self.peers.outputs(),
+            verdicts: self.watches.outputs(),
+            posted: self.posts.outputs(),
+            answers,
+            ended,
             audiences: &mut self.audiences.changed,
-            published: &mut self.published,
-            has_news: &mut self.news,
-            has_asked: &mut self.takeovers.has_asked,
+            published: &mut self.queues.published,
+            has_news: &mut self.queues.has_news,
+            has_asked: self.takeovers.outputs(),
             node_events: &mut self.replica.topics_mut().ledger.events,
         }
     }

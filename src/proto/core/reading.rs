@@ -155,16 +155,7 @@ impl Core {
 
     /// Returns the attachment of a session on this node, if it has one.
     pub fn attachment_of(&self, session: SessionId) -> Option<AttachmentKey> {
-        self.attached.get(&session).copied()
-    }
-
-    /// Returns the state of a session's attachment on this node.
-    pub(super) fn attachment(&self, session: SessionId) -> Option<&Attachment> {
-        self.attachments.get(self.attachment_of(session)?)
-    }
-
-    pub(super) fn attachment_mut(&mut self, session: SessionId) -> Option<&mut Attachment> {
-        self.attachments.get_mut(self.attachment_of(session)?)
+        self.attachments.key_of(session)
     }
 
     /// Returns the session of an attachment that has not ended.
@@ -172,28 +163,11 @@ impl Core {
         self.attachments.get(key).map(|attachment| attachment.session)
     }
 
-    pub(super) fn add_attachment(&mut self, session: SessionId) -> AttachmentKey {
-        let epoch = self.replica.session(session).map(|known| known.claim.epoch);
-        let key = self.attachments.insert(Attachment::new(session, epoch.unwrap_or_default()));
-        self.attached.insert(session, key);
-        key
-    }
-
-    pub(super) fn remove_attachment(&mut self, key: AttachmentKey) {
-        let Some(attachment) = self.attachments.remove(key) else {
-            return;
-        };
-        self.attached.remove(&attachment.session);
-        for topic in attachment.topics() {
-            self.remove_reader(topic, key);
-        }
-    }
-
     /// Ends a session's attachment on this node, if it has one.
     pub(super) fn end_attachment(&mut self, session: SessionId, why: Ended) {
         if let Some(key) = self.attachment_of(session) {
-            self.remove_attachment(key);
-            self.events.push_back(CoreEvent::AttachmentEnded { key, why });
+            self.attachments.remove(key);
+            self.queues.push(CoreEvent::AttachmentEnded { key, why });
         }
     }
 
@@ -204,48 +178,18 @@ impl Core {
         if self.limits.slow_consumers == SlowConsumers::Gap || !has_lost {
             return;
         }
-        let readers = self.readers.get(&topic).into_iter().flat_map(|readers| &readers.direct);
-        let slow: Vec<_> = readers.copied().filter(|&key| self.is_to_close(key)).collect();
+        let slow: Vec<_> =
+            self.attachments.direct_readers(topic).filter(|&key| self.is_to_close(key)).collect();
         for key in slow {
             self.flight.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
-            self.events.push_back(CoreEvent::AttachmentEnded { key, why: Ended::Slow });
-        }
-    }
-
-    /// Starts or stops an attachment's reading of `topic`, as the membership of its session says.
-    pub(super) fn follow(&mut self, key: AttachmentKey, session: SessionId, topic: TopicKey) {
-        let Some(attachment) = self.attachments.get_mut(key) else {
-            return;
-        };
-        let known = self.replica.topics().try_get(topic);
-        match known.and_then(|topic| topic.members.get(&session)) {
-            Some(member) => {
-                attachment.follow(topic, member);
-                let readers = self.readers.entry(topic).or_default();
-                if !readers.lent.contains(&key) {
-                    readers.direct.insert(key);
-                }
-                self.wake(key);
-            }
-            None => {
-                self.recall(key);
-                self.attachments.get_mut(key).into_iter().for_each(|it| it.unfollow(topic));
-                self.remove_reader(topic, key);
-            }
+            self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Slow });
         }
     }
 
     pub(super) fn wake_readers(&mut self, topic: TopicKey) {
-        for &key in self.readers.get(&topic).into_iter().flat_map(|readers| &readers.direct) {
-            if let Some(attachment) = self.attachments.get_mut(key)
-                && std::mem::take(&mut attachment.waiting)
-            {
-                self.wakes.push(key);
-            }
-        }
-        self.note_log_changed(topic);
-        self.wake_subscriptions(topic);
+        self.attachments.wake_readers(topic);
+        self.subscriptions.handle_change(topic, self.replica.topics());
     }
 
     pub(super) fn handle_acknowledged(
@@ -255,26 +199,8 @@ impl Core {
     ) {
         for (topic, position) in positions {
             if self.replica.acknowledge(session, topic, &position) {
-                self.look_at_session(session);
+                self.watches.handle_session(session, &mut self.replica);
                 self.report_session(session, topic);
-            }
-        }
-    }
-
-    pub(super) fn wake(&mut self, key: AttachmentKey) {
-        if let Some(attachment) = self.attachments.get_mut(key)
-            && std::mem::take(&mut attachment.waiting)
-        {
-            self.wakes.push(key);
-        }
-    }
-
-    fn remove_reader(&mut self, topic: TopicKey, key: AttachmentKey) {
-        if let Some(readers) = self.readers.get_mut(&topic) {
-            readers.direct.remove(&key);
-            readers.lent.remove(&key);
-            if readers.direct.is_empty() && readers.lent.is_empty() {
-                self.readers.remove(&topic);
             }
         }
     }
@@ -316,16 +242,17 @@ impl Core {
         let session = state.session.id;
         let ready_due = !state.session.ready;
         let last_owner = state.session.claim.node;
-        let is_dead = last_owner != self.id && !self.live.contains(&last_owner);
+        let is_dead = last_owner != self.id && !self.peers.liveness.is_live(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         self.end_attachment(session, Ended::Superseded);
-        self.pushes.closing.remove(&session);
+        self.pushes.cancel_close(session);
         self.claim(state, Presence::Attached, now);
-        let key = self.add_attachment(session);
+        let epoch = self.replica.session(session).map(|known| known.claim.epoch);
+        let key = self.attachments.insert(session, epoch.unwrap_or_default());
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
         self.flight.record(session, Happened::Step(What::Attached { resumed, from }));
         for topic in self.replica.topics_of(session).to_vec() {
-            self.follow(key, session, topic);
+            self.attachments.follow(session, topic, self.replica.topics());
         }
         if resumed && last_owner != self.id {
             self.take_over(session, last_owner, now);
@@ -361,7 +288,7 @@ impl Core {
                 self.replica.topics().gone(topic).filter(|gone| position.includes(&gone.passed()));
             let is_missed = gone
                 .is_some_and(|gone| gone.is_missed_in_past(from, |it| self.replica.retired_as(it)));
-            if let Some(attachment) = self.attachment_mut(session) {
+            if let Some(attachment) = self.attachments.of_mut(session) {
                 let gap = || Gap { topic: topic.clone(), from: from.clone(), to: position.clone() };
                 attachment.missed = is_missed.then(|| Box::new(gap()));
                 attachment.resumes = Some(Box::new((topic.clone(), position)));
@@ -378,14 +305,12 @@ impl Core {
             && let Some(attachment) = self.attachment_of(session)
         {
             self.attachments.get_mut(attachment).into_iter().for_each(|it| it.set_told(key));
-            self.wake(attachment);
+            self.attachments.wake(attachment);
         }
         if self.replica.acknowledge(session, key, &position) {
-            self.look_at_session(session);
+            self.watches.handle_session(session, &mut self.replica);
             self.report_session(session, key);
-            if let Some(attachment) = self.attachment_of(session) {
-                self.follow(attachment, session, key);
-            }
+            self.attachments.follow(session, key, self.replica.topics());
         }
     }
 }

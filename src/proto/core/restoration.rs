@@ -16,28 +16,18 @@
 //! - No reports are sent, as a report names the state that it is based on, which is incomplete.
 //! - Handlers receive pushes later, as another handler may have received them.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Instant};
 
-use super::{Core, Lane, sweep::PAUSE};
+use super::{Core, Lane};
+use crate::proto::sweep_timer::PAUSE;
 use crate::{
     id::{MessageId, NodeId, SessionId},
     proto::{
         Op, Position,
         replica::Restoring,
-        snapshot::Arriving,
         wire::{Encoded, SnapshotPart},
     },
 };
-
-/// How many operations a snapshot may be ahead of what their origin itself last reported. For an origin that
-/// is not linked, the sender is trusted.
-const MAX_AHEAD: u64 = 1 << 20;
-
-/// How long to wait for the rest of a snapshot after its last part came.
-const ARRIVING_FOR: Duration = Duration::from_secs(60);
 
 /// The most operations that are held back while a snapshot is restored. At the limit a further one is dropped,
 /// and its sender sends it again.
@@ -88,23 +78,9 @@ impl Core {
         part: SnapshotPart,
         now: Instant,
     ) {
-        // All incoming snapshots share one memory limit. Refusing one costs little: the other snapshots hold
-        // most of its content, and the rest is sent again.
-        let others = self.peers.iter().filter(|&(&other, _)| other != peer);
-        let others = others.filter_map(|(_, state)| Some(state.arriving.as_ref()?.kept_bytes()));
-        let others = others.chain(self.restoring.as_ref().map(|it| it.bytes));
-        let limit_bytes = self.limits.snapshot_bytes().saturating_sub(others.sum());
-        let arriving = &mut self.peers.entry(peer).or_default().arriving;
-        let is_first = arriving.as_ref().is_none_or(|older| older.number < number);
-        let snapshot = match arriving {
-            Some(snapshot) if !is_first => snapshot,
-            _ => arriving.insert(Arriving::new(number, now)),
-        };
-        if snapshot.number > number {
-            return;
-        }
-        snapshot.take(index, part, limit_bytes, now);
-        if snapshot.is_whole() {
+        let restoring_bytes = self.restoring.as_ref().map_or(0, |restoration| restoration.bytes);
+        let limit_bytes = self.limits.snapshot_bytes().saturating_sub(restoring_bytes);
+        if self.peers.handle_part(peer, number, index, part, limit_bytes, now) {
             self.begin_restoration(now);
         }
     }
@@ -114,7 +90,7 @@ impl Core {
         let Some(mut restoration) = self.restoring.take_if(|it| it.due <= now) else {
             return;
         };
-        self.news = true; // Clients may wait for their sessions.
+        self.queues.note_news(); // Clients may wait for their sessions.
         let before = self.replica.applied().clone();
         let at_once = self.limits.at_once.get();
         if self.replica.continue_restore(&mut restoration.restoring, at_once, now) {
@@ -140,32 +116,22 @@ impl Core {
         }
     }
 
-    /// Drops incomplete snapshots whose next part has timed out.
-    pub(super) fn drop_stale_parts(&mut self, now: Instant) {
-        for peer in self.peers.values_mut() {
-            peer.arriving.take_if(|snapshot| {
-                let silent_for = now.saturating_duration_since(snapshot.since);
-                !snapshot.is_whole() && silent_for >= ARRIVING_FOR
-            });
-        }
-    }
-
     /// Starts to restore the next complete snapshot, unless one is being restored.
     fn begin_restoration(&mut self, now: Instant) {
         while self.restoring.is_none()
-            && let Some((peer, bytes, (view, parts))) =
-                self.peers.iter_mut().find_map(|(&peer, state)| {
-                    let whole = state.arriving.take_if(|snapshot| snapshot.is_whole())?;
-                    Some((peer, whole.kept_bytes(), whole.into_parts()))
-                })
+            && let Some((peer, whole)) = self.peers.take_snapshot()
         {
-            if !self.is_credible(peer, &view) || !self.has_room_for_all(&view) {
+            let bytes = whole.kept_bytes();
+            let (view, parts) = whole.into_parts();
+            if !self.peers.is_credible(peer, &view, self.replica.applied())
+                || !self.replica.has_room_for_all(&view)
+            {
                 continue;
             }
             self.recall_those_in(&view);
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
-                self.large.own.clear();
-                self.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
+                self.large.clear_indexes();
+                self.disk.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
                 self.restoring = Some(Restoration {
                     restoring,
                     due: now,
@@ -183,50 +149,25 @@ impl Core {
         let Restoration { held, pushed, .. } = restoration;
         self.flight.set_now(now);
         self.flight.handle_missed();
-        self.record_all();
-        for (&origin, tail) in &mut self.tails {
-            let at = self.replica.applied().get(origin);
-            if at > before.get(origin) {
-                tail.restart(at);
-            }
-        }
-        let named = self.peers.values().flat_map(|peer| peer.have.iter()).map(|(origin, _)| origin);
-        let named = named.chain(self.dead.keys().copied());
+        self.disk.record_all();
+        self.peers.tails.skip(before, self.replica.applied());
+        let named =
+            self.peers.iter().flat_map(|(_, peer)| peer.have.iter()).map(|(origin, _)| origin);
+        let named = named.chain(self.peers.liveness.dead());
         let retired: BTreeSet<_> = named.filter(|&node| self.replica.is_retired(node)).collect();
         self.forget_nodes(&Vec::from_iter(retired), now);
         self.apply_put_off(now);
         self.handle_progress_made(None, now);
-        self.wake_patient(None);
-        self.resume_subscriptions(before);
+        self.pushes.wake_patient(None, &mut self.attachments);
+        self.subscriptions.handle_restored(before, &self.replica);
         self.retire_dead(now);
         // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
         // restore.
-        self.lanes_due.extend([Lane::Progress, Lane::Journal].map(|lane| (lane, None)));
+        self.peers.wake(Lane::Progress, None);
+        self.peers.wake(Lane::Journal, None);
         pushed.into_iter().for_each(|session| self.tell_of_pushes(session));
         for (id, op, encoded) in held {
             self.handle_op(id, op, encoded, now);
         }
-    }
-
-    /// Returns whether this node stays within the limit of origins if it adds those of `view`.
-    fn has_room_for_all(&self, view: &Position) -> bool {
-        let mut after = self.replica.applied().clone();
-        after.merge(view);
-        self.replica.strip(&mut after);
-        after.iter().filter(|&(node, _)| node != self.id).count() <= Position::MAX_OTHERS
-    }
-
-    /// Returns whether the position `view` from `peer` is plausible: no node can be ahead of an origin in
-    /// that origin's journal. If a false position were accepted, the real operations would later be ignored
-    /// as duplicates.
-    fn is_credible(&self, peer: NodeId, view: &Position) -> bool {
-        view.iter().all(|(origin, next)| {
-            if origin == self.id {
-                return next <= self.replica.applied().get(origin);
-            }
-            let itself = self.peers.get(&origin).filter(|it| it.linked && origin != peer);
-            let ahead = itself.and_then(|itself| next.since(itself.have.get(origin)));
-            ahead.is_none_or(|ahead| ahead <= MAX_AHEAD)
-        })
     }
 }

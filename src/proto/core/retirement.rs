@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Instant};
 use super::Core;
 use crate::{
     id::{NodeId, Seq},
-    proto::{Op, Position, TopicKey, peer::Peer},
+    proto::{Op, Position, TopicKey},
 };
 
 /// How many dead nodes positions may name. Beyond that, the oldest are retired before `CoreLimits::dead_kept`.
@@ -21,19 +21,21 @@ impl Core {
         // A node that has just started may not have met all live nodes yet.
         let surely = due.len().saturating_sub(2 * MAX_DEAD);
         due.truncate(due.len().saturating_sub(MAX_DEAD));
-        let is_dead = |&(at, node): &(usize, NodeId)| at < surely || self.dead.contains_key(&node);
+        let is_dead =
+            |&(at, node): &(usize, NodeId)| at < surely || self.peers.liveness.is_dead(node);
         let mut due: Vec<_> =
             due.into_iter().enumerate().filter(is_dead).map(|(_, node)| node).collect();
         // Until a peer has the last operations of a node, its journal must stay.
-        due.retain(|&node| self.is_stored_everywhere(node));
-        let is_long =
-            |since: Instant| now.saturating_duration_since(since) >= self.limits.dead_kept;
-        due.extend(self.dead.iter().filter(|(_, since)| is_long(**since)).map(|(&node, _)| node));
+        due.retain(|&node| self.peers.all_have(node, self.replica.applied()));
+        let liveness = &self.peers.liveness;
+        due.extend(
+            liveness.dead().filter(|&node| liveness.is_dead_for(node, self.limits.dead_kept, now)),
+        );
         let elsewhere: Vec<_> = self.replica.retired_elsewhere().collect();
         due.extend(&elsewhere);
         // Postponed operations may concern sessions that this node must adopt.
         due.retain(|&node| {
-            !self.takeovers.puts_off(node) && self.replica.owners().all(|owner| owner != node)
+            !self.dependencies.puts_off(node) && self.replica.owners().all(|owner| owner != node)
         });
         if due.is_empty() {
             return;
@@ -48,7 +50,7 @@ impl Core {
         if !due.is_empty() {
             self.retire(&due, now);
         }
-        if ends != Position::new() && !self.live.is_empty() {
+        if ends != Position::new() && !self.peers.liveness.is_alone() {
             self.commit(Op::Retired { ends }, now);
         }
     }
@@ -56,7 +58,7 @@ impl Core {
     /// Reinstates a retired origin that has turned out to be alive, or to have done more.
     pub(super) fn recall_origin(&mut self, origin: NodeId) {
         if self.replica.recall(origin) {
-            self.large.own.clear();
+            self.large.clear_indexes();
             let topics = self.replica.topics().keys();
             topics.into_iter().for_each(|topic| self.report(topic));
         }
@@ -76,37 +78,30 @@ impl Core {
 
     /// Returns whether peers ignore this node's operations, because they remember too many nodes.
     pub fn is_ignored(&self) -> bool {
-        let is_full = |have: &Position| have.iter().count() > Position::MAX_OTHERS;
-        let ignores = |peer: &Peer| {
-            peer.linked && is_full(&peer.have) && peer.have.get(self.id) == Seq::FIRST
-        };
-        self.peers.values().any(ignores)
+        self.peers.ignore_us()
     }
 
     /// Returns the origins whose messages in these topics cannot move to the past yet.
     fn needed_origins(&mut self, topics: &[TopicKey], elsewhere: &[NodeId]) -> BTreeSet<NodeId> {
         // A node of an earlier version knows no past, and would take it for unread.
-        let has_old_peer = self.live.iter().any(|node| self.peers[node].needs_all.is_none());
+        let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
         let mut needed = BTreeSet::new();
         for &key in topics {
             if self.replica.topics().get(key).log.history.messages == 0 {
                 // The node that retires an origin first knows the latest positions of exclusive subscriptions.
-                let had = self.had_by_all(key);
+                let had = self.subscriptions.had_by_all(key, &self.replica);
                 let origins =
                     self.replica.topics_mut().get_mut(key).log.needed_origins(had.as_ref());
                 needed.extend(origins.into_iter().filter(|origin| !elsewhere.contains(origin)));
             }
-            let read = if has_old_peer { Some(Position::new()) } else { self.read_by_all(key) };
+            let read = if has_old_peer {
+                Some(Position::new())
+            } else {
+                self.subscriptions.read_by_all(key, &self.replica)
+            };
             needed.extend(self.replica.topics_mut().get_mut(key).log.needed_origins(read.as_ref()));
         }
         needed
-    }
-
-    fn is_stored_everywhere(&self, origin: NodeId) -> bool {
-        let end = self.replica.applied().get(origin);
-        // A peer that says nothing of the origin has retired it long ago, or will get a snapshot.
-        let stored = self.live.iter().map(|node| self.peers[node].have.get(origin));
-        stored.into_iter().all(|stored| stored == end || stored.get() == 0)
     }
 
     fn retire(&mut self, nodes: &[NodeId], now: Instant) {
@@ -118,17 +113,12 @@ impl Core {
 
     /// Drops what is kept for nodes that have been retired.
     pub(super) fn forget_nodes(&mut self, nodes: &[NodeId], now: Instant) {
-        self.large.own.clear();
+        self.large.clear_indexes();
         for &node in nodes {
-            self.dead.remove(&node);
-            self.strangers.remove(&node);
-            self.tails.remove(&node);
-            self.peers.remove(&node);
-            self.pulls.remove(&node);
-            self.forget_followed(node);
-            self.peers.values_mut().for_each(|peer| peer.forget(node));
+            self.peers.forget(node);
+            self.dependencies.forget(node);
         }
         self.release_reports(None, now); // Reports no longer wait for their operations.
-        self.check_doubts(now);
+        self.dependencies.check_doubts(&mut self.replica, now);
     }
 }

@@ -105,7 +105,7 @@ impl Core {
             }
         }
         // Before the closes, which would end the attachments with a general reason.
-        self.events.push_back(CoreEvent::Dismissed { dismissal, attachments });
+        self.queues.push(CoreEvent::Dismissed { dismissal, attachments });
         for session in ending {
             self.close(session, CloseReason::Application, now);
         }
@@ -129,7 +129,7 @@ impl Core {
     pub(super) fn ask_to_reconnect(&mut self, key: AttachmentKey, now: Instant) {
         if self.session_of(key).is_some() {
             self.detach(key, Detachment::Resumed, self.limits.session_kept, now);
-            self.events.push_back(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
+            self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
         }
     }
 
@@ -149,7 +149,7 @@ impl Core {
         let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
         let own = staying.filter_map(|(&id, _)| {
             let session = self.replica.session(id)?;
-            let epoch = self.epoch_for(id, &topic.name).ok()?;
+            let epoch = self.replica.epoch_for(id, &topic.name)?;
             (session.claim.node == self.id).then_some((id, epoch))
         });
         let (own, name): (Vec<_>, _) = (own.collect(), topic.name.clone());

@@ -2,12 +2,13 @@
 
 use std::time::Instant;
 
-use super::{Core, LeaseState};
+use super::Core;
+use crate::proto::LeaseState;
 use crate::{
     id::TopicName,
     proto::{
         Budget, History, HistoryReader, Page, Pattern, Position, Reading, Selection, StartAt,
-        SubscriptionKey, Time, TopicKey,
+        SubscriptionKey, Time,
     },
 };
 
@@ -30,7 +31,7 @@ impl Core {
 
     /// Ends a subscription. Harmless if it has ended.
     pub fn unsubscribe(&mut self, key: SubscriptionKey) {
-        self.end_exclusive(key);
+        self.exclusives.remove(key, &self.subscriptions);
         self.subscriptions.remove(key);
     }
 
@@ -58,7 +59,7 @@ impl Core {
     /// Sets how much is kept for later readers of the topics that match. The first match counts.
     pub fn set_history(&mut self, history: Vec<(Pattern, History)>, now: Instant) {
         self.replica.topics_mut().set_history(history);
-        self.schedule_sweep(now);
+        self.sweeps.soon(now);
     }
 
     /// Sets the last-value topics: a session that joins one receives its latest message, if still kept.
@@ -83,43 +84,6 @@ impl Core {
             end.meet(&before); // Messages that are not applied yet will arrive as new ones.
         }
         self.replica.topics().page(topic, reader, end, (at_most, PAGE_BYTES))
-    }
-
-    /// Wakes the subscriptions to a topic that has changed.
-    pub(super) fn wake_subscriptions(&mut self, topic: TopicKey) {
-        if !self.subscriptions.is_empty()
-            && let Some(known) = self.replica.topics().try_get(topic)
-        {
-            self.subscriptions.handle_change(topic, &known.name);
-        }
-    }
-
-    /// If a topic is idle, notifies its subscriptions that it is about to be closed.
-    pub(super) fn end_idle_subscriptions(&mut self, topic: TopicKey) {
-        let known = self.replica.topics().try_get(topic).filter(|topic| topic.is_idle());
-        if !self.subscriptions.is_empty()
-            && let Some(known) = known
-        {
-            self.subscriptions.handle_closed(topic, known);
-        }
-    }
-
-    /// Notes what a peer has, in case this node has just joined its cluster.
-    pub(super) fn note_joined(&mut self, have: &Position) {
-        let is_first_link = !std::mem::replace(&mut self.subscriptions.has_joined, true);
-        if is_first_link && self.replica.known().iter().all(|(origin, _)| origin == self.id) {
-            let mut earlier = have.clone();
-            earlier.forget(self.id);
-            self.subscriptions.handle_joined(&earlier);
-        }
-    }
-
-    /// Wakes all subscriptions after a snapshot was restored. `before` is this node's earlier position.
-    pub(super) fn resume_subscriptions(&mut self, before: &Position) {
-        if before.iter().all(|(origin, _)| origin == self.id) {
-            self.subscriptions.skip_past(self.replica.topics());
-        }
-        self.subscriptions.wake_all();
     }
 }
 

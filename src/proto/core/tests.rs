@@ -6,13 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, CoreEvent, CoreLimits, Ended, Fate, Lane, Pending, Refused, Verdict};
+use super::{Core, CoreEvent, CoreLimits, Ended, Lane, Refused};
 use crate::{
     id::{Epoch, MessageId, NodeId, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        AttachmentKey, Budget, CloseReason, Ending, Holder, LogLimits, Op, Position, Recipients,
-        Replica,
+        AttachmentKey, Budget, CloseReason, Ending, Fate, Holder, LogLimits, Op, Pending, Position,
+        Recipients, Replica, Verdict,
         wire::{Encoded, Frame, SnapshotPart},
     },
 };
@@ -511,24 +511,24 @@ fn a_node_reports_the_fate_of_a_message() {
     nodes.get(1).join(session(), &topic(), now).unwrap();
     nodes.settle();
     let id = MessageId::new(NodeId::from_bits(2), Seq::FIRST);
-    assert_eq!(nodes.get(1).fate(id), Fate::Unheard);
+    assert_eq!(nodes.get(1).view().fate(id), Fate::Unheard);
     nodes.publish(2);
     let pending =
         Pending { topic: topic(), sessions: 1, acknowledged: 0, waiting: vec![session()] };
-    assert_eq!(nodes.get(1).fate(id), Fate::Pending(pending.clone()));
-    assert_eq!(nodes.get(2).fate(id), Fate::Pending(pending), "on both nodes");
+    assert_eq!(nodes.get(1).view().fate(id), Fate::Pending(pending.clone()));
+    assert_eq!(nodes.get(2).view().fate(id), Fate::Pending(pending), "on both nodes");
 
     let watch = nodes.get(2).watch_settled(id);
     nodes.pass(LogLimits::default().unread_for, Duration::from_secs(1));
     let ended = Fate::Ended { topic: topic(), ending: Ending::Expired };
-    assert_eq!(nodes.get(1).fate(id), ended);
+    assert_eq!(nodes.get(1).view().fate(id), ended);
     let expired = Verdict::Settled(Some(Ending::Expired));
     assert_eq!(take(nodes.get(2).outputs().verdicts), [(watch, expired)]);
     let tally = nodes.get(2).accounting().published;
     assert_eq!((tally.accepted, tally.expired, tally.unaccounted()), (1, 1, 0));
     assert_eq!(nodes.get(1).accounting().published.accepted, 0);
     let first = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
-    assert_eq!(nodes.get(1).fate(first), Fate::Forgotten, "an operation, but no message");
+    assert_eq!(nodes.get(1).view().fate(first), Fate::Forgotten, "an operation, but no message");
 }
 
 /// Goal: everything that was accepted can be handed over, so nothing is accepted once that has begun.

@@ -74,11 +74,11 @@ impl Lent {
 #[test]
 fn the_core_continues_after_what_a_lent_reader_has_read() {
     let mut it = Lent::new(CoreLimits::default());
-    let before = it.core.deliveries().given;
+    let before = it.core.view().deliveries().given;
     it.now += Duration::from_secs(1);
     let (first, given_at) = (it.publish(Recipients::Everyone), it.now);
     assert_eq!((it.read(), it.read()), (Some(vec![first]), Some(vec![])));
-    assert_eq!((it.live.unrecorded(), it.core.deliveries().given), (1, before));
+    assert_eq!((it.live.unrecorded(), it.core.view().deliveries().given), (1, before));
     it.now += Duration::from_secs(1);
     let second = it.publish(Recipients::Everyone);
     let batch = it.read_core();
@@ -88,9 +88,9 @@ fn the_core_continues_after_what_a_lent_reader_has_read() {
 
     let mark = it.core.mark(it.key).unwrap();
     it.core.acknowledge(it.key, mark);
-    let counted = it.core.deliveries();
+    let counted = it.core.view().deliveries();
     assert_eq!((counted.given, counted.confirmed), (before + 2, before + 2));
-    let steps = it.core.testify(first, SESSION, None, |at| u64::from(at == given_at)).steps;
+    let steps = it.core.view().testify(first, SESSION, None, |at| u64::from(at == given_at)).steps;
     let time_of = |what| steps.iter().find(|step| step.what == what).map(|step| step.at_ms);
     assert_eq!((time_of(What::Given), time_of(What::Confirmed)), (Some(1), Some(0)));
     assert_eq!(it.core.busy_topic(it.key), None, "a slow topic has a mark after each message");

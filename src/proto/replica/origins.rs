@@ -24,8 +24,9 @@ const MAX_RETIRED: usize = 4_096;
 const MAX_KNOWN_RETIRED: usize = 64;
 
 /// What a replica knows about its origins, besides their positions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::proto) struct Origins {
+    own: NodeId,
     /// This node, and those that are believed to be alive.
     alive: BTreeSet<NodeId>,
     /// The origins that are not retired. The one whose operation was applied last comes last.
@@ -39,7 +40,18 @@ pub(in crate::proto) struct Origins {
 
 impl Origins {
     pub(super) fn new(own: NodeId) -> Self {
-        Self { alive: BTreeSet::from([own]), ..Self::default() }
+        Self {
+            own,
+            alive: BTreeSet::from([own]),
+            active: Vec::new(),
+            order: VecDeque::new(),
+            retired: BTreeSet::new(),
+            elsewhere: Position::new(),
+        }
+    }
+
+    pub(in crate::proto) fn own(&self) -> NodeId {
+        self.own
     }
 
     pub(in crate::proto) fn is_alive(&self, node: NodeId) -> bool {
@@ -52,6 +64,25 @@ impl Origins {
 }
 
 impl Replica {
+    /// Returns whether operations of `origin` are accepted. Peers refuse a position with too many origins. So
+    /// at the limit, the operations of further origins are ignored until others are forgotten.
+    pub(in crate::proto) fn has_room_for(&self, origin: NodeId) -> bool {
+        let applied = self.applied();
+        if applied.get(origin) > Seq::FIRST {
+            return true;
+        }
+        let others = applied.iter().filter(|&(node, _)| node != self.origins.own()).count();
+        others < Position::MAX_OTHERS && !self.is_retired(origin)
+    }
+
+    /// Returns whether this node stays within the limit of origins if it adds those of `view`.
+    pub(in crate::proto) fn has_room_for_all(&self, view: &Position) -> bool {
+        let mut after = self.applied().clone();
+        after.merge(view);
+        self.strip(&mut after);
+        after.iter().filter(|&(node, _)| node != self.origins.own()).count() <= Position::MAX_OTHERS
+    }
+
     /// Notes that an operation of `origin` was applied.
     pub(super) fn note_active(&mut self, origin: NodeId) {
         let active = &mut self.origins.active;

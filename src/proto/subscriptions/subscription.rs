@@ -10,17 +10,18 @@ use crate::{
     id::{Cause, TopicName},
     proto::{
         Budget, Cursor, Entry, Gap, Position, Replica, Time, TopicKey, TopicState, Topics,
-        position::PAST, topics::Retired,
+        log_reader::{LogReader, Meaning},
+        position::PAST,
+        topics::Retired,
     },
 };
 
 /// A topic that a subscription reads in the current round.
 #[derive(Debug)]
 struct RoundReader {
-    cursor: Cursor,
+    log: LogReader,
     /// Where the round ends.
     end: Cursor,
-    given: Position,
 }
 
 /// One subscription.
@@ -127,10 +128,8 @@ impl Subscription {
             if let Selection::Topic(_) = self.topics {
                 self.given = given.clone();
             }
-            self.round.insert(
-                key,
-                RoundReader { cursor: Cursor::default(), end: topic.log.end(), given },
-            );
+            self.round
+                .insert(key, RoundReader { log: LogReader::new(given), end: topic.log.end() });
         }
     }
 
@@ -200,7 +199,7 @@ impl Subscription {
                 continue;
             };
             if let Some(topic) = topics.try_get(key) {
-                self.read_topic((key, reader), topic, &mut left, &mut read);
+                self.read_topic(key, reader, topic, &mut left, &mut read);
             }
         }
         read
@@ -214,14 +213,15 @@ impl Subscription {
                 let end = topic.log.end();
                 let given = self.given.clone();
                 self.goal.advance(PAST, topic.log.past_end());
-                self.round.insert(key, RoundReader { cursor, end, given });
+                self.round.insert(key, RoundReader { log: LogReader { cursor, given }, end });
             }
         }
     }
 
     fn read_topic(
         &mut self,
-        (key, mut reader): (TopicKey, RoundReader),
+        key: TopicKey,
+        mut reader: RoundReader,
         topic: &TopicState,
         left: &mut Budget,
         read: &mut Vec<Reading>,
@@ -229,34 +229,30 @@ impl Subscription {
         // The subscription's position advances only in the round's last topic, once all others have been
         // read.
         let is_last = self.round.is_empty();
-        if topic.log.gone.lacks_after(&reader.given) {
-            let from = reader.given.clone();
-            topic.log.gone.skip_missing(&mut reader.given);
+        if topic.log.gone.lacks_after(&reader.log.given) {
+            let gap = reader.log.jump(&topic.name, |given| topic.log.gone.skip_missing(given));
             if let Selection::Topic(_) = self.topics {
                 topic.log.gone.skip_missing(&mut self.given);
             }
-            let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
             read.push(Reading::Gap { gap, position: self.given.clone() });
         }
         while left.has_room()
-            && reader.cursor < reader.end
-            && let Some((entry, next)) = topic.log.read(reader.cursor)
+            && reader.log.cursor < reader.end
+            && let Some(mut next) = reader.log.peek(&topic.log)
         {
-            reader.cursor = next;
-            let place = entry.place();
-            let is_new = !reader.given.covers(place) || self.is_from_before_joining(entry);
-            let gap = (is_new && entry.is_gap()).then(|| reader.given.clone());
-            reader.given.pass(place);
-            if is_last {
-                self.given.pass(place);
+            let entry = next.entry;
+            if next.meaning == Meaning::Known && self.is_from_before_joining(entry) {
+                next.meaning = Meaning::of_new(entry);
             }
-            if let Some(from) = gap {
+            if is_last {
+                self.given.pass(entry.place());
+            }
+            if let Some(gap) = reader.log.take(&next, &topic.name) {
                 left.messages -= 1;
-                let gap = Gap { topic: topic.name.clone(), from, to: reader.given.clone() };
                 read.push(Reading::Missed { gap, position: self.given.clone() });
                 continue;
             }
-            let is_due = is_new && entry.to().include_application();
+            let is_due = next.meaning == Meaning::Message && entry.to().include_application();
             // Publish keys need no check here: the node has already deduplicated those messages.
             let cause = entry.cause().filter(|cause| cause.published_key().is_none());
             if is_due && self.causes.remember(cause) {
@@ -265,9 +261,10 @@ impl Subscription {
                 read.push(Reading::Message { entry: Arc::clone(entry), position });
             }
         }
-        let is_over = reader.cursor >= reader.end || topic.log.read(reader.cursor).is_none();
+        let is_over =
+            reader.log.cursor >= reader.end || topic.log.read(reader.log.cursor).is_none();
         if is_over {
-            self.cursors.insert(key, reader.cursor.max(reader.end));
+            self.cursors.insert(key, reader.log.cursor.max(reader.end));
         } else {
             self.round.insert(key, reader);
         }
@@ -287,7 +284,7 @@ impl Subscription {
     /// Like `holds`, but ignores messages that were read and are still being handled.
     fn lacks(&self, topic: TopicKey) -> Option<&Position> {
         let is_grown = self.grown.contains(&topic);
-        let reader = self.round.get(&topic).map(|reader| &reader.given);
+        let reader = self.round.get(&topic).map(|reader| &reader.log.given);
         reader.or_else(|| is_grown.then_some(&self.goal))
     }
 
@@ -316,7 +313,7 @@ impl Subscription {
             return; // It may lack their messages. Its position is translated when its turn comes.
         }
         for (&key, reader) in &mut self.round {
-            retired.update(key, &mut reader.given);
+            retired.update(key, &mut reader.log.given);
         }
         let own =
             retired.reached.iter().filter(|&(&key, _)| self.topics.includes(&topics.get(key).name));

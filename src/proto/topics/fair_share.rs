@@ -42,7 +42,7 @@ impl Topics {
 
     /// Updates a topic's place among those that give way.
     pub(super) fn note_use(&mut self, key: TopicKey) {
-        match self.slots.get(key.0).and_then(Option::as_ref) {
+        match self.slots.get(key.0) {
             Some(topic) if topic.members.is_empty() && topic.name.private_session().is_none() => {
                 self.idle.note(key, topic.log.end());
             }

@@ -60,8 +60,7 @@ impl Topics {
     /// Moves the messages of these origins to the past, and removes the origins from all positions.
     pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
         let mut retired = Retired { origins, reached: BTreeMap::new() };
-        for (at, slot) in self.slots.iter_mut().enumerate() {
-            let Some(topic) = slot else { continue };
+        for (at, topic) in &mut self.slots {
             let key = TopicKey(at);
             let reached = topic.log.retire(origins);
             if reached > Seq::FIRST {

@@ -57,7 +57,7 @@ impl World {
     /// Returns the explanation that all nodes give together.
     fn explain(&self, id: MessageId, session: SessionId) -> (Explanation, Vec<Testimony>) {
         let topic = &self.ghost.published[&id].topic;
-        let testify = |node: usize| self.core(node).testify(id, session, Some(topic), |_| 0);
+        let testify = |node: usize| self.core(node).view().testify(id, session, Some(topic), |_| 0);
         let testimonies: Vec<_> = self.alive().into_iter().map(testify).collect();
         (Explanation::of(id, session, &testimonies, Vec::new()), testimonies)
     }

@@ -21,7 +21,7 @@ impl World {
         let node = self.connections[connection].node;
         self.nodes[node].given += batch.entries.len() as u64;
         let unrecorded: u64 = self.nodes[node].live.values().map(LiveTopic::unrecorded).sum();
-        let (given, counted) = (self.nodes[node].given, self.core(node).deliveries().given);
+        let (given, counted) = (self.nodes[node].given, self.core(node).view().deliveries().given);
         if given != counted + unrecorded {
             violated("S15 lent", format!("n{node} gave {given}: {counted} and {unrecorded} more"))?;
         }

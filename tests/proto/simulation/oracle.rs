@@ -165,7 +165,7 @@ impl World {
     }
 
     fn check_drop(&self, node: usize, id: MessageId, log: Option<&TopicLog>) -> Checked {
-        let Fate::Ended { ending, .. } = self.core(node).fate(id) else {
+        let Fate::Ended { ending, .. } = self.core(node).view().fate(id) else {
             return violated("S12 accounted", format!("n{node} has no ending for {id}"));
         };
         if ending != Ending::Acknowledged && log.is_none_or(|log| log.lost().covers(id)) {
@@ -216,7 +216,7 @@ impl World {
                 return violated("S10 memory", text);
             }
         }
-        let usage = core.usage();
+        let usage = core.view().usage();
         let holds = usage.tail_ops <= limits.tail.ops.get()
             && usage.requests <= MAX_REQUESTS
             && usage.snapshot_frames <= MAX_SNAPSHOT_FRAMES
@@ -242,7 +242,7 @@ impl World {
             kept.1 += accounting.published.pending;
             bytes += topic.log.bytes();
         }
-        let (accounting, usage) = (core.accounting(), core.usage());
+        let (accounting, usage) = (core.accounting(), core.view().usage());
         let told = (accounting.stored.pending, accounting.published.pending);
         match accounting.unaccounted() == 0 && told == kept && usage.log_bytes == bytes {
             true => Ok(()),

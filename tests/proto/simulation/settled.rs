@@ -151,7 +151,7 @@ impl World {
                     return violated("L3 trimmed", text);
                 }
                 let limits = &self.faults.limits;
-                let usage = self.core(node).usage();
+                let usage = self.core(node).view().usage();
                 let waits = usage.requests + usage.snapshot_frames;
                 if waits > 0 || usage.tail_ops > limits.tail.stable_ops {
                     return violated("L3 trimmed", format!("n{node} still holds {usage:?}"));

@@ -75,7 +75,7 @@ fn join(nodes: &mut Nodes, peers: &[u64]) {
 }
 
 fn snapshots_made(nodes: &Nodes) -> Vec<u64> {
-    nodes.cores.values().map(|core| core.snapshots_made).collect()
+    nodes.cores.values().map(|core| core.peers.snapshots_made()).collect()
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_new_node_gets_its_snapshot_from_one_donor() {
     let mut nodes = old_cluster();
     join(&mut nodes, &[1, 2, 3]);
     nodes.settle();
-    assert_eq!(nodes.get(4).usage().messages, 30);
+    assert_eq!(nodes.get(4).view().usage().messages, 30);
     nodes.pass(Duration::from_secs(10), Duration::from_millis(100));
     assert_eq!(snapshots_made(&nodes), [1, 0, 0, 0]);
 }
@@ -93,7 +93,7 @@ fn the_next_node_sends_a_snapshot_if_the_donor_does_not_reach_the_new_one() {
     let mut nodes = old_cluster();
     join(&mut nodes, &[2, 3]);
     nodes.pass(Duration::from_secs(3), Duration::from_millis(100));
-    assert_eq!(nodes.get(4).usage().messages, 30);
+    assert_eq!(nodes.get(4).view().usage().messages, 30);
     assert_eq!(snapshots_made(&nodes), [0, 1, 0, 0]);
 }
 
@@ -144,7 +144,7 @@ fn a_node_with_a_subscription_gets_every_message_at_once() {
     assert_eq!(woken(nodes.get(1)), [Some(3), Some(4)]);
     nodes.get(4).unsubscribe(key);
     nodes.pass(Duration::from_secs(2), Duration::from_millis(50));
-    assert_eq!(nodes.get(1).peers[&NodeId::from_bits(4)].needs_all, Some(false));
+    assert_eq!(nodes.get(1).peers.get(NodeId::from_bits(4)).unwrap().needs_all, Some(false));
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_message_is_confirmed_at_once_only_if_somebody_waits_or_its_node_cannot_ask(
     nodes.settle();
     assert_eq!(nodes.get(1).stored_on(id), 3);
 
-    nodes.get(2).peers.get_mut(&id.origin).unwrap().needs_all = None;
+    nodes.get(2).peers.get_mut(id.origin).unwrap().needs_all = None;
     let id = publish_to(&mut nodes, "/a");
     nodes.settle();
     assert_eq!(nodes.get(1).stored_on(id), 1);
@@ -180,9 +180,9 @@ fn the_journals_of_all_nodes_together_keep_to_the_memory_budget() {
     (1..=5).for_each(|id| nodes.add(Core::new(NodeId::from_bits(id), limits)));
     (0..500).for_each(|number| nodes.publish(1 + number % 5));
     for core in nodes.cores.values() {
-        let bytes: usize = core.tails.values().map(|tail| tail.bytes()).sum();
+        let bytes: usize = core.peers.tails.iter().map(|tail| tail.bytes()).sum();
         assert!((9_000..=10_000).contains(&bytes), "{bytes}");
-        assert_eq!((core.replica().applied().total(), core.snapshots_made), (500, 0));
+        assert_eq!((core.replica().applied().total(), core.peers.snapshots_made()), (500, 0));
     }
 }
 

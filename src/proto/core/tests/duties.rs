@@ -82,7 +82,7 @@ fn the_next_subscription_of_a_node_continues_where_the_last_one_ended() {
 #[test]
 fn the_first_exclusive_subscription_sets_the_start_position_for_all() {
     let mut nodes = Nodes::new([1, 2]);
-    let is_next = nodes.get(1).rank("subscription /a\na") == 0;
+    let is_next = nodes.get(1).peers.liveness.rank("subscription /a\na") == 0;
     let [first, reader] = if is_next { [2, 1] } else { [1, 2] };
     let subscribe = |nodes: &mut Nodes, id: u64| {
         let (selection, now) = (Selection::Topic(topic()), nodes.now);
@@ -107,8 +107,11 @@ fn exclusive_subscriptions_that_begin_together_read_a_message_once() {
             let (selection, now) = (Selection::Topic(topic()), nodes.now);
             (id, nodes.get(id).subscribe_exclusively(name, selection, &StartAt::Now, now).0)
         });
-        let reader =
-            if nodes.get(1).rank(&format!("subscription /a\n{name}")) == 0 { 1 } else { 2 };
+        let reader = if nodes.get(1).peers.liveness.rank(&format!("subscription /a\n{name}")) == 0 {
+            1
+        } else {
+            2
+        };
         let (now, to) = (nodes.now, crate::proto::Recipients::Everyone);
         nodes.get(reader).publish(&topic(), to, "m".into(), now).unwrap();
         let mut all = Vec::new();

@@ -179,7 +179,7 @@ fn the_session_that_has_been_detached_longest_is_evicted_first() {
     }
     for left in [&[1, 3][..], &[3], &[3]] {
         core.give_up_longest_gone(now);
-        let sessions: Vec<_> = core.sessions_after(None).map(|it| it.id.to_bits()).collect();
+        let sessions: Vec<_> = core.view().sessions_after(None).map(|it| it.id.to_bits()).collect();
         assert_eq!(sessions, left);
     }
 }
@@ -215,7 +215,7 @@ fn a_slow_client_gets_a_gap_if_that_is_the_policy() {
     assert!(nodes.get(1).outputs().events.pop_front().is_none());
     let batch = nodes.get(1).read(key, ALL);
     assert_eq!((batch.gaps.len(), batch.entries.len()), (1, 10));
-    assert_eq!(nodes.get(1).deliveries().slow, 1);
+    assert_eq!(nodes.get(1).view().deliveries().slow, 1);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_client_that_was_away_does_not_count_as_slow() {
     publish_many(&mut nodes);
     let key = nodes.attach(1);
     assert_eq!(nodes.get(1).read(key, ALL).gaps.len(), 1);
-    assert_eq!(nodes.get(1).deliveries().slow, 0);
+    assert_eq!(nodes.get(1).view().deliveries().slow, 0);
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_slow_client_is_closed_if_that_is_the_policy_and_then_gets_the_gap() {
     publish_many(&mut nodes);
     nodes.pass(Duration::from_millis(200), Duration::from_millis(100));
     assert!(is_ended(&mut nodes, key), "it is slow again");
-    assert_eq!(nodes.get(1).deliveries().slow, 2);
+    assert_eq!(nodes.get(1).view().deliveries().slow, 2);
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Nodes {
     fn testify(&mut self, id: u64, message: MessageId, topic: Option<&TopicName>) -> Testimony {
         let now = self.now;
         let calendar = |at: Instant| 1_000_000 - (now - at).as_millis() as u64;
-        self.get(id).testify(message, session(), topic, calendar)
+        self.get(id).view().testify(message, session(), topic, calendar)
     }
 
     /// Returns the explanation of all nodes together. Nodes that do not know the message's topic are given
@@ -285,7 +285,8 @@ fn the_outcome_for_an_unknown_session_is_unknown() {
     let id = nodes.publish_one(1);
     let now = nodes.now;
     let stranger = SessionId::from_bits(99);
-    let testimony = nodes.get(1).testify(id, stranger, None, |at| (now - at).as_millis() as u64);
+    let testimony =
+        nodes.get(1).view().testify(id, stranger, None, |at| (now - at).as_millis() as u64);
     let explanation = Explanation::of(id, stranger, &[testimony], Vec::new());
     assert_eq!(explanation.outcome, Outcome::Unknown);
 }

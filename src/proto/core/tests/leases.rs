@@ -97,11 +97,11 @@ fn at_the_limit_of_names_one_without_a_reader_gives_way() {
         (0..DurableReaders::MAX).map(|name| subscribe(&mut nodes, 1, &name.to_string())).collect();
     let further = subscribe(&mut nodes, 1, "further");
     assert!(!holds(&mut nodes, 1, further));
-    assert_eq!(nodes.get(1).near_limits()[0].kind, LimitKind::ExclusiveNames);
+    assert_eq!(nodes.get(1).view().near_limits()[0].kind, LimitKind::ExclusiveNames);
     nodes.get(1).unsubscribe(keys[7]);
     nodes.pass(4 * STEP, 2 * STEP);
     assert!(holds(&mut nodes, 1, further));
-    assert_eq!(nodes.get(1).exclusive_readers_after("").count(), DurableReaders::MAX);
+    assert_eq!(nodes.get(1).view().exclusive_readers_after("").count(), DurableReaders::MAX);
 }
 
 #[test]

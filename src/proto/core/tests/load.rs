@@ -136,7 +136,7 @@ fn a_false_death_costs_few_operations() {
     nodes.add(slow);
     nodes.pass(Duration::from_secs(10), Duration::from_millis(50));
     assert!(operations(nodes) - before < 30, "{}", operations(nodes) - before);
-    assert_eq!(nodes.get(3).attached(), 200);
+    assert_eq!(nodes.get(3).view().attached(), 200);
 
     nodes.kill(3);
     nodes.pass(Duration::from_secs(7), Duration::from_millis(10));

@@ -68,7 +68,7 @@ fn a_withdrawn_message_reaches_no_more_sessions() {
     );
     for core in nodes.cores.values() {
         let fate = Fate::Ended { topic: topic(), ending: WITHDRAWN };
-        assert_eq!(core.fate(wrong), fate, "on {}", core.id());
+        assert_eq!(core.view().fate(wrong), fate, "on {}", core.id());
         assert_eq!((core.accounting().stored.pending, core.accounting().unaccounted()), (3, 0));
     }
     assert_eq!(read(&mut nodes, 2, two), ["a", "b"]);
@@ -77,8 +77,8 @@ fn a_withdrawn_message_reaches_no_more_sessions() {
         let stored = core.accounting().stored;
         assert_eq!((stored.acknowledged, stored.dropped.withdrawn, stored.pending), (2, 1, 0));
         assert_eq!(core.accounting().unaccounted(), 0);
-        assert!(matches!(core.fate(wrong), Fate::Ended { ending: WITHDRAWN, .. }));
-        assert!(matches!(core.fate(last), Fate::Ended { ending: Ending::Acknowledged, .. }));
+        assert!(matches!(core.view().fate(wrong), Fate::Ended { ending: WITHDRAWN, .. }));
+        assert!(matches!(core.view().fate(last), Fate::Ended { ending: Ending::Acknowledged, .. }));
     }
     let watch = nodes.get(1).watch_settled(wrong);
     assert_eq!(
@@ -112,7 +112,10 @@ fn a_message_that_is_withdrawn_from_one_session_reaches_the_others() {
     for session in [session(), other()] {
         withdraw(&mut nodes, 2, id, Recipients::only([session])).unwrap();
     }
-    assert!(matches!(nodes.get(1).fate(id), Fate::Pending(_)), "a session that joins may get it");
+    assert!(
+        matches!(nodes.get(1).view().fate(id), Fate::Pending(_)),
+        "a session that joins may get it"
+    );
     let many = (100..1_100).map(SessionId::from_bits);
     let refused = withdraw(&mut nodes, 2, id, Recipients::only(many));
     assert_eq!(refused, Err(Refused::TooManyRecipients { named: 1_002 }));
@@ -189,7 +192,7 @@ fn any_node_can_make_a_session_leave_and_join_a_topic() {
     for by in [1, 2] {
         let (mut nodes, _) = begin();
         let is_in = |nodes: &Nodes, session| {
-            let reads = nodes.cores.values().map(|core| core.membership_is_open(session, &topic()));
+            let reads = nodes.cores.values().map(|core| core.replica.is_member(session, &topic()));
             reads.collect::<Vec<_>>()
         };
         for id in [session(), other()] {

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use super::{Core, Happened};
+use super::View;
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        CloseReason, DropCause, Ending, InTopic, Kept, Membership, NodeEvent, Op, Presence,
-        SessionRecord, Step, Testimony, TopicKey, What,
+        DropCause, Ending, InTopic, Kept, Membership, Presence, Step, Testimony, TopicKey, What,
+        flight::Happened,
     },
 };
 
@@ -21,7 +21,7 @@ struct Query<'a> {
     key: Option<TopicKey>,
 }
 
-impl Core {
+impl View<'_> {
     /// Returns what this node knows about whether a session received a message, and why. If this node has not
     /// heard of the message, `topic` can name the topic of the message. `calendar` converts an instant to
     /// milliseconds since the Unix epoch.
@@ -48,8 +48,7 @@ impl Core {
             None if self.replica.known().covers(message) => Kept::Forgotten,
             None => Kept::Unheard,
         };
-        let is_alive = |node| node == self.id || self.live.contains(&node);
-        let has = |peer: &_| self.peers.get(peer).is_some_and(|peer| peer.have.covers(message));
+        let is_alive = |node| node == self.id || self.peers.liveness.is_live(node);
         let lost = key.map(|key| topics.get(key).log.lost());
         Testimony {
             node: self.id,
@@ -59,7 +58,7 @@ impl Core {
             topic: topic.cloned(),
             stored_ms: line.map(|line| calendar(line.stored)),
             origin_lives: is_alive(message.origin),
-            stored_on: self.live.iter().filter(|peer| has(*peer)).copied().collect(),
+            stored_on: self.peers.storing(message).collect(),
             is_for: self.is_for(query),
             knows_origin: self.has_heard_of(message.origin),
             is_withdrawn: topic
@@ -87,7 +86,7 @@ impl Core {
         let has_done_something = self.replica.known().get(node) > Seq::FIRST;
         has_done_something
             || node == self.id
-            || self.peers.contains_key(&node)
+            || self.peers.get(node).is_some()
             || self.replica.is_retired(node)
     }
 
@@ -100,7 +99,7 @@ impl Core {
         if topic.and_then(TopicName::private_session).is_some_and(|private| private != session) {
             return Some(false);
         }
-        if let Some((_, to)) = self.find(message) {
+        if let Some((_, to)) = self.replica.find_message(message) {
             return Some(to.include(session));
         }
         let line = self.replica.topics().ledger.line(message)?;
@@ -201,8 +200,11 @@ impl Core {
 
     /// Returns whether a session's connection was given this message, or has read past it.
     fn is_given(&self, Query { message, session, key, .. }: Query<'_>) -> bool {
-        let given =
-            self.attachment(session).zip(key).and_then(|(attachment, key)| attachment.given(key));
+        let given = self
+            .attachments
+            .of(session)
+            .zip(key)
+            .and_then(|(attachment, key)| attachment.given(key));
         given.is_some_and(|given| given.covers(message))
     }
 
@@ -237,73 +239,6 @@ impl Core {
         steps.drain(..steps.len().saturating_sub(Testimony::MAX_STEPS));
         let step = |(at, what)| Step { at_ms: calendar(at), node: self.id, what };
         steps.into_iter().map(step).collect()
-    }
-
-    /// Records the events of an operation that is about to be applied.
-    pub(super) fn note_op(&mut self, node: NodeId, op: &Op) {
-        match op {
-            Op::Joined { session, topic, from, .. } => {
-                let from = Some(Box::new(from.clone()));
-                self.flight.record(*session, Happened::Joined { topic: topic.clone(), from });
-            }
-            Op::Left { session, topic, until, .. } => {
-                let until = Box::new(until.clone());
-                self.flight.record(*session, Happened::Left { topic: topic.clone(), until });
-            }
-            Op::SessionClaimed(state) => {
-                if state.session.presence == Presence::Attached {
-                    let SessionRecord { id, ref path, .. } = state.session;
-                    let resumed = self.replica.session(id).is_some();
-                    self.tell(|| {
-                        let path = path.as_ref().into();
-                        NodeEvent::SessionAttached { session: id, node, path, resumed }
-                    });
-                }
-                for (topic, _) in &state.memberships {
-                    if self.replica.membership(state.session.id, topic).is_none()
-                        && topic.private_session().is_none()
-                    {
-                        let joined = Happened::Joined { topic: topic.clone(), from: None };
-                        self.flight.record(state.session.id, joined);
-                    }
-                }
-            }
-            Op::SessionDetached { session, epoch, why } => {
-                self.note_lost(*session, node);
-                let claim = self.replica.session(*session).map(|known| known.claim);
-                if claim.is_some_and(|claim| (claim.epoch, claim.node) == (*epoch, node)) {
-                    let session = *session;
-                    let why = *why;
-                    self.tell(|| NodeEvent::SessionDetached { session, node, why });
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Records that messages were withheld from a session after its connection was given them.
-    pub fn note_withheld(&mut self, session: SessionId, messages: Vec<MessageId>) {
-        self.flight.withhold(session, messages.into_iter());
-    }
-
-    /// Records the end of a session.
-    pub(super) fn note_closed(&mut self, session: &SessionRecord, reason: CloseReason) {
-        self.pushes.ended.push(session.id);
-        self.flight.record(session.id, Happened::Step(What::Closed(reason)));
-        let (session, node) = (session.id, session.claim.node);
-        self.tell(|| NodeEvent::SessionClosed { session, node, reason });
-    }
-
-    fn tell(&mut self, event: impl FnOnce() -> NodeEvent) {
-        self.replica.topics_mut().ledger.events.tell(event);
-    }
-
-    /// Records that another node claimed a session of this node.
-    pub(super) fn note_claimed(&mut self, session: SessionId) {
-        let by = self.replica.owner(session);
-        if let Some(by) = by.filter(|by| *by != self.id) {
-            self.flight.record(session, Happened::Step(What::Claimed { by }));
-        }
     }
 }
 
@@ -366,7 +301,7 @@ impl Pending {
     pub const MAX_WAITING: usize = 64;
 }
 
-impl Core {
+impl View<'_> {
     /// Returns the fate of a message.
     pub fn fate(&self, id: MessageId) -> Fate {
         let Some(line) = self.replica.topics().ledger.line(id) else {
@@ -376,29 +311,18 @@ impl Core {
         if let Some(ending) = line.ending {
             return Fate::Ended { topic, ending };
         }
-        if self.is_withdrawn(id) {
+        if self.replica.is_withdrawn(id) {
             return Fate::Ended { topic, ending: Ending::Dropped(DropCause::Withdrawn) };
         }
-        let Some((key, to)) = self.find(id) else {
+        let Some((key, to)) = self.replica.find_message(id) else {
             return Fate::Forgotten;
         };
         let members = self.replica.topics().get(key).members.iter();
         let sessions =
             members.filter(|(it, member)| to.include(**it) && member.reaches(id)).count();
-        let mut lacking = self.lacking(key, &to, id, SessionId::from_bits(0)).fuse();
+        let mut lacking = self.replica.lacking(key, &to, id, SessionId::from_bits(0)).fuse();
         let waiting: Vec<_> = lacking.by_ref().take(Pending::MAX_WAITING).collect();
         let acknowledged = sessions - waiting.len() - lacking.count();
         Fate::Pending(Pending { topic, sessions, acknowledged, waiting })
-    }
-
-    /// Returns how many other live nodes have stored a message, as far as this node has heard.
-    pub fn stored_on(&self, id: MessageId) -> usize {
-        let has = |peer: &&_| self.peers.get(*peer).is_some_and(|peer| peer.have.covers(id));
-        self.live.iter().filter(has).count()
-    }
-
-    /// Returns whether a message of this node's own journal is on its disk.
-    pub fn is_on_disk(&self, id: MessageId) -> bool {
-        id.origin == self.id && self.durable.is_some_and(|durable| id.seq < durable)
     }
 }

@@ -1,11 +1,17 @@
-//! Figures and lists of what a node holds, for monitoring.
+//! A read-only view of a node for operators: figures, lists, and what became of a message.
 //!
 //! This includes the cluster limits that are reached or nearly reached. Reaching one of these loses more than
 //! other limits do, or keeps replicas from converging.
 
+mod explain;
+
 use std::{ops::Bound, time::Instant};
 
-use super::{Core, CoreLimits};
+use super::{
+    CoreLimits, ExclusiveReader, Replica, Scheduled, attachments::Attachments,
+    deadlines::Deadlines, exclusives::Exclusives, flight::Flight, peers::Peers,
+    schedules::Schedules, subscriptions::Subscriptions,
+};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
@@ -13,6 +19,21 @@ use crate::{
         snapshot::Snapshot,
     },
 };
+
+pub use explain::{Fate, Pending};
+
+/// What operators can see of a node. See [`Core::view`](super::Core::view).
+#[derive(Clone, Copy, Debug)]
+pub struct View<'a> {
+    pub(super) id: NodeId,
+    pub(super) limits: &'a CoreLimits,
+    pub(super) replica: &'a Replica,
+    pub(super) peers: &'a Peers,
+    pub(super) attachments: &'a Attachments,
+    pub(super) deadlines: &'a Deadlines<SessionId>,
+    pub(super) subscriptions: &'a Subscriptions,
+    pub(super) flight: &'a Flight,
+}
 
 /// How far a peer lags behind a node.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -24,25 +45,28 @@ pub struct Lag {
     pub queued: usize,
 }
 
-impl Core {
+impl<'a> View<'a> {
+    /// Returns the scheduled messages that follow the cursor `after`, ordered by topic and name.
+    pub fn scheduled_after(self, after: &str) -> impl Iterator<Item = Scheduled<'a>> {
+        Schedules::list(self.replica.records(), after)
+    }
+
+    /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
+    pub fn exclusive_readers_after(self, after: &str) -> impl Iterator<Item = ExclusiveReader<'a>> {
+        Exclusives::list(self.replica, self.peers, after)
+    }
+
     /// Returns the sessions after `after`, ordered by id. `None` returns all sessions.
-    pub fn sessions_after(&self, after: Option<SessionId>) -> impl Iterator<Item = &SessionRecord> {
+    pub fn sessions_after(
+        self,
+        after: Option<SessionId>,
+    ) -> impl Iterator<Item = &'a SessionRecord> {
         self.replica.sessions_after(after)
     }
 
-    /// Returns the limits of this node.
-    pub fn limits(&self) -> &CoreLimits {
-        &self.limits
-    }
-
-    /// Returns the counts of deliveries to sessions, as far as [they are counted](Self::count_deliveries).
+    /// Returns the counts of deliveries to sessions, as far as [they are counted](super::Core::count_deliveries).
     pub fn deliveries(&self) -> Deliveries {
         self.flight.counted
-    }
-
-    /// Starts or stops the counting of deliveries.
-    pub fn count_deliveries(&mut self, on: bool) {
-        self.flight.is_counting = on;
     }
 
     /// Returns when a message was stored here, if that is remembered.
@@ -53,7 +77,7 @@ impl Core {
     /// Returns how many sessions must get a message and have not acknowledged it, as far as this node has
     /// heard. This looks at all members of the topic.
     pub fn waiting(&self, topic: TopicKey, entry: &Entry) -> usize {
-        self.lacking(topic, entry.to(), entry.id(), SessionId::from_bits(0)).count()
+        self.replica.lacking(topic, entry.to(), entry.id(), SessionId::from_bits(0)).count()
     }
 
     /// Returns how many sessions belong to this node and have no client at the moment.
@@ -63,12 +87,12 @@ impl Core {
 
     /// Returns how many sessions are attached to this node.
     pub fn attached(&self) -> usize {
-        self.attached.len()
+        self.attachments.len()
     }
 
     /// Returns how far `peer` lags behind this node.
     pub fn lag_of(&self, peer: NodeId) -> Lag {
-        let Some(known) = self.peers.get(&peer) else { return Lag::default() };
+        let Some(known) = self.peers.get(peer) else { return Lag::default() };
         let next = self.replica.applied().get(self.id);
         let operations = next.get().saturating_sub(known.have.get(self.id).get());
         let snapshot = known.snapshot.as_ref().map_or(0, Snapshot::left);
@@ -86,7 +110,7 @@ impl Core {
     }
 
     /// Returns the topics from `from` on, ordered by name.
-    pub fn topics_from(&self, from: Bound<&str>) -> impl Iterator<Item = (&TopicName, TopicKey)> {
+    pub fn topics_from(self, from: Bound<&str>) -> impl Iterator<Item = (&'a TopicName, TopicKey)> {
         self.replica.topics().range((from, Bound::Unbounded))
     }
 
@@ -97,7 +121,7 @@ impl Core {
         // A topic without sessions gives way to a new one, so it does not count.
         let topics = self.replica.topics();
         let topics = topics.named().saturating_sub(topics.without_sessions());
-        let limits = &self.limits;
+        let limits = self.limits;
         let sessions = self.replica.session_count();
         let names = self.subscriptions.durable.records().len();
         let own = [
@@ -106,13 +130,13 @@ impl Core {
             NearLimit::new(LimitKind::Sessions, sessions, limits.sessions),
             NearLimit::new(LimitKind::Topics, topics, limits.topics),
         ];
-        let of_peers = self.peers.iter().flat_map(|(&peer, state)| {
+        let of_peers = self.peers.iter().flat_map(|(peer, state)| {
             let snapshot = state.arriving.as_ref();
             let arriving = snapshot.map(|snapshot| {
                 NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
             });
             let refused = state.offer.as_ref().filter(|offer| {
-                offer.refused >= REFUSED && !offer.is_within(&state.have, &self.replica)
+                offer.refused >= REFUSED && !offer.is_within(&state.have, self.replica)
             });
             let refused = refused.map(|offer| {
                 let bytes = usize::try_from(offer.bytes).unwrap_or(usize::MAX).max(1);
@@ -120,7 +144,7 @@ impl Core {
             });
             let has = state.have.get(self.id);
             let awaits = state.offer.as_ref().is_some_and(|it| it.view.get(self.id) > has);
-            let tail = self.tails.get(&self.id).filter(|_| state.linked && !awaits);
+            let tail = self.peers.tails.get(self.id).filter(|_| state.linked && !awaits);
             let unconfirmed = tail.map(|tail| {
                 let behind = tail.next().since(has).unwrap_or(0);
                 let behind = usize::try_from(behind).unwrap_or(usize::MAX);
@@ -159,7 +183,7 @@ pub struct Usage {
     pub remembered_deliveries: usize,
 }
 
-impl Core {
+impl View<'_> {
     /// Returns how much this node holds.
     pub fn usage(&self) -> Usage {
         let topics = self.replica.topics();
@@ -168,10 +192,10 @@ impl Core {
         let mut usage = Usage { messages, log_bytes, ..Usage::default() };
         (usage.remembered, usage.remembered_deliveries) = self.flight.lengths();
         usage.ended = topics.ledger.ended();
-        for tail in self.tails.values() {
+        for tail in self.peers.tails.iter() {
             usage.tail_ops = usage.tail_ops.max(tail.len());
         }
-        for peer in self.peers.values() {
+        for (_, peer) in self.peers.iter() {
             let leaving = peer.snapshot.as_ref().map_or(0, Snapshot::left);
             let arriving = peer.arriving.as_ref().map_or(0, |snapshot| snapshot.parts.len());
             usage.requests = usage.requests.max(peer.control.len());
@@ -275,7 +299,7 @@ mod tests {
     use super::*;
     use crate::{
         id::{SessionId, TopicName},
-        proto::{CoreLimits, Holder, Recipients, TailLimits},
+        proto::{Core, CoreLimits, Holder, Recipients, TailLimits},
     };
 
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
@@ -284,7 +308,7 @@ mod tests {
     }
 
     fn kinds(core: &Core) -> Vec<(LimitKind, bool)> {
-        core.near_limits().iter().map(|near| (near.kind, near.is_reached())).collect()
+        core.view().near_limits().iter().map(|near| (near.kind, near.is_reached())).collect()
     }
 
     #[test]
@@ -313,7 +337,7 @@ mod tests {
         for _ in 0..8 {
             core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
         }
-        let near = core.near_limits();
+        let near = core.view().near_limits();
         assert_eq!((near[0].kind, near[0].peer), (LimitKind::Unconfirmed, Some(peer)));
         let have = core.replica().applied().clone();
         core.handle_frame(peer, crate::proto::wire::Frame::Have(have), now);

@@ -1,0 +1,127 @@
+//! Keeps audiences up to date with the replica.
+
+use std::time::{Duration, Instant};
+
+use super::{AudienceKey, Audiences, Identity, SeenSession};
+use crate::{
+    id::{SessionId, TopicName},
+    proto::{Change, Detachment, Presence, Replica, SessionRecord, TopicKey, TopicState},
+};
+
+impl Audiences {
+    /// Returns the key of the audience of a topic, or of the whole cluster. A new one is built from the replica.
+    pub(in crate::proto) fn open(
+        &mut self,
+        topic: Option<&TopicName>,
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) -> AudienceKey {
+        let (key, is_new) = self.enter(topic);
+        if !is_new {
+            return key;
+        }
+        let add = |session: &SessionRecord| {
+            let seen = see(replica, session, grace, now);
+            self.update(key, &seen, true, now);
+        };
+        match topic.map(|name| replica.topics().by_name(name)) {
+            None => replica.sessions().for_each(add),
+            Some(Some(topic)) => {
+                let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
+                staying.filter_map(|(&id, _)| replica.session(id)).for_each(add);
+            }
+            Some(None) => {}
+        }
+        key
+    }
+
+    /// Updates the audiences after a change of the replica.
+    pub(in crate::proto) fn handle_change(
+        &mut self,
+        change: &Change,
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        if self.is_empty() {
+            return;
+        }
+        match change {
+            Change::AttributesChanged(session)
+            | Change::Claimed { session, .. }
+            | Change::Detached(session) => {
+                let topics = replica.topics_of(*session).to_vec();
+                self.note_presence(*session, &topics, replica, grace, now);
+            }
+            Change::MembershipChanged { session, topic } => {
+                self.note_presence(*session, &[*topic], replica, grace, now);
+            }
+            Change::Closed { session, topics, .. } => {
+                self.note_absence(session, topics, replica, grace, now)
+            }
+            _ => {}
+        }
+    }
+
+    fn note_presence(
+        &mut self,
+        id: SessionId,
+        topics: &[TopicKey],
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        let Some(session) = replica.session(id) else { return };
+        let seen = see(replica, session, grace, now);
+        if let Some(cluster) = self.find(None) {
+            self.update(cluster, &seen, true, now);
+        }
+        for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
+            if let Some(key) = self.find(Some(&topic.name)) {
+                self.update(key, &seen, is_in(topic, id), now);
+            }
+        }
+    }
+
+    fn note_absence(
+        &mut self,
+        session: &SessionRecord,
+        topics: &[TopicKey],
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        let mut seen = see(replica, session, grace, now);
+        if session.holder.principal.is_none() {
+            seen.leaves_at = now; // No grace period: no client can return as this session.
+        }
+        let names = topics.iter().filter_map(|&key| replica.topics().try_get(key));
+        for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
+            if let Some(key) = self.find(topic) {
+                self.update(key, &seen, false, now);
+            }
+        }
+    }
+}
+
+fn see(replica: &Replica, session: &SessionRecord, grace: Duration, now: Instant) -> SeenSession {
+    let identity = match &session.holder.principal {
+        Some(principal) => Identity::Principal(principal.clone()),
+        None => Identity::Session(session.id),
+    };
+    // No grace period after a node's death: detection took seconds, enough for clients to reconnect.
+    let is_dead = session.presence == Presence::Detached(Detachment::NodeDied);
+    SeenSession {
+        session: session.id,
+        identity,
+        attributes: replica.attributes(session.id).cloned().unwrap_or_default(),
+        is_attached: session.presence == Presence::Attached,
+        leaves_at: if is_dead { now } else { now + grace },
+    }
+}
+
+/// Returns whether a session is in a topic, and has not left it.
+fn is_in(topic: &TopicState, session: SessionId) -> bool {
+    topic.members.get(&session).is_some_and(|member| member.until.is_none())
+}

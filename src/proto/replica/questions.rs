@@ -1,0 +1,78 @@
+//! What the core asks the replica about messages, memberships and pushes.
+
+use super::Replica;
+use crate::{
+    id::{Epoch, MessageId, PushKey, SessionId, TopicName},
+    proto::{OpenPush, Recipients, TopicKey},
+};
+
+impl Replica {
+    /// Returns whether the core is handling changes. Those that it causes meanwhile wait for their turn.
+    pub(in crate::proto) fn is_polled(&self) -> bool {
+        self.is_polled
+    }
+
+    pub(in crate::proto) fn set_polled(&mut self, is_polled: bool) {
+        self.is_polled = is_polled;
+    }
+
+    /// Returns the topic and the recipients of a message that is still kept. Newer messages are found sooner.
+    pub(in crate::proto) fn find_message(&self, id: MessageId) -> Option<(TopicKey, Recipients)> {
+        let line = self.topics().ledger.line(id)?;
+        let key = self.topics().find(&line.topic)?;
+        let entry = self.topics().get(key).log.find(id)?;
+        Some((key, entry.to().clone()))
+    }
+
+    /// Returns the sessions from `from` on that must get a message and have not acknowledged it.
+    pub(in crate::proto) fn lacking(
+        &self,
+        topic: TopicKey,
+        to: &Recipients,
+        id: MessageId,
+        from: SessionId,
+    ) -> impl Iterator<Item = SessionId> {
+        let topic = self.topics().try_get(topic);
+        let id = topic.map_or(id, |topic| self.place_of(topic, id));
+        let members = topic.into_iter().flat_map(move |topic| topic.members.range(from..));
+        let lacks =
+            members.filter(move |(session, member)| member.lacks(id) && to.include(**session));
+        lacks.map(|(&session, _)| session)
+    }
+
+    /// Returns whether a message is still kept, but withdrawn from all sessions that had not received it.
+    pub(in crate::proto) fn is_withdrawn(&self, id: MessageId) -> bool {
+        let key = self.find_message(id).map(|(key, _)| key);
+        key.is_some_and(|key| self.topics().get(key).log.is_withdrawn(id))
+    }
+
+    /// Returns the epoch with which this node stamps a join or a leave. Within one epoch, the
+    /// decision of the node with the higher id wins. So if such a node made the last decision, this
+    /// node uses the next epoch.
+    pub(in crate::proto) fn epoch_for(
+        &self,
+        session: SessionId,
+        topic: &TopicName,
+    ) -> Option<Epoch> {
+        let claimed = self.session(session)?.claim.epoch;
+        let member = self.membership(session, topic).map(|member| member.stamp);
+        let Some(last) = member.max(self.departed(session, topic)) else {
+            return Some(claimed);
+        };
+        let later = if last.node > self.origins.own() { last.epoch.next() } else { last.epoch };
+        Some(claimed.max(later))
+    }
+
+    /// Returns whether a session is in a topic, and has not left it.
+    pub(in crate::proto) fn is_member(&self, session: SessionId, topic: &TopicName) -> bool {
+        self.membership(session, topic).is_some_and(|member| member.until.is_none())
+    }
+
+    pub(in crate::proto) fn open_push(
+        &self,
+        session: SessionId,
+        key: &PushKey,
+    ) -> Option<&OpenPush> {
+        self.inbox(session)?.open().find(|push| push.key == *key)
+    }
+}
