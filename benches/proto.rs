@@ -272,7 +272,7 @@ fn sweeps(criterion: &mut Criterion) {
     };
     group.bench_function(LEAST, |bencher| bencher.iter(|| sizes(&world.core)));
     group.bench_function("usage and accounting", |bencher| {
-        bencher.iter(|| (world.core.usage(), world.core.accounting()));
+        bencher.iter(|| (world.core.view().usage(), world.core.accounting()));
     });
     for (name, every) in [("each 100 ms", 100), ("each second", 1_000)] {
         group.bench_function(name, |bencher| {

@@ -12,13 +12,16 @@
 //!             task <--+    a connection to one node, and then to another
 //! ```
 
+mod asking;
 mod backoff;
 mod connector;
+mod errors;
 mod handle;
 mod history;
 mod inbox;
 mod machine;
 mod outbox;
+mod person;
 mod polls;
 mod presence;
 mod questions;
@@ -27,11 +30,13 @@ mod seen;
 mod shared;
 mod task;
 
-pub use handle::{Client, ClientBuilder, ConnectError, PushError, Pushed, Pusher};
+pub use errors::{ConnectError, PushError};
+pub use handle::{Client, ClientBuilder, Pusher};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Received};
 pub use outbox::Acknowledgement;
-pub use presence::Person;
+pub use person::Person;
+pub use shared::Pushed;
 
 #[cfg(feature = "node")]
 #[doc(hidden)]

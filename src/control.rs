@@ -17,8 +17,12 @@ mod guard;
 mod operator;
 mod page;
 mod problem;
+mod request_queue;
 mod service;
+mod state;
+mod streams;
 mod throttle;
+mod token;
 mod tracker;
 
 use std::{
@@ -29,14 +33,15 @@ use std::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use thiserror::Error;
 
-pub use guard::Role;
 pub use service::ControlService;
+pub use token::Role;
 
-use self::{guard::Token, service::Base};
+use self::service::Base;
 use crate::{
     node::{IntoListener, Node, ServeError, address_in},
     server::{Hosts, HttpLimits, Slots, Tls, TlsError, TlsFiles, service::AppService},
 };
+use token::Token;
 
 /// Length of a random token in bytes. 256 bits cannot be guessed.
 const TOKEN_BYTES: usize = 32;

@@ -53,7 +53,7 @@ pub(crate) use {
     crate::cluster::AskError, inspect::now_ms, question::Question, steering::NodeChange,
 };
 
-use self::{audit::AuditLog, inspect::InspectionThrottle, steering::Hooks};
+use self::{audit::AuditLog, inspect::throttle::InspectionThrottle, steering::Hooks};
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;

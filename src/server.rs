@@ -7,6 +7,8 @@
 
 mod bare_socket;
 pub(crate) mod body;
+mod callback;
+mod client_version;
 mod content;
 mod cookies;
 mod dialect;
@@ -19,6 +21,7 @@ mod greeting;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod history;
+mod history_terms;
 mod host;
 pub(crate) mod http;
 mod long_poll;
@@ -29,6 +32,7 @@ mod origin;
 mod parameters;
 mod poller;
 mod pool;
+mod preflight;
 mod presence;
 mod received;
 mod reception;
@@ -46,15 +50,17 @@ mod stream;
 mod subprotocols;
 mod tls;
 mod upgraded;
+mod viewed;
 pub(crate) mod websocket;
 mod write_queue;
 
 pub(crate) use body::Body;
+pub(crate) use client_version::ClientVersion;
 pub(crate) use cookies::Cookies;
 pub(crate) use dispatch::Server;
 pub(crate) use feed::Feed;
 pub(crate) use framing::Framing;
-pub(crate) use greeting::{ClientVersion, Greeting};
+pub(crate) use greeting::Greeting;
 #[cfg(feature = "grpc")]
 pub(crate) use grpc::Grpc;
 pub(crate) use host::Hosts;

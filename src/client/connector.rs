@@ -29,7 +29,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{handle::ConnectError, machine::Dial};
+use super::{errors::ConnectError, machine::Dial};
 use crate::{
     hub::{dial, pem},
     postman,

@@ -2,28 +2,28 @@
 
 use std::{
     fmt,
-    future::{Future, poll_fn},
+    future::poll_fn,
     num::NonZeroUsize,
     panic::{RefUnwindSafe, UnwindSafe},
     path::PathBuf,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
     time::Duration,
 };
 
 use futures_core::Stream;
-use thiserror::Error;
 use tokio::{sync::oneshot, time::timeout};
 use uuid::Uuid;
 
 use super::{
     connector::{Address, Connector, Header, Value},
+    errors::{ConnectError, PushError},
     inbox::Event,
     machine::{Config, Machine},
     outbox::Acknowledgement,
     questions::Answering,
-    shared::{Shared, check_length},
+    shared::{Pushed, Shared, check_length},
     task::Task,
 };
 use crate::{
@@ -277,92 +277,6 @@ impl fmt::Debug for Pusher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pusher").finish_non_exhaustive()
     }
-}
-
-/// A push in flight. This future is ready once the push is acknowledged, or has failed.
-///
-/// Dropping it does not stop the push, but its result is lost.
-#[derive(Debug)]
-#[must_use = "only this reports whether the push was stored"]
-pub struct Pushed(pub(super) oneshot::Receiver<Result<Acknowledgement, PushError>>);
-
-impl Future for Pushed {
-    type Output = Result<Acknowledgement, PushError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let settled = ready!(Pin::new(&mut self.0).poll(cx));
-        Poll::Ready(settled.unwrap_or(Err(PushError::Ended)))
-    }
-}
-
-/// The reason why a client did not connect. No session was left behind.
-#[derive(Clone, Debug, Eq, Error, PartialEq)]
-#[non_exhaustive]
-pub enum ConnectError {
-    /// A header is invalid, or one that the client sets itself. Trying again does not help.
-    #[error(
-        "invalid header {name:?}: it must be printable ASCII, and not one that the client sets itself"
-    )]
-    InvalidHeader {
-        /// The name of the header.
-        name: String,
-    },
-    /// A URL is invalid. Trying again does not help.
-    #[error("invalid URL {url:?}: {}", expected(url))]
-    InvalidUrl {
-        /// The URL.
-        url: String,
-    },
-    /// There are no certificate authorities to verify nodes with. Set another CA file.
-    #[error("cannot verify nodes over TLS: {reason}")]
-    NoCertificates {
-        /// A human-readable description of the file and its problem.
-        reason: String,
-    },
-    /// No URL was given. Trying again does not help.
-    #[error("there is no URL to connect to")]
-    NoUrl,
-    /// No node answered, or none that understands this client. Trying again may help.
-    #[error("no node can be reached; the last one tried: {reason}")]
-    Unreachable {
-        /// The human-readable error of the last attempt.
-        reason: String,
-    },
-}
-
-/// Returns a hint on how to correct an invalid URL.
-fn expected(url: &str) -> &'static str {
-    let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
-    match &*scheme {
-        "https" => "use wss:// in place of https://",
-        "http" => "use ws:// in place of http://",
-        _ => "expected one such as ws://127.0.0.1:8080/chat",
-    }
-}
-
-/// The reason why a push was not acknowledged.
-#[derive(Clone, Debug, Eq, Error, PartialEq)]
-#[non_exhaustive]
-pub enum PushError {
-    /// The client or its session has ended. The push may be stored or not, as it was not
-    /// acknowledged. Trying again needs another client.
-    #[error("the client has ended")]
-    Ended,
-    /// A node refused the push. It was not handled, and never will be. Trying again helps if the
-    /// reason is a temporary one.
-    #[error("the push was refused: {reason}")]
-    Refused {
-        /// A human-readable reason.
-        reason: String,
-    },
-    /// The push is too long. Nothing was pushed, and trying again does not help.
-    #[error("the push is too large: {bytes} bytes once it is encoded, and the limit is {limit}")]
-    TooLarge {
-        /// Its length as JSON, in which binary messages are Base64.
-        bytes: usize,
-        /// The limit.
-        limit: usize,
-    },
 }
 
 /// The settings of a client. See [`Client::builder`].

@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use super::{presence::Person, seen::Seen};
+use super::{person::Person, seen::Seen};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     message::Message,

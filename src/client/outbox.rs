@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::handle::PushError;
+use super::errors::PushError;
 use crate::{
     id::PushKey,
     message::Message,

@@ -3,8 +3,10 @@
 
 use std::{
     collections::BTreeMap,
+    future::Future,
+    pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
@@ -17,7 +19,10 @@ use tokio::{
 
 use super::{
     connector::{Address, Connector},
-    handle::{PushError, Pushed},
+    errors::PushError,
+};
+
+use super::{
     machine::Machine,
     outbox::{Acknowledgement, Ticket},
     questions::Answer,
@@ -248,5 +253,21 @@ impl Shared {
         let mut machine = Machine::new(&config, clock::now());
         machine.poll_dial(clock::now()).expect("a new client dials at once");
         Self::new(machine)
+    }
+}
+
+/// A push in flight. This future is ready once the push is acknowledged, or has failed.
+///
+/// Dropping it does not stop the push, but its result is lost.
+#[derive(Debug)]
+#[must_use = "only this reports whether the push was stored"]
+pub struct Pushed(pub(super) oneshot::Receiver<Result<Acknowledgement, PushError>>);
+
+impl Future for Pushed {
+    type Output = Result<Acknowledgement, PushError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let settled = ready!(Pin::new(&mut self.0).poll(cx));
+        Poll::Ready(settled.unwrap_or(Err(PushError::Ended)))
     }
 }

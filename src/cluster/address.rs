@@ -15,8 +15,8 @@ use if_addrs::{IfAddr, Interface, get_if_addrs};
 use tokio::time::timeout;
 
 use super::{
-    beacon::GROUP,
-    seeds::{self, Resolver, Seed},
+    seeds,
+    seeds::{Resolver, Seed},
 };
 
 /// The address at which peers reach a node, as far as it is known before the node's socket is bound.
@@ -176,6 +176,9 @@ pub(super) fn reachable(must_be_v4: bool) -> Vec<IpAddr> {
 
 /// How many interfaces are used at most. Systems let a socket join 20 groups.
 const MAX_INTERFACES: usize = 16;
+
+/// The multicast group, from the range that is for use within an organization (RFC 2365).
+pub(crate) const GROUP: Ipv4Addr = Ipv4Addr::new(239, 192, 57, 1);
 
 #[cfg(test)]
 mod tests {

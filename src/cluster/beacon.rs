@@ -27,7 +27,6 @@ use super::{
 };
 use crate::id::NodeId;
 
-pub(crate) use sockets::GROUP;
 pub(crate) use task::start;
 
 /// The announcement that a node makes of itself.

@@ -22,15 +22,17 @@ use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{Dispatch, debug, instrument::WithSubscriber};
 
-use crate::cluster::{
-    address::Address,
-    congestion,
-    identity::{Identity, IdentityError},
-    keys::Keys,
-    network::{Network, OwnSocket, QuicSocket},
-    thread::PeerRuntime,
+use crate::{
+    cluster::{
+        address::Address,
+        congestion,
+        identity::{Identity, IdentityError},
+        keys::Keys,
+        network::{Network, OwnSocket, QuicSocket},
+        thread::PeerRuntime,
+    },
+    hub::logging,
 };
-use crate::hub::logging;
 
 /// The configuration with which a node opens its endpoint.
 #[derive(Debug)]
@@ -270,9 +272,6 @@ pub(super) fn first_free<T>(
     );
     Err((SocketAddr::new(ip, first), io::Error::new(AddrInUse, taken)))
 }
-
-/// The port that a node tries first, and the first one of a seed without a port.
-pub(crate) const FIRST_PORT: u16 = 5701;
 
 /// How many ports a node tries, one after the other, until one is free.
 pub(crate) const PORTS: u16 = 100;

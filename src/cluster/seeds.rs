@@ -26,7 +26,8 @@ use super::{
     discovery::{DynDiscover, Scout},
     warnings::Offence,
 };
-use crate::{cluster::endpoint::FIRST_PORT, hub::clock, proto::saved_text::is_blank};
+
+use crate::{hub::clock, proto::saved_text::is_blank};
 
 /// A source of addresses, which the node looks up.
 #[derive(Clone)]
@@ -279,6 +280,9 @@ const MAX_ADDRS: usize = 64;
 
 /// The length limit of a host's name.
 const MAX_HOST: usize = 253;
+
+/// The port that a node tries first, and the first one of a seed without a port.
+pub(crate) const FIRST_PORT: u16 = 5701;
 
 #[cfg(test)]
 mod tests {

@@ -9,8 +9,6 @@
 mod broadcasters;
 mod feed;
 
-use std::num::NonZeroUsize;
-
 use axum::{
     Json, Router,
     body::Body,
@@ -22,7 +20,7 @@ use axum::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{api::audit_entries, operator, problem::Problem, service::SharedState};
+use super::{api::audit_entries, operator, problem::Problem, state::SharedState};
 use crate::{
     app::session::Session,
     control::operator::Operator,
@@ -34,11 +32,9 @@ use crate::{
         TopicReport,
     },
 };
+use broadcasters::MAX_ITEMS;
 
 pub(super) use self::{broadcasters::Broadcasters, feed::Feed};
-
-/// Maximum number of items in a list.
-const MAX_ITEMS: NonZeroUsize = NonZeroUsize::new(1_000).expect("not zero");
 
 /// Lists for modules of Atmosphere that do not exist here. They are empty, as in Atmosphere without these
 /// modules.

@@ -20,10 +20,7 @@ use utoipa::{
 };
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{
-    problem::{self, Problem},
-    service::SharedState,
-};
+use super::{problem, problem::Problem, state::SharedState};
 
 pub(super) use cluster::audit_entries;
 

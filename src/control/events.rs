@@ -5,11 +5,14 @@
 
 use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
-use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::Span;
 
-use super::{admin::Feed, service::SharedState};
+use super::{
+    admin::Feed,
+    state::SharedState,
+    streams::{ATMOSPHERE_PATH, PATH, publish, report},
+};
 use crate::{
     app::{
         handler::{AnyHandler, Handler},
@@ -17,26 +20,15 @@ use crate::{
         session::Session,
         topic::Topic,
     },
-    hub::{Hub, logging::warn},
+    hub::Hub,
     id::{NodeId, TopicName},
     license::License,
     message::Message,
-    node::{Node, now_ms},
+    node::Node,
     proto::{Close, CloseCode, CoreLimits, LogLimits, MemberEvent, NodeEvent},
     report::{AuditEntry, EventReport, detachment_name, end_of},
     server::{Admission, Hosts, Reception, Server, service::NodeService},
 };
-
-/// The path of the event stream.
-pub(super) const PATH: &str = "/api/v1/events";
-
-/// The path where Atmosphere's tools read the same events in their own format.
-pub(super) const ATMOSPHERE_PATH: &str = "/atmosphere/admin/events";
-
-/// Returns whether a path is that of an event stream, whose answer never ends.
-pub(super) fn is_stream(path: &str) -> bool {
-    path == PATH || path == ATMOSPHERE_PATH
-}
 
 /// Maximum number of events kept for disconnected operators.
 const MAX_KEPT: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
@@ -156,14 +148,6 @@ impl Events {
     }
 }
 
-/// Sends an event to all who follow a stream.
-pub(super) async fn publish(topic: &Topic, event: &impl Serialize) {
-    let Ok(text) = serde_json::to_string(event) else { return };
-    if let Err(error) = topic.publish(text).await {
-        warn!(%error, "cannot publish an event to the Tower Control event stream");
-    }
-}
-
 /// Converts an event that node `own` observed, locally or through its peers, into a report for the event stream.
 fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
     match event {
@@ -216,20 +200,4 @@ fn member_event(event: &MemberEvent) -> EventReport {
         _ => return report("node.missed", "", "", event),
     };
     report(kind, member.id, member.addr, event)
-}
-
-/// Builds an event report with the current time.
-pub(super) fn report(
-    kind: &str,
-    node: impl ToString,
-    subject: impl ToString,
-    detail: impl ToString,
-) -> EventReport {
-    EventReport {
-        kind: kind.to_owned(),
-        at_ms: now_ms(),
-        node: node.to_string(),
-        subject: subject.to_string(),
-        detail: detail.to_string(),
-    }
 }

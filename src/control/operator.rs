@@ -6,7 +6,7 @@ use axum::{
 };
 use http::{StatusCode, request::Parts};
 
-use super::{Role, problem::Problem, service::SharedState};
+use super::{Role, problem::Problem, state::SharedState};
 use crate::{
     node::{Node, now_ms},
     report::AuditEntry,

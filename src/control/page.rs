@@ -14,7 +14,7 @@ use axum::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::{problem::Problem, service::SharedState};
+use super::{problem::Problem, state::SharedState};
 use crate::server::responses;
 
 /// A file of the console.

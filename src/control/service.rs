@@ -3,13 +3,7 @@
 
 use std::{fmt, sync::Arc};
 
-use axum::{
-    Router,
-    extract::{FromRef, State},
-    middleware,
-    response::IntoResponse,
-    routing::get,
-};
+use axum::{Router, extract::State, middleware, response::IntoResponse, routing::get};
 use bytes::Bytes;
 use http::{Extensions, Request, StatusCode, Uri, header};
 use hyper::upgrade::OnUpgrade;
@@ -17,20 +11,13 @@ use tower_service::Service;
 use tracing::Span;
 
 use super::{
-    Control, ControlError,
-    admin::{self, Broadcasters},
-    api,
-    events::{self, Events},
-    guard::{self, Token},
-    page,
-    problem::{self, Problem},
-    throttle,
-    tracker::Tracker,
+    Control, ControlError, admin, admin::Broadcasters, api, events::Events, guard, page, problem,
+    problem::Problem, state::ControlState, streams, throttle, tracker::Tracker,
 };
 use crate::{
     node::Node,
     server::{
-        Hosts, Slot,
+        Slot,
         service::{Answer, Body, implement_service},
     },
 };
@@ -120,26 +107,6 @@ impl Base {
     }
 }
 
-/// The state that all routes share.
-pub(super) struct ControlState {
-    pub(super) node: Node,
-    pub(super) tokens: Vec<Token>,
-    pub(super) hosts: Hosts,
-    pub(super) tracker: Tracker,
-    pub(super) broadcasters: Broadcasters,
-    /// The page of the console.
-    pub(super) page: page::File,
-}
-
-pub(super) type SharedState = Arc<ControlState>;
-
-/// Lets a route that needs nothing else take `State<Node>`.
-impl FromRef<SharedState> for Node {
-    fn from_ref(state: &SharedState) -> Self {
-        state.node.clone()
-    }
-}
-
 /// Returns all routes, behind the access control. The links in answers begin with `base`.
 pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
     let Control { tokens, hosts, .. } = control;
@@ -157,8 +124,8 @@ pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
         .merge(admin::routes())
         .merge(page::routes())
         .route("/metrics", get(metrics))
-        .route_service(events::PATH, streams.clone())
-        .route_service(events::ATMOSPHERE_PATH, streams)
+        .route_service(streams::PATH, streams.clone())
+        .route_service(streams::ATMOSPHERE_PATH, streams)
         .fallback(async || Problem::missing("path"))
         .method_not_allowed_fallback(async || {
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "the path exists, but not for this method")

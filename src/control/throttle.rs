@@ -1,7 +1,7 @@
 //! The timeout of requests, the queue of each token, and what happens to a request whose client
 //! disconnects.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use axum::{
     RequestExt,
@@ -11,13 +11,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{StatusCode, header};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::timeout,
-};
+use tokio::{sync::oneshot, time::timeout};
 use tracing::Span;
 
-use super::{events, guard, problem::Problem};
+use super::{
+    guard,
+    problem::Problem,
+    request_queue::{Permits, RequestQueue},
+    streams,
+};
 use crate::hub::Tasks;
 
 /// Timeout of a request. It is longer than the timeout for answers of peers.
@@ -26,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
 /// Event streams neither wait nor time out.
 pub(super) async fn limit(State(tasks): State<Tasks>, request: Request, next: Next) -> Response {
-    if events::is_stream(request.uri().path()) {
+    if streams::is_stream(request.uri().path()) {
         return next.run(request).await;
     }
     let mut permits = None;
@@ -66,43 +68,6 @@ async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next:
     response.await.unwrap_or_else(|_| broken().into_response())
 }
 
-/// Maximum number of requests with the same token that are answered at a time, not counting event streams.
-const MAX_AT_ONCE: usize = 8;
-
-/// Maximum number of further requests that wait. Beyond it requests are refused. Each token has its own
-/// queue, so a client that sends requests all the time does not delay those with other tokens.
-const MAX_WAITING: usize = 64;
-
-/// The queue of the requests with one token. Cheap to clone: all clones share the queue.
-#[derive(Clone, Debug)]
-pub(super) struct RequestQueue {
-    places: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
-}
-
-/// A request's place in the queue, and its right to run.
-type Permits = [OwnedSemaphorePermit; 2];
-
-impl Default for RequestQueue {
-    fn default() -> Self {
-        let of = |permits| Arc::new(Semaphore::new(permits));
-        Self { places: of(MAX_AT_ONCE + MAX_WAITING), turns: of(MAX_AT_ONCE) }
-    }
-}
-
-impl RequestQueue {
-    /// Waits until a request may run. Returns `None` if too many requests wait.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future leaves the queue.
-    async fn acquire(&self) -> Option<Permits> {
-        let place = Arc::clone(&self.places).try_acquire_owned().ok()?;
-        let turn = Arc::clone(&self.turns).acquire_owned().await.ok()?;
-        Some([place, turn])
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -135,22 +100,5 @@ mod tests {
         drop(asked);
         go_on.notify_one();
         timeout(TIMEOUT, done.notified()).await.expect("the change completes");
-    }
-
-    #[test]
-    fn excess_requests_wait_in_the_queue_and_are_refused_once_it_is_full() {
-        let queue = RequestQueue::default();
-        let mut turns: Vec<_> =
-            (0..MAX_AT_ONCE).map(|_| queue.acquire().now_or_never().unwrap().unwrap()).collect();
-        let mut waiting: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(queue.acquire())).collect();
-        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
-        assert!(queue.acquire().now_or_never().unwrap().is_none(), "the queue is full");
-        turns.pop();
-        assert!(
-            (&mut waiting[0]).now_or_never().unwrap().is_some(),
-            "the first that waited is next"
-        );
-        waiting.pop();
-        assert!(queue.acquire().now_or_never().is_none(), "the queue has room again");
     }
 }

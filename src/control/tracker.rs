@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::MissedTickBehavior};
 
-use super::events::{publish, report};
+use super::streams::{publish, report};
 use crate::{
     app::topic::Topic,
     id::SessionId,

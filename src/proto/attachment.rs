@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Instant};
 
 use super::{
     AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog, TopicState,
+    batch::{Batch, Budget, Gap, Mark},
     fleeting::ClientQueue,
     live_topic::LentReader,
     log_reader::{LogReader, Meaning},
@@ -22,93 +23,6 @@ use crate::id::{Epoch, MessageId, SessionId, TopicName};
 /// After how many batches from one topic, with no mark or other topic between them, a reader is lent. A loan
 /// costs more than it saves if it is shorter.
 const BUSY_AFTER: u8 = 3;
-
-/// A gap: messages for a session were dropped, and the session continues after them.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct Gap {
-    /// The topic.
-    pub topic: TopicName,
-    /// The position up to which the session has the messages.
-    pub from: Position,
-    /// The position at which it continues. Some messages in between are gone.
-    pub to: Position,
-}
-
-/// The data that a transport must write next.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Batch {
-    /// Messages, in the order in which they are to be written.
-    pub entries: Vec<Arc<Entry>>,
-    /// Fleeting messages, to be written before the others.
-    pub fleeting: Vec<Arc<Entry>>,
-    /// The gaps of which the client must be notified.
-    pub gaps: Vec<Gap>,
-    /// The acknowledgements to send for the client's stored pushes.
-    pub acknowledged: Vec<StoredPush>,
-    /// A frame that shows the client who is present. The runtime adds it.
-    pub presence: Option<Arc<str>>,
-    /// The mark that follows the messages, and the position it confirms in one topic. The runtime adds it.
-    pub mark: Option<(Mark, Option<Position>)>,
-    /// True if there may be more messages, which exceed the budget.
-    pub more: bool,
-    /// True if some topics were skipped, because the session's previous owner has not yet reported
-    /// the client's position in them.
-    pub is_partial: bool,
-    /// True if there is a gap because the connected client was too slow.
-    pub(super) is_late: bool,
-}
-
-impl Batch {
-    /// Returns whether there is nothing to write.
-    pub fn is_empty(&self) -> bool {
-        let has_messages = !self.entries.is_empty() || !self.gaps.is_empty();
-        !has_messages
-            && self.fleeting.is_empty()
-            && self.acknowledged.is_empty()
-            && self.presence.is_none()
-    }
-}
-
-/// The size limits of one batch.
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "any value is right")]
-pub struct Budget {
-    /// The maximum number of messages.
-    pub messages: usize,
-    /// The byte limit. The message that reaches it is the last one of the batch.
-    pub bytes: usize,
-}
-
-impl Budget {
-    /// Returns whether another message may be taken.
-    pub(super) fn has_room(self) -> bool {
-        self.messages > 0 && self.bytes > 0
-    }
-
-    /// Deducts a message from the budget.
-    pub(super) fn spend(&mut self, entry: &Entry) {
-        self.messages = self.messages.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(entry.message().len());
-    }
-}
-
-/// The number of a mark, counted from one for each attachment.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Mark(u64);
-
-impl Mark {
-    /// Creates the mark with this number.
-    pub const fn new(number: u64) -> Self {
-        Self(number)
-    }
-
-    /// Returns the number of this mark.
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
 
 /// One attachment's progress in one topic.
 #[derive(Debug)]
@@ -339,7 +253,7 @@ impl Attachment {
         if self.marked.is_some() || !self.unmarked {
             return None;
         }
-        self.last_mark = Mark(self.last_mark.0 + 1);
+        self.last_mark = Mark::new(self.last_mark.get() + 1);
         self.marked = Some(self.sent());
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);

@@ -15,23 +15,9 @@ use slab::Slab;
 
 use super::{
     Fleeting, LiveTopic, Loan, Parting, TopicKey, TopicLog, Topics, attachment::Attachment,
-    flight::Flight, topics::Retired,
+    batch::AttachmentKey, flight::Flight, topics::Retired,
 };
 use crate::id::{Epoch, SessionId};
-
-/// An attachment's key among those of its node. It means nothing on other nodes, and is never used again.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct AttachmentKey {
-    index: usize,
-    generation: u64,
-}
-
-impl AttachmentKey {
-    /// Returns a number that distinguishes the attachment from all others of its node.
-    pub(super) fn number(self) -> u64 {
-        self.generation
-    }
-}
 
 /// The attachments that read a topic on this node.
 #[derive(Debug, Default)]

@@ -60,11 +60,12 @@ use super::{
     flight::{Flight, Happened},
     large_topics::LargeTopics,
     lease::Standstill,
+    limits::check_message,
     orphans::Orphans,
     peer::Lane,
     peers::Peers,
     posts::Posts,
-    pushes::Pushes,
+    pushes::{PATIENT_FOR, Pushes},
     records::{SCHEDULE, SUBSCRIPTION},
     schedules::Schedules,
     subscriptions::Subscriptions,
@@ -78,12 +79,10 @@ use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
 };
-use limits::check_message;
 use outputs::Queues;
-use pushes::PATIENT_FOR;
 use restoration::Restoration;
 
-pub use limits::{CoreLimits, Refused};
+use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
 pub use pushes::Push;
 

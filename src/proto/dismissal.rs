@@ -3,9 +3,7 @@
 //! The node that the application calls ends the sessions that it knows. Every other node does the same for its own
 //! sessions when it applies the operation. So a session that has just begun elsewhere does not escape.
 
-use std::collections::BTreeSet;
-
-use super::{Close, Replica};
+use super::{Close, Replica, replica::people::Consequence};
 use crate::id::{Principal, SessionId, TopicName};
 
 /// A decision to take access away, and what its clients are told.
@@ -31,13 +29,6 @@ pub enum Dismissed {
         /// If set, only the sessions with this path end, and the others leave this topic.
         topic: Option<TopicName>,
     },
-}
-
-/// What a dismissal means for one session.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Consequence<'a> {
-    Ends,
-    Leaves(&'a TopicName),
 }
 
 impl Dismissal {
@@ -71,47 +62,10 @@ impl Dismissal {
     }
 }
 
-/// The sessions of each principal, so that a dismissal need not scan all sessions.
-#[derive(Debug, Default)]
-pub(super) struct People(BTreeSet<(Principal, SessionId)>);
-
-impl People {
-    pub(super) fn insert(&mut self, principal: Option<&Principal>, session: SessionId) {
-        if let Some(principal) = principal {
-            self.0.insert((principal.clone(), session));
-        }
-    }
-
-    pub(super) fn remove(&mut self, principal: Option<&Principal>, session: SessionId) {
-        if let Some(principal) = principal {
-            self.0.remove(&(principal.clone(), session));
-        }
-    }
-
-    fn sessions_of(&self, principal: &Principal) -> impl Iterator<Item = SessionId> {
-        let first = (principal.clone(), SessionId::from_bits(0));
-        let last = (principal.clone(), SessionId::from_bits(u128::MAX));
-        self.0.range(first..=last).map(|(_, session)| *session)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::proto::CloseCode;
-
-    #[test]
-    fn only_the_sessions_of_one_person_are_found() {
-        let [ana, anabel] = ["ana", "anabel"].map(|name| Principal::new(name).unwrap());
-        let [first, second, third] = [0, 7, u128::MAX].map(SessionId::from_bits);
-        let mut people = People::default();
-        people.insert(Some(&ana), first);
-        people.insert(Some(&anabel), second);
-        people.insert(Some(&ana), third);
-        assert_eq!(people.sessions_of(&ana).collect::<Vec<_>>(), [first, third]);
-        people.remove(Some(&ana), first);
-        assert_eq!(people.sessions_of(&ana).collect::<Vec<_>>(), [third]);
-    }
 
     #[test]
     fn a_long_reason_is_cut_between_characters() {

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::id::PushKey;
+
 /// How safely a push is stored before it is acknowledged, so that its client need not send it
 /// again.
 ///
@@ -81,4 +83,16 @@ pub enum SlowConsumers {
     /// The connection is closed with [`CloseCode::SlowConsumer`](super::CloseCode::SlowConsumer).
     /// The client is notified of the gap once it has come back.
     Close,
+}
+
+/// An acknowledgement: a push is stored and need not be sent again.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StoredPush {
+    /// The client's key for the push.
+    pub key: PushKey,
+    /// How safely it is stored.
+    pub level: Level,
+    /// The number of nodes that have stored it, as far as this one has heard. This node is included.
+    pub nodes: usize,
 }

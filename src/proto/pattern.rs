@@ -134,6 +134,26 @@ fn take<'a, 'b>(mut pieces: &'a [Piece], mut text: &'b str) -> Option<(&'a [Piec
     Some((pieces, text))
 }
 
+/// The topics that a subscription reads.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Selection {
+    /// One topic.
+    Topic(TopicName),
+    /// All topics that match, now or later, except for the private topics of sessions.
+    Pattern(Pattern),
+}
+
+impl Selection {
+    /// Returns whether a topic is selected.
+    pub fn includes(&self, topic: &TopicName) -> bool {
+        match self {
+            Self::Topic(name) => name == topic,
+            Self::Pattern(pattern) => topic.private_session().is_none() && pattern.matches(topic),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,11 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     AttachmentKey, CloseReason, Durability, Level, PostKey, attachments::Attachments, disk::Disk,
-    peers::Peers,
+    durability::StoredPush, peers::Peers,
 };
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
@@ -27,18 +25,6 @@ type Answer = (SessionId, PushKey, Message);
 /// How long to wait for lost peers when too few are left for the configured durability. This is longer than
 /// it takes to detect a death. After that, the remaining nodes are enough.
 const SHORT_FOR: Duration = Duration::from_secs(2);
-
-/// An acknowledgement: a push is stored and need not be sent again.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct StoredPush {
-    /// The client's key for the push.
-    pub key: PushKey,
-    /// How safely it is stored.
-    pub level: Level,
-    /// The number of nodes that have stored it, as far as this one has heard. This node is included.
-    pub nodes: usize,
-}
 
 /// A push that will be acknowledged once everything before `next` in this node's journal is stored.
 #[derive(Debug)]
@@ -251,6 +237,11 @@ impl Pushes {
         (&mut self.answers, &mut self.ended)
     }
 }
+
+/// How long a reconnected client's pushes wait for its earlier pushes that this node has not received. The client
+/// does not resend the earlier ones, as another node has acknowledged them. Their operations may be in transit,
+/// or on the disk of a node that is about to start. After this time, later pushes may overtake them.
+pub(super) const PATIENT_FOR: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -31,6 +31,7 @@
 mod change;
 mod fold;
 mod origins;
+pub(super) mod people;
 mod questions;
 mod readers;
 mod restore;
@@ -50,12 +51,12 @@ use std::{
 use super::{
     Attributes, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op, OpenPush,
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
-    dismissal::People,
     position::PAST,
     published_keys::{KEPT_FOR, PublishedKeys},
     withdrawals::Withdrawals,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, Seq, SessionId, TopicName};
+use people::People;
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(600);

@@ -18,8 +18,8 @@ use std::{
 };
 
 use super::{
-    Budget, Entry, Gap, Pattern, Position, Replica, Time, TopicKey, Topics,
-    durable_readers::DurableReaders, topics::Retired,
+    Budget, Entry, Gap, Position, Replica, Time, TopicKey, Topics, durable_readers::DurableReaders,
+    pattern::Selection, topics::Retired,
 };
 use crate::id::TopicName;
 use subscription::{Exclusivity, Subscription};
@@ -27,26 +27,6 @@ use subscription::{Exclusivity, Subscription};
 /// A subscription's key on one node. It is never used again.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct SubscriptionKey(u64);
-
-/// The topics that a subscription reads.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum Selection {
-    /// One topic.
-    Topic(TopicName),
-    /// All topics that match, now or later, except for the private topics of sessions.
-    Pattern(Pattern),
-}
-
-impl Selection {
-    /// Returns whether a topic is selected.
-    pub fn includes(&self, topic: &TopicName) -> bool {
-        match self {
-            Self::Topic(name) => name == topic,
-            Self::Pattern(pattern) => topic.private_session().is_none() && pattern.matches(topic),
-        }
-    }
-}
 
 /// Where a subscription begins.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -13,20 +13,24 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot, opening,
-    origin::answer_preflight,
+    Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
+    negotiation::is_upgrade,
+    opening,
     poller::Polls,
+    preflight::answer_preflight,
     reception::Reception,
     responses, script,
     stream::Stream,
-    upgraded::{self, Attach, Converse},
+    upgraded,
+    upgraded::{Attach, Converse},
     websocket,
 };
 use crate::{
     connection::Transport,
     hub::{Applicant, Denial, Front, Hub, Intent, Pass, Tasks, clock},
     id::{SessionId, TopicName},
-    path::{self, InvalidPath},
+    path,
+    path::InvalidPath,
     proto::Parting,
     server::{
         Greeting,
@@ -198,7 +202,7 @@ impl Server {
             return self.close(&negotiation, &applicant, &path).await;
         }
         match parts.method {
-            Method::GET if websocket::is_upgrade(&parts.headers) => {
+            Method::GET if is_upgrade(&parts.headers) => {
                 let pass = self.front.admit(&applicant, &path, Intent::Connect).await?;
                 self.attach(upgrade, negotiation, &pass).await
             }

@@ -18,8 +18,8 @@
 
 use std::time::Duration;
 
-use super::{Framing, Negotiation, Purpose, TrackingId};
-use crate::{connection::Transport, id::SessionId};
+use super::{Framing, Negotiation, Purpose, TrackingId, client_version::ClientVersion};
+use crate::id::SessionId;
 
 /// The first thing that a client is sent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,7 +36,7 @@ pub(crate) enum Greeting {
 impl Greeting {
     /// Returns the greeting that this client expects.
     pub(crate) fn of(negotiation: &Negotiation) -> Self {
-        use Transport::{EventStream, Streaming, WebSocket};
+        use crate::connection::Transport::{EventStream, Streaming, WebSocket};
         let modern = negotiation.client == ClientVersion::Modern;
         match (negotiation.asked, negotiation.purpose) {
             _ if !negotiation.protocol => Self::Nothing,
@@ -62,47 +62,6 @@ impl Greeting {
 /// Returns the text of a handshake, which is framed like any other text.
 pub(crate) fn handshake(session: SessionId, client_heartbeat: Duration) -> String {
     format!("{session}|{}|{}|", client_heartbeat.as_millis(), Framing::PADDING)
-}
-
-/// The generation of a client, read from `X-Atmosphere-Framework`.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-pub(crate) enum ClientVersion {
-    /// The version is missing or unreadable.
-    #[default]
-    Unknown,
-    /// Not supported: before 2.2.1, the handshake had another format.
-    Ancient,
-    /// Up to 4.x. The client reads one handshake in its life, and takes a second one for a message.
-    Legacy,
-    /// From 5.0 on. The client waits for a handshake each time it reconnects.
-    Modern,
-}
-
-impl ClientVersion {
-    /// The first version whose handshake has today's format.
-    const OLDEST: [u32; 3] = [2, 2, 1];
-    const MODERN: u32 = 5;
-    /// A suffix that only the old code base appends to its version, though not always.
-    const LEGACY_MARK: &str = "-javascript";
-
-    /// Reads a version such as `3.1.3-javascript` or `5.0.7`.
-    pub(crate) fn read(text: &str) -> Self {
-        let numbers = text.split('-').next().unwrap_or(text);
-        let mut version = [0; 3];
-        for (place, number) in version.iter_mut().zip(numbers.split('.')) {
-            match number.parse() {
-                Ok(number) => *place = number,
-                Err(_) => return Self::Unknown,
-            }
-        }
-        match version {
-            ancient if ancient < Self::OLDEST => Self::Ancient,
-            [major, ..] if major >= Self::MODERN && !text.contains(Self::LEGACY_MARK) => {
-                Self::Modern
-            }
-            _ => Self::Legacy,
-        }
-    }
 }
 
 #[cfg(test)]

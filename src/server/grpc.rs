@@ -111,7 +111,7 @@ impl Grpc {
             return responses::error(status, sentence);
         }
         let answer = if self.dispatcher.tasks.is_cancelled() {
-            dispatcher::shutting_down().into_http()
+            codec::shutting_down().into_http()
         } else {
             let metered = |body| MeteredBody::new(GrpcBody::new(body), self.partial.reservation());
             match self.route(request.map(|body| GrpcBody::new(metered(body)))).await {

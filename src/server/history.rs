@@ -3,15 +3,18 @@
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 
-use super::{Body, Parameters, dialect::postman_frame, negotiation::name, opening, responses};
+use super::{
+    Body, Parameters,
+    dialect::postman_frame,
+    history_terms::{at_most, name_of},
+    negotiation::name,
+    opening, responses,
+};
 use crate::{
     hub::{Hub, Pass, Tasks},
     id::{SessionId, TopicName},
-    proto::{Core, HistoryReader, Older, Page, Position},
+    proto::{Core, HistoryReader, Page, Position},
 };
-
-/// The most messages that one answer has.
-const MAX_MESSAGES: usize = 1_000;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -28,21 +31,6 @@ pub(super) fn asked(parts: &Parts) -> Result<Option<usize>, Response<Body>> {
     }
     let number = at_most(&parameters.get(name::HISTORY, 8).unwrap_or_default());
     number.map(Some).map_err(|expected| responses::error(StatusCode::BAD_REQUEST, expected))
-}
-
-/// Reads how many older messages a client asks for. The error says what is expected.
-pub(super) fn at_most(text: &str) -> Result<usize, &'static str> {
-    let number = text.parse().ok().filter(|number| (1..=MAX_MESSAGES).contains(number));
-    number.ok_or("X-Exosphere-History must be a number of messages, from 1 to 1000")
-}
-
-/// Returns the word that tells a client whether messages before a page exist.
-pub(super) fn name_of(older: Older) -> &'static str {
-    match older {
-        Older::Kept => "kept",
-        Older::Dropped => "dropped",
-        Older::None => "none",
-    }
 }
 
 /// Responds with the latest messages, before a position if one is given, as JSON. The client must

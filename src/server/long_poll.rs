@@ -15,8 +15,8 @@ use tokio::task::{JoinHandle, yield_now};
 
 use super::{
     Framing, Greeting, Negotiation, Purpose,
+    callback::Callback,
     dialect::Dialect,
-    envelope::Callback,
     feed::{BUDGET, PooledBatch},
     negotiation::AskedHeartbeat,
     poller::{Connection, Polled, Poller, Ticket},

@@ -6,8 +6,8 @@ use http::{HeaderMap, StatusCode, Uri, header};
 use thiserror::Error;
 
 use super::{
-    ClientVersion, Framing, Parameters, envelope::Callback, parameters::list, poller::Series,
-    presence::Viewed, resume_point::ResumePoint, websocket,
+    ClientVersion, Framing, Parameters, callback::Callback, parameters::list, poller::Series,
+    resume_point::ResumePoint, viewed::Viewed,
 };
 use crate::{
     connection::{Connection, Evidence, Transport},
@@ -60,7 +60,7 @@ impl Negotiation {
             asked: TrackingId::read(&parameters),
             client: value(name::FRAMEWORK)
                 .map_or(ClientVersion::Unknown, |text| ClientVersion::read(&text)),
-            purpose: if websocket::is_upgrade(headers) {
+            purpose: if is_upgrade(headers) {
                 Purpose::Connect(Transport::WebSocket)
             } else {
                 match value(name::TRANSPORT) {
@@ -384,6 +384,12 @@ impl Purpose {
             _ => Self::Undefined,
         }
     }
+}
+
+/// Returns true if a request asks for a WebSocket, even if it is invalid.
+pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
+    list(headers, header::CONNECTION).any(|it| it.eq_ignore_ascii_case("upgrade"))
+        && list(headers, header::UPGRADE).any(|it| it.eq_ignore_ascii_case("websocket"))
 }
 
 #[cfg(test)]

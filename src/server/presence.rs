@@ -4,22 +4,18 @@
 //! clients of this node. A client that watches only specific people has a task of its own, which
 //! runs only when they join or leave. A slow client skips to the latest update.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Feed, Negotiation, Purpose};
+use super::{Feed, Negotiation, Purpose, viewed::Viewed};
 use crate::{
     connection::Transport,
     hub::{Following, Front, Hub, LISTED, Pass, PresenceChange, Watching},
-    id::{Principal, SessionId, TopicName},
+    id::{SessionId, TopicName},
     postman::{FromNode, Present, Shown},
     proto::{AttachmentKey, Person},
 };
@@ -33,42 +29,6 @@ const NOT_SHARED: &str = "this route does not share presence: see `Builder::shar
 /// The answer to a client whose parameter is invalid.
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
-
-/// The people for whom a client requests presence updates, in the topic of its path.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Viewed {
-    #[default]
-    Nobody,
-    Everybody,
-    Some(BTreeSet<Principal>),
-    /// The value of the parameter is invalid.
-    Invalid,
-}
-
-impl Viewed {
-    /// The maximum length of the parameter's value. Proxies still accept a URL that contains it.
-    pub(crate) const MAX_BYTES: usize = 4_096;
-
-    /// How many people a client can watch.
-    const MAX_PEOPLE: usize = 100;
-
-    /// Reads `X-Exosphere-Presence`: `1` for everybody, or a list of principals as JSON. Nodes of
-    /// earlier versions treat a list as `1`.
-    pub(crate) fn read(text: &str) -> Self {
-        match text {
-            "0" | "false" => Self::Nobody,
-            _ if text.len() > Self::MAX_BYTES => Self::Invalid,
-            _ if text.starts_with('[') => read_people(text).map_or(Self::Invalid, Self::Some),
-            _ => Self::Everybody,
-        }
-    }
-}
-
-fn read_people(text: &str) -> Option<BTreeSet<Principal>> {
-    let names: Vec<String> = serde_json::from_str(text).ok()?;
-    let people = names.iter().map(|name| Principal::new(name).ok());
-    if names.len() <= Viewed::MAX_PEOPLE { people.collect() } else { None }
-}
 
 /// What a client wants to see of who is present.
 pub(super) struct View {

@@ -4,10 +4,14 @@
 use std::{error::Error as StdError, future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes};
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, header};
+use http_body::Body as _;
 use thiserror::Error;
 
-use super::{Body, Negotiation, NoRoom, Pool, Purpose, Reservation, poller::Series, responses};
+use super::{
+    Body, Negotiation, NoRoom, Pool, Purpose, Reservation, poller::Series, responses,
+    responses::RETRY_AFTER_SECONDS,
+};
 use crate::{
     hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause},
     id::{PushKey, SessionId, TopicName},
@@ -220,6 +224,16 @@ fn read(
 fn line(stored: StoredPush) -> FromNode {
     let StoredPush { key, level, nodes, .. } = stored;
     FromNode::Acknowledged { key, level, nodes }
+}
+
+impl From<&ReceiveError> for Response<Body> {
+    fn from(refused: &ReceiveError) -> Self {
+        let mut response = responses::error(refused.status(), &refused.to_string());
+        if refused.status() == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+        }
+        response
+    }
 }
 
 #[cfg(test)]

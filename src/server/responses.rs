@@ -17,10 +17,9 @@ use http::{
 use http_body::Body as _;
 
 use super::{
-    Body, Negotiation, NegotiationError, Origin, ReceiveError,
+    Body, Negotiation, NegotiationError, Origin,
     http::GoesOn,
     parameters::{AmbiguousHead, list},
-    websocket::UpgradeError,
 };
 use crate::{
     connection::Transport,
@@ -380,29 +379,6 @@ impl From<AmbiguousHead> for Response<Body> {
     }
 }
 
-impl From<&ReceiveError> for Response<Body> {
-    fn from(refused: &ReceiveError) -> Self {
-        let mut response = error(refused.status(), &refused.to_string());
-        if refused.status() == StatusCode::SERVICE_UNAVAILABLE {
-            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
-        }
-        response
-    }
-}
-
-impl From<UpgradeError> for Response<Body> {
-    fn from(refused: UpgradeError) -> Self {
-        let mut response = error(refused.status(), &refused.to_string());
-        if refused.status() == StatusCode::UPGRADE_REQUIRED {
-            let headers = response.headers_mut();
-            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-            headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-            headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-        }
-        response
-    }
-}
-
 fn grant_access(headers: &mut HeaderMap, origin: &HeaderValue) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
@@ -423,7 +399,7 @@ fn answer(status: StatusCode, body: Body) -> Response<Body> {
 
 /// How long a client should wait if a limit was reached. By then, some sessions will have ended and
 /// some handlers returned.
-const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("5");
+pub(super) const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("5");
 
 pub(crate) const TRACKING_ID: HeaderName = HeaderName::from_static("x-atmosphere-tracking-id");
 

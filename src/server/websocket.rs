@@ -6,17 +6,13 @@ mod socket;
 pub(crate) use reader::{FrameReader, Violation};
 pub(crate) use socket::{Incoming, Socket, SocketError};
 
-use http::{HeaderMap, Method, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderValue, Method, Response, StatusCode, Version, header, request::Parts};
+
 use thiserror::Error;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use crate::server::{Body, parameters::list, responses};
-
-/// Returns true if a request asks for a WebSocket, even if it is invalid.
-pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    list(headers, header::CONNECTION).any(|it| it.eq_ignore_ascii_case("upgrade"))
-        && list(headers, header::UPGRADE).any(|it| it.eq_ignore_ascii_case("websocket"))
-}
+use super::negotiation::is_upgrade;
+use crate::server::{Body, responses};
 
 /// Returns the response that makes a request's connection a WebSocket.
 ///
@@ -103,6 +99,19 @@ pub(crate) fn feed(
         }
     }
     (frames, None)
+}
+
+impl From<UpgradeError> for Response<Body> {
+    fn from(refused: UpgradeError) -> Self {
+        let mut response = responses::error(refused.status(), &refused.to_string());
+        if refused.status() == StatusCode::UPGRADE_REQUIRED {
+            let headers = response.headers_mut();
+            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+            headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+            headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        }
+        response
+    }
 }
 
 #[cfg(test)]

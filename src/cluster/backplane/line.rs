@@ -26,9 +26,9 @@ use super::{Backplane, BackplaneError, Broker, DynCarrier, Failure};
 use crate::{
     cluster::{
         discovery::Scout,
-        endpoint::FIRST_PORT,
         network::{Network, Socket},
         secret::encode,
+        seeds::FIRST_PORT,
     },
     hub::{Tasks, clock, message_of},
     id::NodeId,

@@ -21,8 +21,9 @@ use tokio::{io::ReadBuf, net::UdpSocket};
 use tracing::debug;
 
 use crate::cluster::{
-    address::Interfaces,
-    network::{self, Network},
+    address::{GROUP, Interfaces},
+    network,
+    network::Network,
 };
 
 /// The two sockets of one node.
@@ -190,8 +191,5 @@ fn into_tokio(socket: Socket) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     UdpSocket::from_std(socket.into())
 }
-
-/// The multicast group, from the range that is for use within an organization (RFC 2365).
-pub(crate) const GROUP: Ipv4Addr = Ipv4Addr::new(239, 192, 57, 1);
 
 const GROUP_PORT: u16 = 54570;

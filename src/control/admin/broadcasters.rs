@@ -1,10 +1,9 @@
 //! The list of broadcasters: topics, and endpoints that no client has connected to yet.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, num::NonZeroUsize, time::Duration};
 
 use parking_lot::Mutex;
 
-use super::MAX_ITEMS;
 use crate::{
     app::topic::Topic,
     control::problem::Problem,
@@ -106,3 +105,6 @@ fn is_served(node: &Node, path: &str) -> bool {
     }
     served.at(path).is_ok()
 }
+
+/// Maximum number of items in a list.
+pub(super) const MAX_ITEMS: NonZeroUsize = NonZeroUsize::new(1_000).expect("not zero");

@@ -8,10 +8,14 @@ use tokio::{
     time::MissedTickBehavior,
 };
 
-use super::{MAX_ITEMS, action_of, broadcasters::Broadcasters, transport_of};
+use super::{
+    action_of,
+    broadcasters::{Broadcasters, MAX_ITEMS},
+    transport_of,
+};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
-    control::{events, operator::EMPTY_TOPIC},
+    control::{operator::EMPTY_TOPIC, streams},
     message::Message,
     node::{Node, now_ms},
     proto::{Close, CloseCode, CloseReason, NodeEvent},
@@ -38,7 +42,7 @@ pub(in crate::control) struct Feed {
 
 impl Handler for Feed {
     async fn ready(&self, session: &Session) -> Result<(), Close> {
-        session.join(events::ATMOSPHERE_PATH).await?;
+        session.join(streams::ATMOSPHERE_PATH).await?;
         self.joined.notify_one();
         let mut counted = self.counted.lock().await;
         if counted.is_none() {
@@ -94,7 +98,7 @@ impl Feed {
         let Some(published) = self.published(stream).await else { return };
         name_transports(&self.node, &mut waiting).await;
         for event in waiting.into_iter().chain(published) {
-            events::publish(stream, &event).await;
+            streams::publish(stream, &event).await;
         }
     }
 

@@ -17,7 +17,7 @@ use super::{
     nodes::{NodesQuery, Outcomes, member},
 };
 use crate::{
-    control::{Role, operator::Operator, problem::Problem, service::SharedState},
+    control::{Role, operator::Operator, problem::Problem, state::SharedState},
     node::{Node, Question},
     report::{
         AuditEntry, BridgeReport, ClusterReport, LicenseReport, NodeReport, Page, StatisticsReport,

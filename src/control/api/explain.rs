@@ -10,7 +10,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{Paging, parse, topics::parse_topic};
 use crate::{
-    control::{problem::Problem, service::SharedState},
+    control::{problem::Problem, state::SharedState},
     node::Node,
     report::{ExplanationReport, MessageDetails, Page, PersonReport, PresenceReport},
 };

@@ -12,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
-    control::{operator::Operator, problem::Problem, service::SharedState},
+    control::{operator::Operator, problem::Problem, state::SharedState},
     id::NodeId,
     node::{AskError, Node, NodeChange, Question},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport},

@@ -15,11 +15,7 @@ use super::{
 };
 use crate::{
     app::session::Session,
-    control::{
-        operator::{self, Operator},
-        problem::Problem,
-        service::SharedState,
-    },
+    control::{operator, operator::Operator, problem::Problem, state::SharedState},
     node::Node,
     proto::{Close, CloseCode},
     report::{Page, SessionDetails, SessionFilter, SessionReport},

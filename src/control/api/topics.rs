@@ -15,11 +15,7 @@ use crate::{
     app::topic::{
         ClosureError, JoinError, PublishError, Receipt, ResumeError, Topic, WithdrawError,
     },
-    control::{
-        operator::{self, Operator},
-        problem::Problem,
-        service::SharedState,
-    },
+    control::{operator, operator::Operator, problem::Problem, state::SharedState},
     id::{SessionId, TopicName},
     message::Message,
     node::Node,

@@ -1,23 +1,17 @@
 //! Accepts the [pushes](crate::proto::pushes) of clients, acknowledges them, and hands them to handlers.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{AttachmentKey, Core, CoreEvent, Refused, check_message};
-use crate::proto::{PostKey, pushes::Unstored};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
-    proto::{CloseReason, Durability, Inbox, Op, OpenPush, Recipients},
+    proto::{CloseReason, Durability, Inbox, Op, OpenPush, PostKey, Recipients, pushes::Unstored},
 };
 
 /// The most pushes of one client that wait to be acknowledged, including those that it sent again. At the
 /// limit the client is not read from until some are stored.
 const MAX_UNSTORED: usize = 1_024;
-
-/// How long a reconnected client's pushes wait for its earlier pushes that this node has not received. The client
-/// does not resend the earlier ones, as another node has acknowledged them. Their operations may be in transit,
-/// or on the disk of a node that is about to start. After this time, later pushes may overtake them.
-pub(super) const PATIENT_FOR: Duration = Duration::from_secs(3);
 
 /// The result of a push.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -6,7 +6,9 @@ use std::time::Instant;
 use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, TopicName},
-    proto::{CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey, dismissal::Consequence},
+    proto::{
+        CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey, replica::people::Consequence,
+    },
 };
 
 impl Core {

@@ -2,13 +2,12 @@
 
 use std::{collections::btree_map::Entry, sync::Arc, time::Instant};
 
-use super::{Change, KnownSession, MAX_EARLY, Replica, Tombstone};
+use super::{Change, KnownSession, MAX_EARLY, Replica, Tombstone, people::People};
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
         Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, TopicKey,
-        dismissal::People,
     },
 };
 

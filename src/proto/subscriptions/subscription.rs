@@ -5,12 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use super::{Reading, Selection, StartAt};
+use super::{Reading, StartAt};
 use crate::{
     id::{Cause, TopicName},
     proto::{
         Budget, Cursor, Entry, Gap, Position, Replica, Time, TopicKey, TopicState, Topics,
         log_reader::{LogReader, Meaning},
+        pattern::Selection,
         position::PAST,
         topics::Retired,
     },

@@ -14,7 +14,7 @@ use crate::{
     hub::{Applicant, logging::debug},
     server::{
         Body, Parameters, Posted, lasting,
-        origin::answer_preflight,
+        preflight::answer_preflight,
         receive, responses,
         socketio::{ConnRequest, Endpoint, PostError, Settings},
         upgraded, websocket,

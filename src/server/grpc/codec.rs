@@ -16,10 +16,11 @@ use prost::Message as _;
 use tonic::{
     Status,
     body::Body,
-    codec::{self, BufferSettings, DecodeBuf, EncodeBuf},
+    codec,
+    codec::{BufferSettings, DecodeBuf, EncodeBuf},
 };
 
-use super::{dispatcher, message::AtmosphereMessage};
+use super::message::AtmosphereMessage;
 use crate::hub::Tasks;
 
 /// A codec that decodes messages, and writes messages that are already encoded.
@@ -108,7 +109,7 @@ impl Answer {
                 Poll::Ready(None)
             }
             Poll::Pending => match self.ended.get_mut().as_mut().poll(cx) {
-                Poll::Ready(()) => self.end(&dispatcher::shutting_down()),
+                Poll::Ready(()) => self.end(&shutting_down()),
                 Poll::Pending => Poll::Pending,
             },
         }
@@ -133,4 +134,9 @@ impl fmt::Debug for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Answer").field("is_over", &self.is_over).finish_non_exhaustive()
     }
+}
+
+/// Returns the status of calls that are open when the node shuts down, or that begin after that.
+pub(super) fn shutting_down() -> Status {
+    Status::unavailable("this node is shutting down; try another node")
 }

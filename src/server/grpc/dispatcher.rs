@@ -172,11 +172,6 @@ impl Dispatcher {
     }
 }
 
-/// Returns the status of calls that are open when the node shuts down, or that begin after that.
-pub(super) fn shutting_down() -> Status {
-    Status::unavailable("this node is shutting down; try another node")
-}
-
 /// Returns the status of a request to unsubscribe from a topic that the client has not subscribed
 /// to.
 pub(super) fn not_subscribed() -> Status {

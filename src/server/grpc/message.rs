@@ -10,7 +10,7 @@ use crate::{
     id::SessionId,
     message::Message,
     proto::{Entry, Gap, Page, Position, wire::MAX_MESSAGE_BYTES},
-    server::{history, presence::Viewed},
+    server::{history_terms, viewed::Viewed},
 };
 
 /// A message of the gRPC service, with the fields of `atmosphere.proto`.
@@ -122,7 +122,7 @@ impl AtmosphereMessage {
     /// The number or the position is invalid.
     pub(super) fn read_history(&self) -> Result<Option<(usize, Option<Position>)>, Status> {
         let Some(number) = self.header(HISTORY) else { return Ok(None) };
-        let at_most = history::at_most(number).map_err(Status::invalid_argument)?;
+        let at_most = history_terms::at_most(number).map_err(Status::invalid_argument)?;
         let before = self.header(HISTORY_BEFORE).map(parse_position).transpose()?;
         Ok(Some((at_most, before)))
     }
@@ -132,7 +132,7 @@ impl AtmosphereMessage {
     pub(super) fn with_history(self, page: &Page) -> Self {
         self.with_header(HISTORY, page.entries.len().to_string())
             .with_header(HISTORY_BEFORE, page.start.token())
-            .with_header(HISTORY_OLDER, history::name_of(page.older))
+            .with_header(HISTORY_OLDER, history_terms::name_of(page.older))
     }
 
     fn header(&self, name: &str) -> Option<&str> {

@@ -35,7 +35,7 @@ async fn answer(
     if request.uri().path() == "/slow" {
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    if !websocket::is_upgrade(request.headers()) {
+    if !crate::server::negotiation::is_upgrade(request.headers()) {
         let version = Bytes::from(format!("{:?}", request.version()));
         let mut response = Response::new(server::Body::from(version));
         if ["/going-on", "/collected", "/last"].contains(&request.uri().path()) {

@@ -1,0 +1,50 @@
+//! The tokens of operators, and their roles.
+
+use ring::digest::{Digest, SHA256, digest};
+use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
+use utoipa::ToSchema;
+
+use super::request_queue::RequestQueue;
+
+/// The permissions of an operator. Each role includes those before it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Role {
+    /// See everything, including the content of messages and the ids of sessions. Anyone who knows the id
+    /// of an unbound session can take that session over as a client. Sessions are bound by
+    /// [authentication](crate::Builder::authenticate) or a [cookie](crate::Builder::browser_cookies).
+    Read,
+    /// Change what users notice: messages, topics and sessions.
+    Operate,
+    /// Change the nodes: limits, filters, handlers, draining.
+    Admin,
+}
+
+/// A token of an operator. Only its hash is kept.
+#[derive(Clone, Debug)]
+pub(super) struct Token {
+    pub(super) name: String,
+    pub(super) role: Role,
+    hash: Digest,
+    pub(super) queue: RequestQueue,
+}
+
+impl Token {
+    pub(super) fn new(name: String, role: Role, token: &str) -> Self {
+        Self { name, role, hash: hash(token), queue: RequestQueue::default() }
+    }
+
+    /// Finds the token that a request carries. The comparison takes constant time, whichever token
+    /// matches.
+    pub(super) fn find<'a>(tokens: &'a [Self], shown: &str) -> Option<&'a Self> {
+        let shown = hash(shown);
+        let is_it = |token: &&Self| bool::from(token.hash.as_ref().ct_eq(shown.as_ref()));
+        tokens.iter().filter(is_it).max_by_key(|token| token.role)
+    }
+}
+
+fn hash(token: &str) -> Digest {
+    digest(&SHA256, token.as_bytes())
+}

@@ -1,0 +1,82 @@
+//! Keeps the queries of operators from taking the core's lock too often.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    hub::{Hub, clock},
+    id::SessionId,
+    proto::Core,
+};
+
+/// The time between the starts of two inspections (reads of the core for a report), as a multiple of the first
+/// one's duration. So inspections take at most a fifth of a node's time, however many there are.
+const PERIOD: u32 = 5;
+
+/// The cap on an inspection's measured duration. A longer one probably means that the process was paused.
+const MAX_LOOK: Duration = Duration::from_millis(500);
+
+/// A pause between inspections of up to this length is skipped, and added to the next pause.
+const MIN_PAUSE: Duration = Duration::from_millis(2);
+
+/// When the next inspection may begin. The caller that is next in line holds the lock until then.
+#[derive(Debug, Default)]
+pub(in crate::node) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
+
+impl InspectionThrottle {
+    /// Waits for its turn, and then calls `look` under the core's lock. The reader of `session` is not lent then.
+    pub(super) async fn look<T>(
+        &self,
+        hub: &Hub,
+        session: Option<SessionId>,
+        look: impl FnOnce(&Core) -> T,
+    ) -> T {
+        let mut next = self.0.lock().await;
+        if let Some(next) = *next
+            && next > clock::now() + MIN_PAUSE
+        {
+            tokio::time::sleep_until(next.into()).await;
+        }
+        hub.look_after_loan(session, |core| {
+            let began = clock::now();
+            let seen = look(core);
+            let ended = clock::now();
+            *next = Some(next_turn(*next, began, ended));
+            seen
+        })
+    }
+}
+
+/// Returns the earliest start of the next inspection. `due` was the earliest start of the one that just ended.
+fn next_turn(due: Option<Instant>, began: Instant, ended: Instant) -> Instant {
+    let took = ended.saturating_duration_since(began).min(MAX_LOOK);
+    let last = ended.checked_sub(took).unwrap_or(ended);
+    due.map_or(last, |due| due.max(last)) + took * PERIOD
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn back_to_back_inspections_are_throttled_to_a_fifth_of_the_time() {
+        const LOOK: Duration = Duration::from_micros(100);
+        let start = clock::now();
+        let (mut now, mut due, mut looked) = (start, None, Duration::ZERO);
+        for _ in 0..10_000 {
+            // Pauses that are too short to sleep accumulate.
+            now = due.filter(|&due| due > now + MIN_PAUSE).unwrap_or(now);
+            due = Some(next_turn(due, now, now + LOOK));
+            now += LOOK;
+            looked += LOOK;
+        }
+        let share = looked.as_secs_f64() / (now - start).as_secs_f64();
+        assert!((0.19..0.21).contains(&share), "{share}");
+    }
+
+    #[test]
+    fn the_pause_after_a_very_long_inspection_is_capped() {
+        let start = clock::now();
+        let due = next_turn(None, start, start + Duration::from_secs(9));
+        assert_eq!(due - (start + Duration::from_secs(9)), MAX_LOOK * (PERIOD - 1));
+    }
+}

@@ -1,0 +1,57 @@
+//! The sessions of each person, and what a dismissal means for them.
+
+use std::collections::BTreeSet;
+
+use crate::id::{Principal, SessionId, TopicName};
+
+/// What a dismissal means for one session.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(in crate::proto) enum Consequence<'a> {
+    Ends,
+    Leaves(&'a TopicName),
+}
+
+/// The sessions of each principal, so that a dismissal need not scan all sessions.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct People(BTreeSet<(Principal, SessionId)>);
+
+impl People {
+    pub(super) fn insert(&mut self, principal: Option<&Principal>, session: SessionId) {
+        if let Some(principal) = principal {
+            self.0.insert((principal.clone(), session));
+        }
+    }
+
+    pub(super) fn remove(&mut self, principal: Option<&Principal>, session: SessionId) {
+        if let Some(principal) = principal {
+            self.0.remove(&(principal.clone(), session));
+        }
+    }
+
+    pub(in crate::proto) fn sessions_of(
+        &self,
+        principal: &Principal,
+    ) -> impl Iterator<Item = SessionId> {
+        let first = (principal.clone(), SessionId::from_bits(0));
+        let last = (principal.clone(), SessionId::from_bits(u128::MAX));
+        self.0.range(first..=last).map(|(_, session)| *session)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_sessions_of_one_person_are_found() {
+        let [ana, anabel] = ["ana", "anabel"].map(|name| Principal::new(name).unwrap());
+        let [first, second, third] = [0, 7, u128::MAX].map(SessionId::from_bits);
+        let mut people = People::default();
+        people.insert(Some(&ana), first);
+        people.insert(Some(&anabel), second);
+        people.insert(Some(&ana), third);
+        assert_eq!(people.sessions_of(&ana).collect::<Vec<_>>(), [first, third]);
+        people.remove(Some(&ana), first);
+        assert_eq!(people.sessions_of(&ana).collect::<Vec<_>>(), [third]);
+    }
+}
