@@ -20,34 +20,28 @@ mod address;
 pub(crate) mod backplane;
 pub(crate) mod beacon;
 mod congestion;
+pub(crate) mod credentials;
 mod discovery;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
-pub(crate) mod identity;
-pub(crate) mod keys;
 mod lanes;
 mod link;
 pub(crate) mod mesh;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "only simulations can use it"))]
 pub(crate) mod network;
 mod questions;
-pub(crate) mod secret;
-pub(crate) mod security;
 pub(crate) mod seeds;
 mod thread;
-#[cfg(test)]
-mod vectors;
 mod warden;
 mod warnings;
 
 pub use backplane::{Backplane, Carrier, Datagram, Datagrams};
+pub use credentials::security::Security;
+pub(crate) use credentials::{identity::NodeKey, security::SecurityError};
 pub(crate) use discovery::Sighting;
 pub use discovery::{Discover, Discovery};
-pub(crate) use identity::NodeKey;
 pub(crate) use mesh::{Mesh, MeshConfig, MeshError};
 pub use network::Socket as DatagramSocket;
 pub use questions::AskError;
 pub(crate) use questions::PATIENCE as ASK_PATIENCE;
-pub use security::Security;
-pub(crate) use security::SecurityError;
 pub(crate) use warden::{Denied, Permit};

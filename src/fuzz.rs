@@ -3,9 +3,8 @@
 use crate::{
     cluster::{
         beacon::{Beacon, Kind},
+        credentials::{keys::Keys, secret::Secret},
         gossip,
-        keys::Keys,
-        secret::Secret,
     },
     license::{License, SigningKey},
     server::websocket,

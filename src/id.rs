@@ -1,6 +1,8 @@
 //! Identifiers of nodes, sessions, browsers, operations, messages, topics, pushes and principals. Each is a
 //! type of its own, so that one kind cannot be passed for another.
 
+#[cfg(feature = "node")]
+pub(crate) mod path;
 mod principal;
 mod push_key;
 #[cfg_attr(

@@ -65,8 +65,6 @@ mod bridge;
 pub mod client;
 #[cfg(feature = "node")]
 mod cluster;
-#[cfg(feature = "node")]
-mod connection;
 #[cfg(feature = "control")]
 mod control;
 /// Runs the Rust examples of the manual as tests.
@@ -94,12 +92,14 @@ mod docs {
     #[cfg_attr(feature = "sim", doc = include_str!("../docs/testing.md"))]
     struct Manual;
 }
+#[cfg(any(feature = "client", feature = "node"))]
+mod base;
 #[cfg(feature = "node")]
 mod error;
 #[cfg(all(fuzzing, feature = "node"))]
 #[doc(hidden)]
 pub mod fuzz;
-#[cfg(any(feature = "client", feature = "node"))]
+#[cfg(feature = "node")]
 mod hub;
 pub mod id;
 #[cfg(feature = "node")]
@@ -113,14 +113,6 @@ pub mod network {
 }
 #[cfg(feature = "node")]
 mod node;
-#[cfg(feature = "node")]
-mod path;
-#[cfg(any(feature = "client", feature = "node"))]
-#[cfg_attr(
-    not(all(feature = "client", feature = "node")),
-    allow(dead_code, reason = "a client and a node each use their half of the frames")
-)]
-mod postman;
 pub mod proto;
 #[cfg(feature = "node")]
 pub mod report;
@@ -167,12 +159,12 @@ pub use cluster::{
     AskError, Backplane, Carrier, Datagram, DatagramSocket, Datagrams, Discover, Discovery,
     Security,
 };
-#[cfg(feature = "node")]
-pub use connection::{ClientRequest, Connection, Evidence, Transport};
 #[cfg(feature = "control")]
 pub use control::{Control, ControlError, ControlService, Role};
 #[cfg(feature = "node")]
 pub use error::Error;
+#[cfg(feature = "node")]
+pub use hub::connection::{ClientRequest, Connection, Evidence, Transport};
 #[cfg(feature = "node")]
 pub use hub::{
     Access, Browser, Connections, Filter, FilterError, FilterInfo, InvalidPattern, OnlineChange,

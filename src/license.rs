@@ -4,7 +4,6 @@
 //! payload is JSON. The signature (Ed25519, RFC 8032) is of everything before the last dot, byte for byte:
 //! nothing is encoded again to be checked. So a token of which one bit was changed is not signed.
 
-pub(crate) mod day;
 mod grant;
 mod licenses;
 mod signing_key;
@@ -18,10 +17,12 @@ use thiserror::Error;
 pub(crate) use grant::Terms;
 pub(crate) use licenses::Licenses;
 
-use self::day::Day;
-use crate::proto::{
-    licensing::Papers,
-    saved_text::{Contents, compact},
+use crate::{
+    base::{
+        day::Day,
+        saved_text::{Contents, compact},
+    },
+    proto::licensing::Papers,
 };
 
 pub use grant::{Grant, Validity};

@@ -26,139 +26,99 @@
 //!
 //! [`Position`], [`Op`], [`TopicLog`], [`SessionRecord`], [`Replica`], [`Core`]; then [`wire`].
 
-mod accounting;
-mod announcement;
-mod attachment;
-mod attachments;
-mod attributes;
-mod audience;
-mod batch;
-mod batching;
-mod closure;
 mod core;
-mod deadlines;
-mod dependencies;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod dice;
-mod disk;
-mod dismissal;
-mod durability;
-mod durable_readers;
-mod entry;
-mod exclusives;
-mod explanation;
-mod fleeting;
-mod flight;
-mod forgotten_topics;
-mod held_reports;
-mod history;
-mod idle_topics;
-mod inbox;
-mod journal;
-mod large_topics;
-mod lease;
-mod ledger;
+mod duties;
+mod explain;
 pub mod licensing;
 mod limits;
-mod live_topic;
-mod liveness;
-mod log_reader;
-mod news;
-#[cfg(feature = "socketio")]
-mod offsets;
+mod log;
+mod membership;
 mod op;
-mod orphans;
-mod pace;
-mod pattern;
-mod peer;
-mod peers;
 mod position;
-mod post;
-mod posts;
 pub mod progress;
-mod published_keys;
-mod pushes;
-mod recipients;
-mod recorder;
-mod records;
+mod pushing;
+mod readers;
 mod replica;
-mod roster;
-#[cfg(any(feature = "client", feature = "node"))]
-#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
-pub(crate) mod saved_text;
-mod schedules;
-mod session;
-mod shared_map;
-mod snapshot;
-mod subscriptions;
-mod sweep_timer;
-mod takeovers;
-mod testimony;
+mod replication;
+mod sessions;
 #[cfg(test)]
 pub(crate) mod testing;
 mod time;
-mod topic_log;
-mod topics;
-mod view;
-mod watches;
+mod tools;
 pub mod wire;
-mod withdrawals;
-mod work;
 
-pub use accounting::{Accounting, DropCause, Dropped, Ending, Tally};
-pub use announcement::{Announcement, InvalidAnnouncement, MemberState};
-pub use attachment::Parting;
-pub use attributes::{Attribute, Attributes};
-#[cfg(feature = "node")]
-pub(crate) use audience::Identity;
-pub use audience::{Audience, AudienceKey, Person};
-pub use batch::{AttachmentKey, Batch, Budget, Gap, Mark};
-pub use closure::{Closure, Closures};
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
-pub use dismissal::{Dismissal, Dismissed};
-pub use durability::{Durability, Level, SlowConsumers, StoredPush};
-pub use entry::Entry;
-pub use exclusives::{ExclusiveReader, LeaseState};
-pub use explanation::{Explanation, Outcome};
-pub use fleeting::Fleeting;
-pub use flight::{Deliveries, FlightLimits};
-pub use history::{HistoryReader, Older, Page};
-pub use inbox::{Inbox, InboxMemory, OpenPush};
-pub use journal::{Tail, TailLimits};
+pub use duties::{
+    exclusives::{ExclusiveReader, LeaseState},
+    schedules::Scheduled,
+};
+#[doc(hidden)] // The released name.
+pub use explain::testimony::InTopic as Seat;
+pub use explain::{
+    accounting::{Accounting, DropCause, Dropped, Ending, Tally},
+    explanation::{Explanation, Outcome},
+    flight::{Deliveries, FlightLimits},
+    testimony::{InTopic, Kept, Step, Testimony, What},
+    view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View},
+};
 pub use limits::{CoreLimits, Refused};
-pub use live_topic::{LiveTopic, Loan};
-pub use news::NodeEvent;
-#[cfg(feature = "socketio")]
-pub(crate) use offsets::{Offsets, in_order};
+pub use log::{
+    closure::{Closure, Closures},
+    entry::Entry,
+    fleeting::Fleeting,
+    history::{HistoryReader, Older, Page},
+    pattern::{InvalidPattern, Pattern, Selection},
+    recipients::Recipients,
+    topic_log::{Cursor, History, LogLimits, TopicLog},
+    topics::{TopicKey, TopicState, Topics},
+};
+pub use membership::{
+    announcement::{Announcement, InvalidAnnouncement, MemberState},
+    news::NodeEvent,
+    roster::{Departure, Member, MemberEvent, Roster},
+};
 pub use op::Op;
-pub use pace::Pace;
-pub use pattern::{InvalidPattern, Pattern, Selection};
-pub use peer::Lane;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
-pub use post::{Post, PostKey, Posted};
-pub use recipients::Recipients;
-pub use recorder::{Recorded, Work};
-pub use records::{Record, Records};
-pub use replica::{Change, Replica};
-pub use roster::{Departure, Member, MemberEvent, Roster};
-pub use schedules::Scheduled;
-pub use session::{
-    Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
-    SessionRecord, SessionState, Stamp,
+pub use pushing::{
+    durability::{Durability, Level, SlowConsumers, StoredPush},
+    inbox::{Inbox, InboxMemory, OpenPush},
+    post::{Post, PostKey, Posted},
+    watches::{Verdict, WatchKey},
 };
-pub use shared_map::SharedMap;
-pub use snapshot::Snapshot;
-pub use subscriptions::{Reading, StartAt, SubscriptionKey};
-#[doc(hidden)] // The released name.
-pub use testimony::InTopic as Seat;
-pub use testimony::{InTopic, Kept, Step, Testimony, What};
+pub use readers::{
+    attachment::Parting,
+    batch::{AttachmentKey, Batch, Budget, Gap, Mark},
+    live_topic::{LiveTopic, Loan},
+    subscriptions::{Reading, StartAt, SubscriptionKey},
+};
+pub use replica::{Change, Replica};
+pub use replication::{
+    journal::{Tail, TailLimits},
+    peer::Lane,
+    recorder::{Recorded, Work},
+    records::{Record, Records},
+    snapshot::Snapshot,
+};
+#[cfg(feature = "node")]
+pub(crate) use sessions::audience::Identity;
+#[cfg(feature = "socketio")]
+pub(crate) use sessions::offsets::{Offsets, in_order};
+pub use sessions::{
+    attributes::{Attribute, Attributes},
+    audience::{Audience, AudienceKey, Person},
+    dismissal::{Dismissal, Dismissed},
+    pace::Pace,
+    session::{
+        Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
+        SessionRecord, SessionState, Stamp,
+    },
+};
 pub use time::Time;
-pub use topic_log::{Cursor, History, LogLimits, TopicLog};
-pub use topics::{TopicKey, TopicState, Topics};
-pub use view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View};
-pub use watches::{Verdict, WatchKey};
+pub use tools::shared_map::SharedMap;
 
 /// The values in the chapter "Derived values" of `proto-notes.md`, which every version must derive alike.
 #[cfg(test)]

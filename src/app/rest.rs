@@ -11,9 +11,10 @@ use tower_service::Service;
 use super::{json::Reply, route::internal_error};
 use crate::{
     app::{handler::Handler, session::Session},
-    hub::{Denial, Refusal, current_question, logging::debug},
+    base::logging::debug,
+    hub::{Denial, Refusal, current_question},
+    id::path,
     message::Message,
-    path,
     proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
     server::service::Body,
 };

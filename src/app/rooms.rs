@@ -21,7 +21,7 @@ use tracing::Span;
 use self::protocol::{Action, ClientFrame, Member, RoomsDialect, ServerFrame};
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
-    hub::clock,
+    base::clock,
     id::{SessionId, TopicName},
     message::Message,
     proto::{Close, CloseCode, CloseReason, Core, Detachment, Position, Refused, SessionState},

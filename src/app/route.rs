@@ -18,9 +18,10 @@ use tracing::Span;
 
 use crate::{
     app::{members::Members, session::Session, websocket::WebSocket},
+    base::Tasks,
     hub::{
         Applicant, Bare, Callees, CountedSocket, Denial, Front, GatedMailbox, Hub, Intent, Line,
-        Mailbox, Pass, RouteGuards, Subject, Tasks,
+        Mailbox, Pass, RouteGuards, Subject,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Dismissal, SessionRecord},

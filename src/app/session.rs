@@ -19,9 +19,11 @@ use crate::{
         route::{Directory, Params},
         topic::{JoinError, PublishError, Receipt, ResumeError, Topic, Topics},
     },
-    connection::{ClientRequest, Connection, Evidence, Transport},
+    base::logging::warn,
     hub::{
-        Hub, InvalidPattern, Pattern, Trial, current_push, logging::warn, next_cause,
+        Hub, InvalidPattern, Pattern, Trial,
+        connection::{ClientRequest, Connection, Evidence, Transport},
+        current_push, next_cause,
         traces::traced,
     },
     id::{Cause, InvalidTopicName, NodeId, Principal, PushKey, SessionId, TopicName},
@@ -269,7 +271,7 @@ impl Session {
         let topic = TopicName::private(self.inner.id);
         let is_backlogged = |core: &Core| {
             let topic = core.replica().topics().by_name(&topic);
-            topic.is_some_and(|topic| topic.log.is_backlogged(crate::hub::clock::now()))
+            topic.is_some_and(|topic| topic.log.is_backlogged(crate::base::clock::now()))
         };
         while self.hub().look(is_backlogged) && self.is_connected() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;

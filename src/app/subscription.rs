@@ -335,7 +335,7 @@ impl Topics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hub::Tasks, id::NodeId, proto::CoreLimits};
+    use crate::{base::Tasks, id::NodeId, proto::CoreLimits};
 
     #[tokio::test(start_paused = true)]
     async fn streams_of_a_topic_keep_returning_none_after_shutdown() {

@@ -207,7 +207,7 @@ const MAX_RECENT: usize = 4_096;
 mod tests {
     use super::*;
     use crate::{
-        hub::clock,
+        base::clock,
         id::{NodeId, Seq},
         proto::{Core, CoreLimits, Recipients},
     };

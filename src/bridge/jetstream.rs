@@ -38,8 +38,8 @@ use super::{
     reads::{MAX_READ_BYTES, next_count},
 };
 use crate::{
+    base::clock,
     cluster::backplane::nats::{Connection, Nats},
-    hub::clock,
     proto::Selection,
 };
 

@@ -25,8 +25,8 @@ use super::{
     reads::{MAX_READ_BYTES, next_count},
 };
 use crate::{
+    base::clock,
     cluster::backplane::redis::{CLOSED, Redis, check_role},
-    hub::clock,
     message::Message,
     proto::{Position, Selection},
 };

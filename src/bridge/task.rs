@@ -17,7 +17,8 @@ use super::{
     plan::{Direction, Plan, Server},
 };
 use crate::{
-    hub::{Hub, clock, message_of},
+    base::{clock, message_of},
+    hub::Hub,
     id::Seq,
     proto::{PAST, Position, Selection, StartAt},
     report::BridgeReport,

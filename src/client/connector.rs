@@ -31,8 +31,8 @@ use tokio_tungstenite::{
 
 use super::{errors::ConnectError, machine::Dial};
 use crate::{
-    hub::{dial, pem},
-    postman,
+    base::{dial, pem},
+    proto::wire::postman,
 };
 
 /// The size of the read buffer. It is small because each connection touches all of this memory.

@@ -27,7 +27,7 @@ use super::{
     task::Task,
 };
 use crate::{
-    hub::clock,
+    base::clock,
     id::{NodeId, SessionId},
     message::Message,
 };
@@ -426,7 +426,7 @@ mod tests {
     use super::*;
     use crate::{
         id::{MessageId, Seq, TopicName},
-        postman::FromNode,
+        proto::wire::postman::FromNode,
     };
 
     fn message(seq: u64) -> String {

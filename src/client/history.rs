@@ -14,7 +14,7 @@ use super::{
     inbox::Received,
     requests::Requests,
 };
-use crate::{postman::FromNode, proto::Older};
+use crate::proto::{Older, wire::postman::FromNode};
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);

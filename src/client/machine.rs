@@ -33,8 +33,11 @@ use super::{
 use crate::{
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
-    postman::{FromClient, FromNode},
-    proto::{Close, CloseCode, Position, dice::Dice},
+    proto::{
+        Close, CloseCode, Position,
+        dice::Dice,
+        wire::postman::{FromClient, FromNode},
+    },
 };
 
 /// The client's side of a session.

@@ -20,8 +20,7 @@ use super::errors::PushError;
 use crate::{
     id::PushKey,
     message::Message,
-    postman::FromClient,
-    proto::{Level, dice::Dice},
+    proto::{Level, dice::Dice, wire::postman::FromClient},
 };
 
 /// A number that names a push within this client, and never changes.
@@ -247,7 +246,7 @@ mod tests {
             for push in 1..=pushes {
                 assert_eq!(outbox.push(push.to_string().into()), push);
             }
-            Self { outbox, dice, now: crate::hub::clock::now() }
+            Self { outbox, dice, now: crate::base::clock::now() }
         }
 
         /// Returns the numbers and the texts of the pushes to send.

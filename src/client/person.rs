@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::postman::Shown;
+use crate::proto::wire::postman::Shown;
 
 /// A person in a topic, as other clients see it.
 #[derive(Clone, Debug, Eq, PartialEq)]

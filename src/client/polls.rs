@@ -2,7 +2,7 @@
 //!
 //! Polls bring the frames of the node, and posts carry those of the client, each one after the other. Any of
 //! these requests may reach another node, which then takes the session over. Its answer begins with a hello,
-//! which names a new *series*: the requests whose marks belong together. `postman.rs` describes the frames.
+//! which names a new *series*: the requests whose marks belong together. `proto/wire/postman.rs` describes the frames.
 
 use std::{
     pin::pin,
@@ -26,8 +26,10 @@ use super::{
 };
 use crate::{
     id::PushKey,
-    postman::{FromClient, FromNode},
-    proto::CloseCode,
+    proto::{
+        CloseCode,
+        wire::postman::{FromClient, FromNode},
+    },
 };
 
 /// The longest time that the client asks a node to hold a poll open. Proxy timeouts are longer.

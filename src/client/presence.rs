@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{connector::Value, handle::ClientBuilder, inbox::Event};
-use crate::{id::TopicName, postman::Present};
+use crate::{id::TopicName, proto::wire::postman::Present};
 
 const HEADER: &str = "X-Exosphere-Presence";
 

@@ -14,8 +14,10 @@ use futures_util::future::BoxFuture;
 use crate::{
     id::PushKey,
     message::{AnswerError, Message},
-    postman::FromClient,
-    proto::{dice::Dice, wire::MAX_MESSAGE_BYTES},
+    proto::{
+        dice::Dice,
+        wire::{MAX_MESSAGE_BYTES, postman::FromClient},
+    },
 };
 
 /// The result of a question of the client: what the handler has answered, if anything.

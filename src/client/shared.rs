@@ -28,11 +28,10 @@ use super::{
     questions::Answer,
 };
 use crate::{
-    hub::{OnDrop, clock},
+    base::{OnDrop, clock},
     id::PushKey,
     message::{AnswerError, Message},
-    postman::FromClient,
-    proto::wire::MAX_MESSAGE_BYTES,
+    proto::wire::{MAX_MESSAGE_BYTES, postman::FromClient},
 };
 
 /// The state that the application's handles and the client's task share.

@@ -24,7 +24,7 @@ use super::{
     requests::HttpResponse,
     shared::Shared,
 };
-use crate::hub::{clock, dial::LOOKUP_TIMEOUT};
+use crate::base::{clock, dial::LOOKUP_TIMEOUT};
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);

@@ -183,7 +183,7 @@ pub(crate) const GROUP: Ipv4Addr = Ipv4Addr::new(239, 192, 57, 1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 

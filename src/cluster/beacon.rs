@@ -23,7 +23,7 @@ use thiserror::Error;
 
 use super::{
     address::{is_dialable, read_ip},
-    keys::{Keys, TAG_BYTES, random_bytes},
+    credentials::keys::{Keys, TAG_BYTES, random_bytes},
 };
 use crate::id::NodeId;
 
@@ -182,7 +182,7 @@ const _: () = assert!(HEAD_BYTES + NONCE_LEN + 31 + MAX_TAG_LEN <= Beacon::MAX_B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::secret::Secret;
+    use crate::cluster::credentials::secret::Secret;
 
     fn keys(secret: u8, cluster: &str) -> Keys {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)

@@ -85,7 +85,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     #[test]
     fn after_any_losses_the_window_holds_enough_packets_for_an_acknowledgement() {

@@ -10,7 +10,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::{address::Interfaces, network::Network, warnings::Warnings};
 use crate::{
-    hub::{Arrival, Tasks, message_of},
+    base::{Tasks, message_of},
+    hub::Arrival,
     id::NodeId,
 };
 

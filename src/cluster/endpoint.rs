@@ -22,16 +22,18 @@ use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{Dispatch, debug, instrument::WithSubscriber};
 
+use super::credentials::{
+    identity::{Identity, IdentityError},
+    keys::Keys,
+};
 use crate::{
+    base::logging,
     cluster::{
         address::Address,
         congestion,
-        identity::{Identity, IdentityError},
-        keys::Keys,
         network::{Network, OwnSocket, QuicSocket},
         thread::PeerRuntime,
     },
-    hub::logging,
 };
 
 /// The configuration with which a node opens its endpoint.
@@ -329,7 +331,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::cluster::{
+    use crate::cluster::credentials::{
         identity::{Binding, NodeKey, SERVER_NAME, check_peer, verify_node},
         secret::Secret,
     };

@@ -44,7 +44,7 @@ use self::{
     roster::{Known, Roster},
 };
 use crate::{
-    hub::{Tasks, clock},
+    base::{Tasks, clock},
     id::NodeId,
     proto::{Announcement, licensing::Papers},
 };

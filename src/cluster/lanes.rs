@@ -95,7 +95,7 @@ pub(super) async fn send(
             }
             tokio::select! {
                 () = due => {}
-                () = sleep_until(later.unwrap_or_else(crate::hub::clock::far_off).into()), if later.is_some() => {}
+                () = sleep_until(later.unwrap_or_else(crate::base::clock::far_off).into()), if later.is_some() => {}
             }
             continue;
         }

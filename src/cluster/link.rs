@@ -10,15 +10,18 @@ use tokio::{runtime::Handle, sync::watch, task::JoinSet};
 use tracing::{debug, instrument::WithSubscriber};
 
 use super::{
+    credentials::identity::{Binding, NodeKey, PeerIdentityError, check_peer, verify_node},
     endpoint::Binder,
-    gossip::{self, Gossip, MAX_MESSAGE_BYTES},
-    identity::{Binding, NodeKey, PeerIdentityError, check_peer, verify_node},
-    lanes::{self, Frames, LinkError},
+    gossip,
+    gossip::{Gossip, MAX_MESSAGE_BYTES},
+    lanes,
+    lanes::{Frames, LinkError},
     questions::{Questions, read_to_end},
     warnings::{Offence, Warnings},
 };
 use crate::{
-    hub::{Hub, Tasks},
+    base::Tasks,
+    hub::Hub,
     id::NodeId,
     proto::{
         Departure, Lane,

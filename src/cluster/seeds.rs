@@ -27,7 +27,7 @@ use super::{
     warnings::Offence,
 };
 
-use crate::{hub::clock, proto::saved_text::is_blank};
+use crate::base::{clock, saved_text::is_blank};
 
 /// A source of addresses, which the node looks up.
 #[derive(Clone)]

@@ -13,7 +13,10 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Span, warn};
 
-use crate::hub::{Hub, OnDrop, Tasks, logging};
+use crate::{
+    base::{OnDrop, Tasks, logging},
+    hub::Hub,
+};
 
 /// For how many seconds the application's runtime may run no task at all before the node stands still.
 const STUCK_AFTER_SECONDS: u32 = 10;

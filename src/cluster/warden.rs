@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::{
-    hub::clock,
+    base::clock,
     id::NodeId,
     license::{Grant, License, Licenses, NotInForce, Terms},
     proto::licensing::{Licensing, Papers, Standing},

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 
-use crate::hub::clock;
+use crate::base::clock;
 
 /// Something that is wrong with another node, or with how to find it.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

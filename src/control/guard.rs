@@ -29,7 +29,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      frame-ancestors 'none'";
 
 /// Paths that need no token: the files of the console.
-const OPEN: &[&str] = &["/", "/console/index.html", "/console/{file}"];
+const OPEN: &[&str] = &["/", "/console/index.html", "/console/{*file}"];
 
 /// Paths where `Role::Operate` may make changes. All other changes need `Role::Admin`.
 const OPERATE: &[&str] = &[

@@ -15,7 +15,7 @@ use axum::{
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::{problem::Problem, state::SharedState};
-use crate::server::responses;
+use crate::server::http::responses;
 
 /// A file of the console.
 pub(super) struct File {
@@ -65,9 +65,11 @@ macro_rules! files {
 /// The page and the files that it loads.
 static FILES: LazyLock<Box<[File]>> = LazyLock::new(|| {
     Box::new(files! {
-        "index.html" "console.css" "console.js" "api.js" "audit.js" "bridges.js" "chart.js" "configuration.js"
-        "dom.js" "events.js" "format.js" "ledger.js" "licence.js" "live.js" "messages.js" "motes.js" "nodes.js"
-        "overview.js" "parts.js" "picture.js" "refusals.js" "search.js" "sessions.js" "statistics.js" "topics.js"
+        "index.html" "console.css" "console.js" "api.js" "chart.js" "dom.js" "events.js" "format.js" "ledger.js"
+        "live.js" "motes.js" "parts.js" "picture.js" "search.js"
+        "views/audit.js" "views/bridges.js" "views/configuration.js" "views/licence.js" "views/messages.js"
+        "views/nodes.js" "views/overview.js" "views/refusals.js" "views/sessions.js" "views/statistics.js"
+        "views/topics.js"
     })
 });
 
@@ -77,7 +79,7 @@ pub(super) fn below(base: &str) -> File {
     File::new(PAGE, page.replace("\"/console/", &format!("\"{base}/console/")))
 }
 
-/// Returns the routes `/` and `/console/{file}`, which need no token.
+/// Returns the routes `/` and `/console/{*file}`, which need no token.
 pub(super) fn routes() -> Router<SharedState> {
     let page =
         async |State(state): State<SharedState>, headers: HeaderMap| state.page.answer(&headers);
@@ -85,7 +87,7 @@ pub(super) fn routes() -> Router<SharedState> {
     Router::new()
         .route("/", get(page))
         .route("/console/index.html", get(page))
-        .route("/console/{file}", get(named))
+        .route("/console/{*file}", get(named))
 }
 
 fn answer(name: &str, headers: &HeaderMap) -> Response {
@@ -117,9 +119,12 @@ mod tests {
     #[test]
     fn every_file_in_the_folder_is_served() {
         let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/control/page"));
-        let written = fs::read_dir(folder).unwrap();
-        let written = written.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let written: BTreeSet<_> = written.collect();
+        let mut written = BTreeSet::new();
+        for below in ["", "views/"] {
+            let entries = fs::read_dir(folder.join(below)).unwrap().map(Result::unwrap);
+            let files = entries.filter(|entry| entry.file_name() != "views");
+            written.extend(files.map(|file| format!("{below}{}", file.file_name().display())));
+        }
         let served: BTreeSet<_> = FILES.iter().map(|file| file.name.to_owned()).collect();
         assert_eq!(served, written);
     }

@@ -20,7 +20,7 @@ use super::{
     request_queue::{Permits, RequestQueue},
     streams,
 };
-use crate::hub::Tasks;
+use crate::base::Tasks;
 
 /// Timeout of a request. It is longer than the timeout for answers of peers.
 const TIMEOUT: Duration = Duration::from_secs(10);

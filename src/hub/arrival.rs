@@ -92,7 +92,7 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     fn searching() -> (Arrival, Instant) {
         let (arrival, start) = (Arrival::default(), clock::now());

@@ -8,7 +8,7 @@ use std::sync::Weak;
 use tokio::task::coop::unconstrained;
 use tracing::Span;
 
-use super::Tasks;
+use crate::base::Tasks;
 
 /// The minimum number of clients for which a loop is cheaper than waking their tasks.
 const MIN_CLIENTS: usize = 8;

@@ -13,8 +13,9 @@ use std::{
 use parking_lot::RwLock;
 use thiserror::Error;
 
-use super::{Pattern, logging::error};
+use super::Pattern;
 use crate::{
+    base::logging::error,
     id::{SessionId, TopicName},
     message::Message,
     proto::Entry,

@@ -51,10 +51,10 @@ pub(crate) use self::{
     trial::Trial,
 };
 use self::{rates::RateLimiter, template::Template};
-use super::{EXPIRED, Hub, Refusal, clock, message_of};
+use super::{EXPIRED, Hub, Refusal};
 use crate::{
-    id::{Principal, SessionId, TopicName},
-    path,
+    base::{clock, message_of},
+    id::{Principal, SessionId, TopicName, path},
     proto::{Close, Core, Holder},
 };
 

@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tracing::Span;
 
-use super::{Hub, Tasks, clock};
+use super::Hub;
+use crate::base::{Tasks, clock};
 
 /// How often a task measures how long it waits for the runtime.
 const PROBE_EVERY: Duration = Duration::from_millis(200);

@@ -40,11 +40,13 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
 
 use super::{
-    Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe, Tasks,
-    clock, gate::note_opened, statistics::Counters,
+    Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe,
+    connection::{ClientRequest, Connection},
+    gate::note_opened,
+    statistics::Counters,
 };
 use crate::{
-    connection::{ClientRequest, Connection},
+    base::{Tasks, clock},
     id::{NodeId, SessionId, TopicName},
     proto::{
         Attached, AttachmentKey, AudienceKey, Batch, Close, CloseCode, Core, CoreLimits,

@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{Tasks, logging::quietly, message_of};
 use crate::{
+    base::{Tasks, logging::quietly, message_of},
     id::{Cause, PushKey, SessionId},
     message::Message,
     proto::{Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord},

@@ -20,8 +20,9 @@ use std::{
 use tokio::sync::watch;
 use tracing::{Span, debug, info, warn};
 
-use super::{Hub, clock, logging, message_of};
+use super::Hub;
 use crate::{
+    base::{clock, logging, message_of},
     proto::Work,
     store::{DiskStore, Files, Recovered, StoreState},
 };
@@ -243,7 +244,7 @@ impl StoreStatus {
 mod tests {
     use super::*;
     use crate::{
-        hub::Tasks,
+        base::Tasks,
         id::{MessageId, NodeId, TopicName},
         proto::{CoreLimits, Recipients, Verdict, wire::SnapshotPart},
         store::{

@@ -9,9 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::clock;
+use super::connection::Transport;
 use crate::{
-    connection::Transport,
+    base::clock,
     proto::{CloseReason, Detachment},
 };
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
-use crate::{hub::logging::info, report::AuditEntry};
+use crate::{base::logging::info, report::AuditEntry};
 
 /// How many entries are kept of actions that were done. At the limit the oldest is removed.
 const MAX_DONE: usize = 1_000;

@@ -18,9 +18,9 @@ use super::{
     question::{Answered, value},
 };
 use crate::{
+    base::clock,
     bridge::{Bridge, BridgeTask, Clients, InvalidBridge, Plan},
     cluster::AskError,
-    hub::clock,
     id::NodeId,
     node::question::Question,
     proto::MemberState,

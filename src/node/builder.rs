@@ -32,10 +32,12 @@ use crate::{
         route::{Route, Routes, Table},
         websocket::WebSocketHandler,
     },
+    base::{Tasks, clock, logging},
     cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
-    hub::{Front, Gate, Hub, Named, Tasks, clock, logging},
+    hub::{Front, Gate, Hub, Named},
     license::{License, PublicKey},
-    proto::{self, Durability, FlightLimits, SlowConsumers},
+    proto,
+    proto::{Durability, FlightLimits, SlowConsumers},
     server::{Admission, Cookies, Reception, Server, Slots},
 };
 

@@ -8,7 +8,7 @@ use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
-    hub::{Failure, Tasks, clock, logging},
+    base::{Failure, Tasks, clock, logging},
     proto::{Close, CloseCode, MemberState, Pace, Roster},
 };
 
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::{
         cluster::Security,
-        connection::{Connection, Evidence, Transport},
+        hub::connection::{Connection, Evidence, Transport},
         id::SessionId,
     };
 

@@ -12,8 +12,8 @@ use std::{
 use super::{Limits, Node, limits::warnings, question::Question};
 use crate::{
     app::route::RouteInfo,
-    connection::Transport,
-    hub::{FilterInfo, clock},
+    base::clock,
+    hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},
     license::License,
     proto,

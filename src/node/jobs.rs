@@ -3,10 +3,7 @@
 use std::{future::poll_fn, task::Poll};
 
 use super::Node;
-use crate::{
-    hub::{Hub, OnDrop},
-    proto::LeaseState,
-};
+use crate::{base::OnDrop, hub::Hub, proto::LeaseState};
 
 impl Node {
     /// Runs a job on one node of the cluster. Call this on all nodes, with the same name.

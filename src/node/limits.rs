@@ -8,11 +8,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::{
-    hub::{
-        HEARTBEAT,
-        logging::{debug, info},
-    },
-    proto::{self, LogLimits},
+    base::logging::{debug, info},
+    hub::HEARTBEAT,
+    proto,
+    proto::LogLimits,
     server::IDLE_CONNECTION,
 };
 

@@ -19,7 +19,7 @@ use tower_service::Service;
 
 use super::{Node, opening::too_many};
 use crate::{
-    hub::logging::{self, info},
+    base::{logging, logging::info},
     proto::Pace,
     server::{
         HttpLimits, Responder, ResponseBody, Slots, Tls, TlsError, TlsFiles, let_wait, listen,

@@ -12,8 +12,9 @@ use tracing::{Span, debug, info, warn};
 
 use super::{Node, StartError};
 use crate::{
+    base::{OnDrop, Tasks, clock, logging},
     cluster::{Denied, Permit},
-    hub::{Hub, OnDrop, Scribe, Tasks, clock, logging},
+    hub::{Hub, Scribe},
     proto::{Core, MemberState, Pace, licensing::MARGIN},
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, recover},
 };

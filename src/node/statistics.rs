@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Node;
 use crate::{
-    connection::Transport,
-    hub::{Statistics, Times},
+    hub::{Statistics, Times, connection::Transport},
     report::{
         BrowserCount, ConnectionCount, ReasonCount, StatisticsReport, TimesReport, TotalsReport,
         detachment_name,

@@ -17,7 +17,8 @@ use crate::{
         session::Session,
         topic::JoinError,
     },
-    hub::{FilterError, FilterInfo, message_of},
+    base::message_of,
+    hub::{FilterError, FilterInfo},
     id::{SessionId, TopicName},
     report::LimitsPatch,
 };

@@ -16,20 +16,15 @@
 mod disk;
 mod exclusive;
 mod fleeting;
-mod last_words;
-mod lending;
 mod limits;
 mod links;
 mod outputs;
-mod posts;
 mod presence;
 mod pushes;
 mod reading;
 mod receipts;
-mod recording;
 mod released;
 mod reports;
-mod restoration;
 mod retirement;
 mod schedules;
 mod standstill;
@@ -50,37 +45,36 @@ use bytes::Bytes;
 use super::{
     Accounting, AttachmentKey, Change, CloseReason, Detachment, Op, Position, Recipients, Replica,
     SessionState, Time, View, What,
-    attachments::Attachments,
-    audience::Audiences,
-    deadlines::Deadlines,
-    dependencies::Dependencies,
-    disk::Disk,
-    entry::GAP_KEY,
-    exclusives::Exclusives,
-    flight::{Flight, Happened},
-    large_topics::LargeTopics,
-    lease::Standstill,
+    duties::{
+        exclusives::Exclusives, lease::Standstill, schedules::Schedules, sweep_timer::SweepTimer,
+    },
+    explain::flight::{Flight, Happened},
     limits::check_message,
-    orphans::Orphans,
-    peer::Lane,
-    peers::Peers,
-    posts::Posts,
-    pushes::{PATIENT_FOR, Pushes},
-    records::{SCHEDULE, SUBSCRIPTION},
-    schedules::Schedules,
-    subscriptions::Subscriptions,
-    sweep_timer::SweepTimer,
-    takeovers::Takeovers,
+    log::entry::GAP_KEY,
+    pushing::{
+        posts::Posts,
+        pushes::{PATIENT_FOR, Pushes},
+        watches::Watches,
+    },
+    readers::{attachments::Attachments, large_topics::LargeTopics, subscriptions::Subscriptions},
+    replication::{
+        dependencies::Dependencies,
+        disk::Disk,
+        peer::Lane,
+        peers::Peers,
+        records::{SCHEDULE, SUBSCRIPTION},
+    },
+    sessions::{audience::Audiences, orphans::Orphans, takeovers::Takeovers},
     time::Calendar,
-    watches::Watches,
+    tools::deadlines::Deadlines,
     wire::Encoded,
 };
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
 };
+use disk::restoration::Restoration;
 use outputs::Queues;
-use restoration::Restoration;
 
 use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};

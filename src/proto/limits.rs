@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{
     Closures, Durability, LogLimits, Recipients, SessionState, SlowConsumers, TailLimits,
-    flight::FlightLimits, wire::MAX_MESSAGE_BYTES,
+    explain::flight::FlightLimits, wire::MAX_MESSAGE_BYTES,
 };
 use crate::message::Message;
 

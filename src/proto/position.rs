@@ -103,7 +103,7 @@ impl Position {
 
     /// Returns the next operation of `origin` that was not seen yet.
     pub fn get(&self, origin: NodeId) -> Seq {
-        super::work::step();
+        super::tools::work::step();
         match self.0.binary_search_by_key(&origin, |&(node, _)| node) {
             Ok(at) => self.0[at].1,
             Err(_) => Seq::FIRST,

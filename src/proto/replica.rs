@@ -51,9 +51,11 @@ use std::{
 use super::{
     Attributes, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op, OpenPush,
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
+    log::{
+        published_keys::{KEPT_FOR, PublishedKeys},
+        withdrawals::Withdrawals,
+    },
     position::PAST,
-    published_keys::{KEPT_FOR, PublishedKeys},
-    withdrawals::Withdrawals,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, Seq, SessionId, TopicName};
 use people::People;
@@ -283,7 +285,7 @@ impl Replica {
 
     /// Returns the session `id`.
     pub fn session(&self, id: SessionId) -> Option<&SessionRecord> {
-        super::work::step();
+        super::tools::work::step();
         self.sessions.get(&id).map(|known| &known.session)
     }
 

@@ -19,6 +19,12 @@ mod frame;
 mod hello;
 #[cfg(feature = "sim")]
 mod later;
+#[cfg(any(feature = "client", feature = "node"))]
+#[cfg_attr(
+    not(all(feature = "client", feature = "node")),
+    allow(dead_code, reason = "a client and a node each use their half of the frames")
+)]
+pub(crate) mod postman;
 
 use bytes::Bytes;
 use serde::Deserialize;

@@ -14,30 +14,27 @@ use tracing::{Span, debug_span};
 
 use super::{
     Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
-    negotiation::is_upgrade,
+    http::responses,
     opening,
-    poller::Polls,
-    preflight::answer_preflight,
-    reception::Reception,
-    responses, script,
+    poll::{
+        long_poll::LongPoll,
+        poller::{Begun, Connection, Lost, Poller, Polls},
+    },
+    request::{negotiation::is_upgrade, preflight::answer_preflight, reception::Reception},
+    script,
     stream::Stream,
-    upgraded,
-    upgraded::{Attach, Converse},
     websocket,
+    websocket::{
+        upgraded,
+        upgraded::{Attach, Converse},
+    },
 };
 use crate::{
-    connection::Transport,
-    hub::{Applicant, Denial, Front, Hub, Intent, Pass, Tasks, clock},
-    id::{SessionId, TopicName},
-    path,
-    path::InvalidPath,
+    base::{Tasks, clock},
+    hub::{Applicant, Denial, Front, Hub, Intent, Pass, connection::Transport},
+    id::{SessionId, TopicName, path, path::InvalidPath},
     proto::Parting,
-    server::{
-        Greeting,
-        http::is_kept,
-        long_poll::LongPoll,
-        poller::{Begun, Connection, Lost, Poller},
-    },
+    server::{Greeting, http::is_kept},
 };
 
 /// How long a client may take for the body of a request.
@@ -134,7 +131,7 @@ impl Server {
         is_asked.then(|| {
             if self.tasks.is_cancelled() || self.hub.turned_away().is_some() {
                 responses::elsewhere("this node accepts no new clients")
-            } else if let Some(obstacle) = self.hub.arrival().obstacle(crate::hub::clock::now()) {
+            } else if let Some(obstacle) = self.hub.arrival().obstacle(crate::base::clock::now()) {
                 responses::elsewhere(obstacle)
             } else if self.hub.look(|core| core.lacks_peers()) {
                 responses::elsewhere("this node has too few peers for its durability")

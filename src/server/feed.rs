@@ -20,7 +20,8 @@ use std::{
 };
 
 use crate::{
-    hub::{Call, GatedMailbox, Hub, LastLoan, Turn, WantedMark, clock},
+    base::clock,
+    hub::{Call, GatedMailbox, Hub, LastLoan, Turn, WantedMark},
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position, Push},
@@ -86,7 +87,7 @@ impl Feed {
     ///
     /// The client may only read.
     pub(crate) fn push(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
-        if super::received::is_write(key) {
+        if super::request::received::is_write(key) {
             self.mailbox.check_write()?;
         }
         Ok(self.hub.with(|core, now| core.push(self.key(), key, message, now)))
@@ -224,7 +225,8 @@ pub(super) mod tests {
 
     use super::*;
     use crate::{
-        hub::{Callee, Mailbox, Pass, Tasks},
+        base::Tasks,
+        hub::{Callee, Mailbox, Pass},
         id::NodeId,
         proto::CoreLimits,
         server::Negotiation,

@@ -53,9 +53,10 @@ use self::{
     metered::MeteredBody,
     subscription::SubscribeCall,
 };
-use super::{Body, Pool, Slot, lasting, responses};
+use super::{Body, Pool, Slot, http::responses, lasting};
 use crate::{
-    hub::{Applicant, Denial, Front, Hub, Intent, Tasks},
+    base::Tasks,
+    hub::{Applicant, Denial, Front, Hub, Intent},
     proto::wire::MAX_MESSAGE_BYTES,
 };
 

@@ -5,13 +5,17 @@ use http::{HeaderValue, Response, StatusCode, request::Parts};
 
 use super::{
     Body, Parameters,
-    dialect::postman_frame,
-    history_terms::{at_most, name_of},
-    negotiation::name,
-    opening, responses,
+    encoding::dialect::postman_frame,
+    http::responses,
+    opening,
+    request::{
+        history_terms::{at_most, name_of},
+        negotiation::name,
+    },
 };
 use crate::{
-    hub::{Hub, Pass, Tasks},
+    base::Tasks,
+    hub::{Hub, Pass},
     id::{SessionId, TopicName},
     proto::{Core, HistoryReader, Page, Position},
 };

@@ -4,8 +4,12 @@
 //! server peeks at them without taking them, so that after an upgrade the connection is a bare
 //! [`TcpStream`].
 
+pub(crate) mod body;
 mod chunks;
-mod loan;
+mod handover;
+pub(crate) mod responses;
+pub(super) mod slots;
+pub(super) mod tls;
 mod version1;
 mod watched;
 
@@ -38,11 +42,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{Span, debug_span};
 
-pub(super) use loan::{GoesOn, is_kept};
+pub(super) use handover::{GoesOn, is_kept};
 pub(super) use watched::Watched;
 
-use super::{Slots, Tls, responses, tls};
-use crate::hub::{
+use super::{Slots, Tls};
+use crate::base::{
     Tasks,
     logging::{debug, warn},
 };

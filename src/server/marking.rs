@@ -1,6 +1,6 @@
 //! Decides when a client is asked to confirm what it was sent.
 //!
-//! The request is a mark: see [`session_socket`](super::session_socket). A mark that is piggybacked
+//! The request is a mark: see [`session_socket`](super::websocket::session_socket). A mark that is piggybacked
 //! on messages costs nearly nothing. Alone it costs a packet and an extra wakeup of the client. So
 //! a mark is piggybacked on the last messages that are expected before its deadline. The estimate
 //! assumes that the interval between messages stays the same.
@@ -60,7 +60,7 @@ mod tests {
     /// Writes a message after each of the pauses, in turn, for a minute. Returns how many marks went with
     /// messages, and how many were written alone.
     fn marks(pauses: &[u64]) -> (usize, usize) {
-        let begin = crate::hub::clock::now();
+        let begin = crate::base::clock::now();
         let (mut marking, mut now) = (Marking::new(WITHIN, begin), begin);
         let (mut together, mut alone) = (0, 0);
         for pause in pauses.iter().cycle() {

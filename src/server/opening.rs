@@ -11,7 +11,8 @@ use uuid::Uuid;
 
 use super::{Feed, Negotiation, presence};
 use crate::{
-    hub::{Call, Front, Hub, Pass, Tasks, clock, logging::debug},
+    base::{Tasks, clock, logging::debug},
+    hub::{Call, Front, Hub, Pass},
     id::SessionId,
     proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
 };

@@ -11,13 +11,14 @@ use ring::digest;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Feed, Negotiation, Purpose, viewed::Viewed};
+use super::{Feed, Negotiation, Purpose, request::viewed::Viewed};
 use crate::{
-    connection::Transport,
-    hub::{Following, Front, Hub, LISTED, Pass, PresenceChange, Watching},
+    hub::{Following, Front, Hub, LISTED, Pass, PresenceChange, Watching, connection::Transport},
     id::{SessionId, TopicName},
-    postman::{FromNode, Present, Shown},
-    proto::{AttachmentKey, Person},
+    proto::{
+        AttachmentKey, Person,
+        wire::postman::{FromNode, Present, Shown},
+    },
 };
 
 /// How often the presence task of a topic checks whether it still has a client.

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
-use super::{Body, responses};
+use super::{Body, http::responses};
 
 /// A file of the client script.
 struct File {

@@ -14,9 +14,9 @@ use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 
+pub use super::http::body::Body;
 #[cfg(feature = "grpc")]
 use crate::server::Grpc;
-pub use crate::server::body::Body;
 
 use super::Server;
 

@@ -18,7 +18,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Sleep;
 
-use crate::hub::clock;
+use crate::base::clock;
 
 /// Flags for the wakers that have fired since the task last checked. Initially all are set.
 #[derive(Debug)]

@@ -42,7 +42,8 @@ use self::{
     polling::Refused,
 };
 use crate::{
-    hub::{Applicant, Front, Hub, Payload, Tasks, clock},
+    base::{Tasks, clock},
+    hub::{Applicant, Front, Hub, Payload},
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{Core, wire::MAX_MESSAGE_BYTES},
 };

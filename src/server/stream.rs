@@ -19,14 +19,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     ClientVersion, Feed, Greeting, Negotiation,
-    dialect::Dialect,
+    encoding::dialect::Dialect,
     feed::{BUDGET, TimedMark},
-    negotiation::AskedHeartbeat,
+    request::negotiation::AskedHeartbeat,
     signals::Alarm,
 };
 use crate::{
-    connection::Transport,
-    hub::{clock, logging::debug},
+    base::{clock, logging::debug},
+    hub::connection::Transport,
     id::TopicName,
     proto::Batch,
 };

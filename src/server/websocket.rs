@@ -1,7 +1,13 @@
 //! WebSockets: the upgrade, the client's frames, and the connection that carries them.
 
+pub(super) mod bare_socket;
+pub(crate) mod frame;
 mod reader;
+pub(super) mod session_socket;
 mod socket;
+pub(super) mod socket_task;
+pub(super) mod subprotocols;
+pub(super) mod upgraded;
 
 pub(crate) use reader::{FrameReader, Violation};
 pub(crate) use socket::{Incoming, Socket, SocketError};
@@ -11,8 +17,8 @@ use http::{HeaderValue, Method, Response, StatusCode, Version, header, request::
 use thiserror::Error;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::negotiation::is_upgrade;
-use crate::server::{Body, responses};
+use super::{http::responses, request::negotiation::is_upgrade};
+use crate::server::Body;
 
 /// Returns the response that makes a request's connection a WebSocket.
 ///

@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{
     app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
-    hub::{Access, Front, Gate, Rates, Refusal, Tasks},
+    base::Tasks,
+    hub::{Access, Front, Gate, Rates, Refusal},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, Durability, History, Holder},
 };

@@ -12,8 +12,11 @@ use tokio::{
 
 use super::{Client, client_state::ClientState, machine::Machine, network::Network};
 use crate::{
-    connection::{self, Evidence, Transport},
-    hub::{self, Applicant, Call, Front, Hub},
+    hub,
+    hub::{
+        Applicant, Call, Front, Hub, connection,
+        connection::{Evidence, Transport},
+    },
     id::{SessionId, TopicName},
     proto::{Batch, Close, CloseCode, Core, Holder, Push},
     server::{Feed, feed::BUDGET},

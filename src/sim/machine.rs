@@ -16,7 +16,8 @@ use crate::{
         route::{InvalidRoute, Route, Routes, Table},
         session::Session,
     },
-    hub::{Applicant, Call, Denial, Gate, Hub, Tasks},
+    base::Tasks,
+    hub::{Applicant, Call, Denial, Gate, Hub},
     id::{NodeId, TopicName},
     proto::{Announcement, Close, CoreLimits, Member, Roster},
 };

@@ -19,7 +19,8 @@ use tracing::Span;
 
 use super::machine::Machine;
 use crate::{
-    hub::{Hub, Tasks, clock},
+    base::{Tasks, clock},
+    hub::Hub,
     id::{NodeId, SessionId},
     proto::{Lane, dice::Dice, wire::Frame},
 };

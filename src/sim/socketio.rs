@@ -32,12 +32,13 @@ use super::{
     network::Network,
 };
 use crate::{
-    hub::{Applicant, Emitted, Payload, clock},
+    base::clock,
+    hub::{Applicant, Emitted, Payload},
     id::{InvalidTopicName, NodeId, Principal, SessionId},
     proto::Holder,
     server::socketio::{
-        Asking, PeerQuestion, Peers,
-        packet::{self, EnginePacket, Malformed, Sink},
+        Asking, PeerQuestion, Peers, packet,
+        packet::{EnginePacket, Malformed, Sink},
         path_of,
     },
     socketio::{Arguments, Broadcast, IntoArguments, Refusal, SocketIo},

@@ -23,10 +23,10 @@ use crate::{
         handler::{AnyHandler, HandlerError},
         session::{AttributeError, ClusterHandle, MAX_NAME_BYTES, Session},
     },
-    connection::ClientRequest,
+    base::{WarningLimiter, clock, logging::warn},
     hub::{
         Acknowledge, Applicant, Call, Denial, Emitted, Granted, Outline, RefusalCause, Rejection,
-        WarningLimiter, clock, logging::warn,
+        connection::ClientRequest,
     },
     id::{Principal, TopicName},
     message::{JsonError, Message},

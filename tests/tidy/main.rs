@@ -21,9 +21,9 @@ use rules::{
 /// The top-level modules of the library, the lowest layer first. A module may import only from lower layers,
 /// and not from its own. So there can be no import cycle.
 const LAYERS: &[&[&str]] = &[
-    &["id", "message"],
+    &["base", "id", "message"],
     &["proto"],
-    &["connection", "license", "path", "postman", "report", "store"],
+    &["license", "report", "store"],
     &["hub"],
     &["cluster", "server"],
     &["app", "client"],

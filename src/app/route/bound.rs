@@ -24,15 +24,17 @@ use crate::{
         session::Session,
         websocket::{AnyWebSocketHandler, WebSocket},
     },
-    hub::{
-        Call, Callee, Denial, Fault, Happening, Line, Pass, RefusalCause, Share, Subject, Visit,
-        Word, because, clock, counting_topics,
+    base::{
+        clock,
         logging::{debug, error, warn},
         message_of,
     },
+    hub::{
+        Call, Callee, Denial, Fault, Happening, Line, Pass, RefusalCause, Share, Subject, Visit,
+        Word, because, counting_topics,
+    },
     id::{Principal, SessionId, TopicName},
-    proto::Core,
-    proto::{Close, CloseCode, CloseReason, Dismissal, Dismissed},
+    proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
 };
 
 /// How long to wait for another node's call of `ready`, before this node calls it too.

@@ -17,9 +17,9 @@ use crate::{
         rooms,
         session::{ClusterHandle, Session},
     },
+    base::{logging::error, message_of},
     hub::{
         Applicant, Call, Denial, Granted, GuardedRoute, Intent, Mailbox, RouteGuards, Trial, Visit,
-        logging::error, message_of,
     },
     id::{SessionId, TopicName},
     proto::{Close, CloseReason},

@@ -10,8 +10,7 @@ use thiserror::Error;
 
 use crate::{
     app::{handler::AnyHandler, websocket::AnyWebSocketHandler},
-    hub::WarningLimiter,
-    hub::logging::info,
+    base::{WarningLimiter, logging::info},
 };
 
 /// The handlers of a node, by path template and by name.

@@ -14,12 +14,12 @@
 //! this machine.
 
 mod api;
-#[path = "../../license/day.rs"]
+#[path = "../../base/day.rs"]
 mod day;
 mod drain;
 mod proxy;
 #[allow(dead_code, reason = "the program reads certificates only")]
-#[path = "../../proto/saved_text.rs"]
+#[path = "../../base/saved_text.rs"]
 mod saved_text;
 mod show;
 mod top;

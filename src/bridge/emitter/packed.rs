@@ -131,7 +131,7 @@ fn date(bytes: &[u8]) -> Option<String> {
         }
         _ => return None,
     };
-    Some(crate::license::day::rfc_3339(seconds, nanos / 1_000_000))
+    Some(crate::base::day::rfc_3339(seconds, nanos / 1_000_000))
 }
 
 /// The MessagePack extension type for dates.

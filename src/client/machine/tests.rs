@@ -16,7 +16,7 @@ struct World {
 
 impl World {
     fn new(nodes: usize) -> Self {
-        let now = crate::hub::clock::now();
+        let now = crate::base::clock::now();
         let config = Config {
             nodes: nodes.try_into().unwrap(),
             ack_interval: Duration::from_secs(5),

@@ -24,13 +24,13 @@ use tracing::{Span, debug, info, info_span, warn};
 
 use super::{Backplane, BackplaneError, Broker, DynCarrier, Failure};
 use crate::{
+    base::{Tasks, clock, message_of},
     cluster::{
+        credentials::secret::encode,
         discovery::Scout,
         network::{Network, Socket},
-        secret::encode,
         seeds::FIRST_PORT,
     },
-    hub::{Tasks, clock, message_of},
     id::NodeId,
 };
 

@@ -20,7 +20,7 @@ use percent_encoding::percent_decode_str;
 use tokio::sync::{mpsc, watch};
 
 use super::{Backplane, BackplaneError, Carrier, Datagram, Datagrams, Failure};
-use crate::hub::dial;
+use crate::base::dial;
 
 /// The servers of one NATS cluster.
 pub(crate) struct Nats {

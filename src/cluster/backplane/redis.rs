@@ -20,7 +20,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
 use super::{Backplane, BackplaneError, Carrier, Datagram, Datagrams, Failure};
-use crate::hub::dial;
+use crate::base::dial;
 
 /// The beginnings of the URLs of Redis.
 pub(crate) const SCHEMES: [&str; 4] = ["redis://", "rediss://", "valkey://", "valkeys://"];

@@ -119,7 +119,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(250);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     #[test]
     fn beacons_are_frequent_at_first_and_never_end() {

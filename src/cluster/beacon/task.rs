@@ -15,13 +15,13 @@ use super::{
     sockets::Sockets,
 };
 use crate::{
+    base::clock,
     cluster::{
         address::Interfaces,
+        credentials::keys::{Keys, random_below, random_bytes},
         discovery::Scout,
-        keys::{Keys, random_below, random_bytes},
         warnings::Offence,
     },
-    hub::clock,
     id::NodeId,
     proto::wire::ProtocolRange,
 };
@@ -245,8 +245,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        cluster::{Sighting, secret::Secret},
-        hub::Tasks,
+        base::Tasks,
+        cluster::{Sighting, credentials::secret::Secret},
     };
 
     /// A node that sends and receives beacons, and knows no members.

@@ -185,7 +185,7 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::{super::forge::member, *};
-    use crate::hub::clock;
+    use crate::base::clock;
 
     const GAP: Duration = Duration::from_millis(600);
     const TICK: Duration = Duration::from_millis(50);

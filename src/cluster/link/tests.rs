@@ -12,10 +12,12 @@ use super::*;
 use crate::{
     cluster::{
         Mesh, MeshConfig, NodeKey, Security,
+        credentials::{
+            identity::{Identity, SERVER_NAME},
+            security::Credentials,
+        },
         endpoint::Binder,
-        identity::{Identity, SERVER_NAME},
         questions::MAX_QUESTION_BYTES,
-        security::Credentials,
     },
     proto::{
         CoreLimits, Position,

@@ -89,7 +89,7 @@ fn backoff(failures: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     #[test]
     fn an_address_has_one_dial_at_a_time_with_growing_backoff() {

@@ -21,17 +21,17 @@ use super::{
     peers::{Established, Next, Peers},
 };
 use crate::{
+    base::clock,
     cluster::{
         Sighting,
+        credentials::identity::SERVER_NAME,
         endpoint::{Admission, is_unacceptable},
         gossip::News,
-        identity::SERVER_NAME,
-        lanes,
-        link::{self, Greeted, LocalNode},
+        lanes, link,
+        link::{Greeted, LocalNode},
         warden::Warden,
         warnings::Offence,
     },
-    hub::clock,
     id::NodeId,
     proto::{Announcement, Core, Departure, Member, MemberEvent, Roster},
 };

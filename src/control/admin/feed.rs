@@ -202,7 +202,7 @@ fn event(kind: &str, at_ms: u64, mut details: Value) -> Value {
 
 /// Formats a time as RFC 3339, in UTC.
 fn rfc_3339(at_ms: u64) -> String {
-    crate::license::day::rfc_3339((at_ms / 1_000).cast_signed(), (at_ms % 1_000) as u32)
+    crate::base::day::rfc_3339((at_ms / 1_000).cast_signed(), (at_ms % 1_000) as u32)
 }
 
 #[cfg(test)]

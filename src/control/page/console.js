@@ -1,21 +1,21 @@
 // The entry point of the Tower Control page: sign-in, routing, and behaviour shared by all pages.
 
 import { findToken, get, path, Problem, setToken, whenRefused } from "./api.js";
-import { audit } from "./audit.js";
-import { configuration } from "./configuration.js";
+import { audit } from "./views/audit.js";
+import { configuration } from "./views/configuration.js";
 import { fill, h, icon, mark, planet, say } from "./dom.js";
 import { spoken } from "./events.js";
 import { ago, number, short } from "./format.js";
-import { licence } from "./licence.js";
+import { licence } from "./views/licence.js";
 import { begin, end, live, watch } from "./live.js";
-import { messages } from "./messages.js";
-import { node, nodes } from "./nodes.js";
-import { overview } from "./overview.js";
+import { messages } from "./views/messages.js";
+import { node, nodes } from "./views/nodes.js";
+import { overview } from "./views/overview.js";
 import { fresh, show } from "./parts.js";
 import { search } from "./search.js";
-import { session, sessions } from "./sessions.js";
-import { statistics } from "./statistics.js";
-import { topic, topics } from "./topics.js";
+import { session, sessions } from "./views/sessions.js";
+import { statistics } from "./views/statistics.js";
+import { topic, topics } from "./views/topics.js";
 
 /** @type {any[]} */
 const PAGES = [

@@ -9,8 +9,8 @@ use std::{
 use http::{HeaderValue, Request, request::Parts};
 
 use crate::{
-    connection::ClientRequest,
-    hub::clock,
+    base::clock,
+    hub::connection::ClientRequest,
     id::{BrowserId, Principal, TopicName},
     proto::Holder,
 };

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 
 use super::{Cause, Denial, Intent, Pass, template::Template};
 use crate::{
-    hub::{Hub, clock},
+    base::clock,
+    hub::Hub,
     id::{Principal, SessionId},
 };
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{Cause, Denial};
 use crate::{
-    hub::{
+    base::{
         clock,
         logging::{info, warn},
     },

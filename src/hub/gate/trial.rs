@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::{connection::ClientRequest, id::SessionId, proto::Close};
+use crate::{hub::connection::ClientRequest, id::SessionId, proto::Close};
 
 tokio::task_local! {
     static TRIAL: Arc<Trial>;

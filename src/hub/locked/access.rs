@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use super::Hub;
 use crate::{
-    hub::{Denial, Gate, Pass, RefusalCause, Trial, clock},
+    base::clock,
+    hub::{Denial, Gate, Pass, RefusalCause, Trial},
     id::SessionId,
     proto::{Close, CloseReason, Core, Dismissal, Dismissed, Refused},
 };

@@ -17,7 +17,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, State, farewell, questions};
 use crate::{
-    hub::{Call, FanOutTarget, Load, clock, fan_out},
+    base::clock,
+    hub::{Call, FanOutTarget, Load, fan_out},
     id::NodeId,
     proto::{
         Budget, CoreEvent, Detachment, Dismissal, Lane, LeaseState, NodeEvent, Position, Posted,

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 
 use super::{Hub, Samples, State};
 use crate::{
-    hub::{clock, message_of},
+    base::{clock, message_of},
     proto::{Close, CloseCode, Core},
 };
 
@@ -95,8 +95,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        connection::{Connection, Evidence, Transport},
-        hub::Tasks,
+        base::Tasks,
+        hub::connection::{Connection, Evidence, Transport},
         id::{NodeId, SessionId, TopicName},
         proto::{CoreLimits, Detachment, Recipients, Refused},
     };

@@ -9,15 +9,16 @@ use std::{
 use tokio::sync::broadcast;
 
 use super::{Hub, State};
-#[cfg(feature = "socketio")]
-use crate::{connection::Connection, proto::AttachmentKey};
 use crate::{
+    base::clock,
     hub::{
-        Load, clock,
+        Load,
         statistics::{Counters, MAX_SETTLING, SAMPLE_EVERY, SETTLED_EVERY, Statistics},
     },
     proto::{Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
 };
+#[cfg(feature = "socketio")]
+use crate::{hub::connection::Connection, proto::AttachmentKey};
 
 /// Samples of how long deliveries and settling take.
 #[derive(Debug, Default)]

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 
 use super::{Hub, Slot, State, Turn, WantedMark};
 use crate::{
-    hub::{FanOutTarget, clock, statistics::SAMPLE_EVERY},
+    base::clock,
+    hub::{FanOutTarget, statistics::SAMPLE_EVERY},
     id::SessionId,
     proto::{AttachmentKey, Batch, Budget, Core, LiveTopic, Loan, TopicKey},
 };
@@ -202,8 +203,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        connection::{Connection, Evidence, Transport},
-        hub::Tasks,
+        base::Tasks,
+        hub::connection::{Connection, Evidence, Transport},
         id::{MessageId, NodeId, TopicName},
         proto::{Close, CloseCode, CoreLimits, Recipients},
     };

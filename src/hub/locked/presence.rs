@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Hub, Slot, State};
 use crate::{
-    hub::clock,
+    base::clock,
     id::{Principal, TopicName},
     proto::{AttachmentKey, Audience, AudienceKey, Core, Person},
 };

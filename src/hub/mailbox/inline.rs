@@ -66,7 +66,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        hub::{Call, Callee, Tasks},
+        base::Tasks,
+        hub::{Call, Callee},
         proto::{Close, CloseReason},
     };
 

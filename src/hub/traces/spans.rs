@@ -16,7 +16,7 @@ use tracing::{Span, field, info_span};
 use tracing_opentelemetry::{OpenTelemetrySpanExt, get_otel_context};
 
 use crate::{
-    hub::clock,
+    base::clock,
     id::{MessageId, NodeId, SessionId, TopicName},
     message::{Message, TraceContext},
     proto::Entry,

@@ -6,8 +6,9 @@ use std::{sync::Arc, time::SystemTime};
 use super::Builder;
 use crate::{
     app::{handler::Handler, history::Retention},
+    base::clock,
     cluster::MeshConfig,
-    hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern, clock},
+    hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern},
     node::{StartError, steering::LogFilter},
     proto::History,
 };

@@ -11,8 +11,8 @@ use thiserror::Error;
 
 use super::{MAX_COMPARED, PENDING_WITHIN, SLICE, millis, now_ms, since_epoch_ms};
 use crate::{
-    connection::{Connection, Transport},
-    hub::clock,
+    base::clock,
+    hub::connection::{Connection, Transport},
     id::{InvalidPrincipal, NodeId, Principal, SessionId, TopicName},
     node::{
         Node,

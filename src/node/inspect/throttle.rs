@@ -2,11 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{
-    hub::{Hub, clock},
-    id::SessionId,
-    proto::Core,
-};
+use crate::{base::clock, hub::Hub, id::SessionId, proto::Core};
 
 /// The time between the starts of two inspections (reads of the core for a report), as a multiple of the first
 /// one's duration. So inspections take at most a fifth of a node's time, however many there are.

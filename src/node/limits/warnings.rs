@@ -10,7 +10,8 @@ use std::{
 use tracing::warn;
 
 use crate::{
-    hub::{Hub, LoadFigures, clock},
+    base::clock,
+    hub::{Hub, LoadFigures},
     proto::{LimitKind, NearLimit},
     report::WarningReport,
     store::StoreState,
@@ -175,7 +176,7 @@ impl Logged {
 mod tests {
     use super::*;
     use crate::{
-        hub::{Tasks, logging::BrokenLog},
+        base::{Tasks, logging::BrokenLog},
         id::{NodeId, TopicName},
         proto::{CoreLimits, Recipients},
     };

@@ -4,15 +4,20 @@
 //! and heard. The journals in the directory are those of nodes that membership does not know. So these nodes
 //! count as dead after a while, and their sessions are adopted, as after any other death.
 
+pub(super) mod recording;
+pub(super) mod restoration;
+
 use std::time::Instant;
 
 use super::Core;
-use crate::proto::schedules::Schedules;
 use crate::{
     id::Seq,
     proto::{
-        Position, Recorded, Work, disk::Disk, lease::Awaited, progress::Report, wire::Frame,
-        wire::SnapshotPart,
+        Position, Recorded, Work,
+        duties::{lease::Awaited, schedules::Schedules},
+        progress::Report,
+        replication::disk::Disk,
+        wire::{Frame, SnapshotPart},
     },
 };
 
@@ -159,10 +164,9 @@ mod tests {
     use crate::{
         id::{MessageId, NodeId, PushKey, SessionId, TopicName},
         message::Message,
-        proto::wire::Encoded,
         proto::{
             Budget, CoreLimits, Detachment, Durability, Holder, Level, Op, Presence, Push,
-            Recipients,
+            Recipients, wire::Encoded,
         },
     };
 

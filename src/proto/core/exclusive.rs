@@ -1,4 +1,4 @@
-//! Chooses the readers of [exclusive subscriptions](crate::proto::exclusives), and records their positions.
+//! Chooses the readers of [exclusive subscriptions](crate::proto::duties::exclusives), and records their positions.
 
 use std::{
     sync::Arc,
@@ -6,17 +6,16 @@ use std::{
 };
 
 use super::{Core, Refused};
-use crate::proto::{
-    LeaseState,
-    exclusives::{Exclusives, ReaderRecord},
-};
 use crate::{
     id::MessageId,
     proto::{
-        Op, Position, Record, Selection, StartAt, SubscriptionKey,
-        durable_readers::DurableReaders,
-        lease::{Claim, Holder, Lease, Step},
-        records::SUBSCRIPTION,
+        LeaseState, Op, Position, Record, Selection, StartAt, SubscriptionKey,
+        duties::{
+            exclusives::{Exclusives, ReaderRecord},
+            lease::{Claim, Holder, Lease, Step},
+        },
+        readers::durable_readers::DurableReaders,
+        replication::records::SUBSCRIPTION,
     },
 };
 

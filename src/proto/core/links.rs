@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use super::{Core, Lane};
-use crate::proto::peers::Source;
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
         Op, Position,
+        replication::peers::Source,
         wire::{Encoded, Frame},
     },
 };

@@ -6,13 +6,13 @@ use std::{
 };
 
 use super::Core;
-use crate::proto::{Lane, PostKey, Verdict, WatchKey};
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, Batch, CloseReason, Dismissal, NodeEvent, Posted,
-        SessionRecord, SubscriptionKey, TopicKey, news::EventQueue,
+        AttachmentKey, AudienceKey, Batch, CloseReason, Dismissal, Lane, NodeEvent, PostKey,
+        Posted, SessionRecord, SubscriptionKey, TopicKey, Verdict, WatchKey,
+        membership::news::EventQueue,
     },
 };
 

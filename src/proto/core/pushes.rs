@@ -1,4 +1,6 @@
-//! Accepts the [pushes](crate::proto::pushes) of clients, acknowledges them, and hands them to handlers.
+//! Accepts the [pushes](crate::proto::pushing::pushes) of clients, acknowledges them, and hands them to handlers.
+
+pub(super) mod posts;
 
 use std::time::Instant;
 
@@ -6,7 +8,10 @@ use super::{AttachmentKey, Core, CoreEvent, Refused, check_message};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
-    proto::{CloseReason, Durability, Inbox, Op, OpenPush, PostKey, Recipients, pushes::Unstored},
+    proto::{
+        CloseReason, Durability, Inbox, Op, OpenPush, PostKey, Recipients,
+        pushing::pushes::Unstored,
+    },
 };
 
 /// The most pushes of one client that wait to be acknowledged, including those that it sent again. At the

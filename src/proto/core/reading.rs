@@ -1,5 +1,8 @@
 //! Attachments: clients attach to sessions, read messages, and acknowledge them.
 
+pub(super) mod last_words;
+pub(super) mod lending;
+
 use std::time::Instant;
 
 use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR};
@@ -7,7 +10,8 @@ use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
         Attributes, Batch, Budget, Detachment, Gap, Holder, Mark, NodeEvent, Position, Presence,
-        SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What, attachment::Attachment,
+        SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What,
+        readers::attachment::Attachment,
     },
 };
 

@@ -1,4 +1,4 @@
-//! Schedules progress reports for peers, and applies theirs. [Large topics](crate::proto::large_topics) need more care.
+//! Schedules progress reports for peers, and applies theirs. [Large topics](crate::proto::readers::large_topics) need more care.
 
 use std::{ops::RangeBounds, time::Instant};
 

@@ -1,13 +1,15 @@
-//! Accepts [scheduled messages](crate::proto::schedules), and publishes them when they are due.
+//! Accepts [scheduled messages](crate::proto::duties::schedules), and publishes them when they are due.
 
 use std::time::{Duration, Instant};
 
 use super::{Core, Refused, check_message};
-use crate::proto::schedules::{Plan, record_of};
 use crate::{
     id::{MessageId, TopicName},
     message::Message,
-    proto::Recipients,
+    proto::{
+        Recipients,
+        duties::schedules::{Plan, record_of},
+    },
 };
 
 impl Core {

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::Core;
-use crate::{id::MessageId, proto::lease::Awaited};
+use crate::{id::MessageId, proto::duties::lease::Awaited};
 
 impl Core {
     /// Notes that this node runs. If it stood still, asks its peers for an answer before it acts for the cluster.

@@ -7,12 +7,13 @@
 use std::time::{Duration, Instant};
 
 use super::{Core, CoreEvent, Happened, Restoration};
-use crate::proto::sweep_timer::{PAUSE, SWEEP_SOON};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
-        TopicKey, TopicLog, Topics, What, topics::Readers,
+        TopicKey, TopicLog, Topics, What,
+        duties::sweep_timer::{PAUSE, SWEEP_SOON},
+        log::topics::Readers,
     },
 };
 

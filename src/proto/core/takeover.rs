@@ -1,4 +1,4 @@
-//! Claims sessions, and carries out [takeovers](crate::proto::takeovers).
+//! Claims sessions, and carries out [takeovers](crate::proto::sessions::takeovers).
 
 use std::{collections::BTreeSet, time::Instant};
 

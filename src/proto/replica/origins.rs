@@ -1,7 +1,7 @@
 //! The origins of a replica: in which order they were last active, and which are retired.
 //!
 //! A retired origin is dead, and positions no longer name it. Its messages stay in
-//! [the past](crate::proto::topic_log) of their topics. Snapshots carry all this, so a restart does not make a
+//! [the past](crate::proto::log::topic_log) of their topics. Snapshots carry all this, so a restart does not make a
 //! retired origin new again.
 
 use std::{
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{Change, Replica};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Position, TopicKey, TopicState, position::PAST, topics::Retired},
+    proto::{Position, TopicKey, TopicState, log::topics::Retired, position::PAST},
 };
 
 /// How many retired origins are remembered. Operations of an older one would count as new.

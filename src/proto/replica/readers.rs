@@ -6,8 +6,8 @@ use super::{KnownSession, Replica};
 use crate::{
     id::{MessageId, SessionId},
     proto::{
-        Position, SharedMap, TopicKey, TopicState, Topics, audience::Identity,
-        subscriptions::Subscriptions, topics::Readers,
+        Position, SharedMap, TopicKey, TopicState, Topics, log::topics::Readers,
+        readers::subscriptions::Subscriptions, sessions::audience::Identity,
     },
 };
 

@@ -11,13 +11,16 @@ use tracing::debug_span;
 
 use super::{BODY_PATIENCE, Server};
 use crate::{
-    hub::{Applicant, logging::debug},
+    base::logging::debug,
+    hub::Applicant,
     server::{
-        Body, Parameters, Posted, lasting,
-        preflight::answer_preflight,
-        receive, responses,
+        Body, Parameters, Posted,
+        http::responses,
+        lasting, receive,
+        request::preflight::answer_preflight,
         socketio::{ConnRequest, Endpoint, PostError, Settings},
-        upgraded, websocket,
+        websocket,
+        websocket::upgraded,
     },
 };
 

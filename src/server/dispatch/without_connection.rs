@@ -12,8 +12,12 @@ use crate::{
     id::{SessionId, TopicName},
     proto::{CloseReason, wire::MAX_MESSAGE_BYTES},
     server::{
-        Body, ClientVersion, Framing, Negotiation, Posted, ReceiveError, content,
-        dialect::LEGACY_ACK, history, receive, received::answer_posts, responses,
+        Body, ClientVersion, Framing, Negotiation, Posted, ReceiveError,
+        encoding::dialect::LEGACY_ACK,
+        history,
+        http::responses,
+        receive,
+        request::{content, received::answer_posts},
     },
 };
 

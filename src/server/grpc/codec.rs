@@ -21,7 +21,7 @@ use tonic::{
 };
 
 use super::message::AtmosphereMessage;
-use crate::hub::Tasks;
+use crate::base::Tasks;
 
 /// A codec that decodes messages, and writes messages that are already encoded.
 #[derive(Clone, Copy, Debug, Default)]

@@ -25,7 +25,10 @@ use super::{
     message::{AtmosphereMessage, MessageType},
     subscription::{AskedHistory, GrpcSubscription},
 };
-use crate::hub::{Applicant, Call, Full, Intent, logging::debug};
+use crate::{
+    base::logging::debug,
+    hub::{Applicant, Call, Full, Intent},
+};
 
 /// How many topics one stream may subscribe to. One more is refused; the client can open another
 /// stream.

@@ -9,8 +9,8 @@ use super::{
     subscription::GrpcSubscription,
 };
 use crate::{
-    connection::Transport,
-    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause, Tasks},
+    base::Tasks,
+    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause, connection::Transport},
     id::{SessionId, TopicName},
     proto::{Close, CloseCode, CloseReason, SessionRecord},
     server::{Feed, Negotiation, opening},

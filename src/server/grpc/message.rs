@@ -10,7 +10,7 @@ use crate::{
     id::SessionId,
     message::Message,
     proto::{Entry, Gap, Page, Position, wire::MAX_MESSAGE_BYTES},
-    server::{history_terms, viewed::Viewed},
+    server::request::{history_terms, viewed::Viewed},
 };
 
 /// A message of the gRPC service, with the fields of `atmosphere.proto`.

@@ -17,12 +17,12 @@ use tonic::Status;
 
 use super::{dispatcher, message::AtmosphereMessage};
 use crate::{
-    hub::{clock, logging::debug},
+    base::{clock, logging::debug},
     id::TopicName,
     proto::{Batch, Close, Core, Entry, Position},
     server::{
         Feed,
-        dialect::form,
+        encoding::dialect::form,
         feed::{BUDGET, TimedMark},
         history,
         signals::Alarm,

@@ -20,8 +20,9 @@ use tokio_tungstenite::{
 
 use super::*;
 use crate::{
-    hub::clock,
-    server::{self, FrameReader, IDLE_CONNECTION, Socket, websocket},
+    base::clock,
+    server,
+    server::{FrameReader, IDLE_CONNECTION, Socket, websocket},
 };
 
 const SOON: Duration = Duration::from_secs(5);
@@ -35,7 +36,7 @@ async fn answer(
     if request.uri().path() == "/slow" {
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    if !crate::server::negotiation::is_upgrade(request.headers()) {
+    if !crate::server::request::negotiation::is_upgrade(request.headers()) {
         let version = Bytes::from(format!("{:?}", request.version()));
         let mut response = Response::new(server::Body::from(version));
         if ["/going-on", "/collected", "/last"].contains(&request.uri().path()) {
@@ -63,7 +64,7 @@ async fn answer(
 
 async fn echo(mut socket: Socket<TokioIo<hyper::upgrade::Upgraded>>) {
     while let server::Incoming::Message(message) = poll_fn(|cx| socket.poll_next(cx)).await {
-        socket.push(server::frame::binary(message.as_bytes()));
+        socket.push(server::websocket::frame::binary(message.as_bytes()));
         poll_fn(|cx| socket.poll_flush(cx)).await.unwrap();
     }
     let _ = timeout(SOON, poll_fn(|cx| socket.poll_shutdown(cx))).await;

@@ -37,13 +37,11 @@ use super::{
     BoxError, Context, HttpLimits, Io, Responder, ResponseBody, Served,
     chunks::Chunks,
     drive,
-    loan::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
+    handover::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
+    responses,
     watched::Watched,
 };
-use crate::{
-    hub::clock,
-    server::{responses, signals::Alarm},
-};
+use crate::{base::clock, server::signals::Alarm};
 
 /// The smallest limit that hyper accepts for its buffers, in bytes.
 const MIN_BUFFER_BYTES: usize = 8192;

@@ -4,7 +4,7 @@
 //   await client.push("hello");
 //
 // Load it as a classic script, which makes the global `exosphere`, or import `exosphere.mjs`.
-// `exosphere.d.ts` declares all functions and options. `postman.rs` describes the frames.
+// `exosphere.d.ts` declares all functions and options. `proto/wire/postman.rs` describes the frames.
 
 (() => {
   "use strict";

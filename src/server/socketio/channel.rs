@@ -20,14 +20,17 @@ use super::{
     retries::Retried,
 };
 use crate::{
-    connection::{Connection, Evidence, Transport},
-    hub::{Outline, Payload, WarningLimiter, clock, logging::warn},
+    base::{WarningLimiter, clock, logging::warn},
+    hub::{
+        Outline, Payload,
+        connection::{Connection, Evidence, Transport},
+    },
     id::{MessageId, Seq},
     proto::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
         Holder, Mark, Offsets, Position, in_order,
     },
-    server::{Feed, dialect::form, opening::expire},
+    server::{Feed, encoding::dialect::form, opening::expire},
 };
 
 /// The limit for one read from the topic logs. It is higher than for other transports, because the offset

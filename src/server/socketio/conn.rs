@@ -35,10 +35,8 @@ use super::{
     polling::LastAnswer,
 };
 use crate::{
-    hub::{
-        Acknowledge, Applicant, Call, Emitted, FanOutTarget, Full, GatedMailbox, Payload, clock,
-        logging::debug,
-    },
+    base::{clock, logging::debug},
+    hub::{Acknowledge, Applicant, Call, Emitted, FanOutTarget, Full, GatedMailbox, Payload},
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Mark},
 };

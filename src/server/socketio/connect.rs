@@ -16,8 +16,7 @@ use super::{
     packet,
 };
 use crate::{
-    connection::Transport,
-    hub::{Call, Denial, Intent, Pass, Rejection},
+    hub::{Call, Denial, Intent, Pass, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
     proto::{Attached, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, opening},

@@ -58,7 +58,7 @@ impl Joiner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hub::clock;
+    use crate::base::clock;
 
     #[test]
     fn a_text_is_split_between_characters_and_joined_again() {

@@ -22,8 +22,8 @@ use super::{
     polling::{PollId, PostError, Refused},
 };
 use crate::{
-    connection::Transport,
-    hub::{OnDrop, Payload, clock},
+    base::{OnDrop, clock},
+    hub::{Payload, connection::Transport},
     id::{NodeId, Principal, PushKey, Seq, SessionId},
     proto::Position,
 };

@@ -12,7 +12,7 @@ use super::{
     packet::{self, Parser, Sink as _},
 };
 use crate::{
-    hub::{OnDrop, clock},
+    base::{OnDrop, clock},
     id::NodeId,
     proto::{AttachmentKey, Mark},
     server::signals::Alarm,

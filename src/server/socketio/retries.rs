@@ -17,7 +17,8 @@ use super::{
     packet::{self, Sink},
 };
 use crate::{
-    hub::{Payload, logging::debug},
+    base::logging::debug,
+    hub::Payload,
     id::{Answer, PushKey, SessionId},
     message::Message,
     proto::{Core, Entry, Push, Refused, StoredPush},
@@ -204,7 +205,7 @@ impl Channel {
 mod tests {
     use super::*;
     use crate::{
-        hub::clock,
+        base::clock,
         id::NodeId,
         proto::{CoreLimits, derived},
     };

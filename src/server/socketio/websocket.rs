@@ -24,15 +24,19 @@ use super::{
     polling::{Refused, UPGRADE_PATIENCE},
 };
 use crate::{
-    hub::{Applicant, Intent, clock, logging::debug},
+    base::{clock, logging::debug},
+    hub::{Applicant, Intent},
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Mark, Position},
     server::{
-        FrameReader, Incoming, Reservation, Slot, Socket, frame,
+        FrameReader, Incoming, Reservation, Slot, Socket,
         http::Io,
         marking::Marking,
-        socket_task::{CLOSE_PATIENCE, SocketProtocol, SocketTask},
-        upgraded::Upgrade,
+        websocket::{
+            frame,
+            socket_task::{CLOSE_PATIENCE, SocketProtocol, SocketTask},
+            upgraded::Upgrade,
+        },
     },
 };
 

@@ -17,12 +17,8 @@ use std::mem;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::Incoming;
-use crate::{
-    message::Message,
-    proto::CloseCode,
-    server::frame::{self, opcode},
-};
+use super::{Incoming, frame, frame::opcode};
+use crate::{message::Message, proto::CloseCode};
 
 /// A decoder for the frames of one client.
 #[derive(Debug)]

@@ -34,11 +34,11 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{FrameReader, Violation};
+use super::{FrameReader, Violation, frame};
 use crate::{
     message::Message,
     proto::CloseCode,
-    server::{NoRoom, Reservation, WriteQueue, frame},
+    server::{NoRoom, Reservation, WriteQueue},
 };
 
 /// A WebSocket to one client.

@@ -8,7 +8,7 @@ use crate::{
     proto::{
         CoreEvent, Durability, Ended, History, HistoryReader, LeaseState, LimitKind, Position,
         Push, Reading, Recipients, Selection, StartAt, SubscriptionKey,
-        durable_readers::DurableReaders,
+        readers::durable_readers::DurableReaders,
     },
 };
 

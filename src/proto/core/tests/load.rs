@@ -1,7 +1,7 @@
 //! Tests of crowds and busy topics. They count [steps](work), not time.
 
 use super::*;
-use crate::proto::work;
+use crate::proto::tools::work;
 
 impl Nodes {
     fn take(&mut self, from: u64, to: u64, lane: Lane) -> Vec<Encoded> {

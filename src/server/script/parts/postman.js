@@ -1,4 +1,4 @@
-// The acknowledged protocol (postman), on any connection. `postman.rs` describes the frames.
+// The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
 import { bodyOf, isTooLong, randomEpoch, readMessage } from "./common.js";
 import { Inbox, Marks, Seen } from "./inbox.js";

@@ -1,0 +1,32 @@
+//! What the node, the client and the command line all build on: time, tasks, logging and reading files.
+//!
+//! It imports nothing else of this crate.
+
+pub(crate) mod clock;
+#[cfg(feature = "node")]
+pub(crate) mod day;
+#[cfg(any(feature = "client", feature = "nats", feature = "redis"))]
+#[cfg_attr(
+    not(any(feature = "client", feature = "redis")),
+    allow(dead_code, reason = "NATS dials by itself")
+)]
+pub(crate) mod dial;
+#[cfg(feature = "node")]
+pub(crate) mod logging;
+mod on_drop;
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
+pub(crate) mod pem;
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
+pub(crate) mod saved_text;
+#[cfg(feature = "node")]
+mod tasks;
+#[cfg(feature = "node")]
+mod warning_limiter;
+
+#[cfg(feature = "node")]
+pub(crate) use self::{
+    pem::{LOOK_EVERY, Stamps},
+    tasks::{Failure, Tasks, message_of},
+    warning_limiter::WarningLimiter,
+};
+pub(crate) use on_drop::OnDrop;

@@ -1,0 +1,214 @@
+//! Reads certificates and keys from PEM files, tolerating variations in encoding and layout. Also detects
+//! file changes by size and modification time.
+//!
+//! A file is first parsed unchanged, except that a byte order mark is stripped: it would hide just the first
+//! certificate. Lines are repaired only if that finds nothing, because a certificate may be indented on
+//! purpose, for example.
+
+use std::{
+    fs, io,
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
+use thiserror::Error;
+
+use super::saved_text::{Contents, decoded, repair_pem};
+
+/// Reads the certificates in a file, of which there must be at least one.
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let bytes = read(path)?;
+    let all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let found = match all(&decoded(&bytes)) {
+        Ok(found) if !found.is_empty() => return Ok(found),
+        Ok(_) => pem::Error::NoItemsFound,
+        Err(error) => error,
+    };
+    match all(repair_pem(&bytes).as_bytes()) {
+        Ok(repaired) if !repaired.is_empty() => Ok(repaired),
+        _ => Err(PemError::of(&bytes, PemKind::Certificate, found)),
+    }
+}
+
+/// Reads the first private key in a file.
+pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
+    let bytes = read(path)?;
+    PrivateKeyDer::from_pem_slice(&decoded(&bytes)).or_else(|error| {
+        let repaired = PrivateKeyDer::from_pem_slice(repair_pem(&bytes).as_bytes());
+        repaired.map_err(|_| PemError::of(&bytes, PemKind::PrivateKey, error))
+    })
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, PemError> {
+    fs::read(path).map_err(|error| PemError::Pem(pem::Error::Io(error)))
+}
+
+/// The reason why a file yields no certificate or no key. Use another file.
+#[derive(Debug, Error)]
+pub(crate) enum PemError {
+    /// The file cannot be read, or is damaged.
+    #[error(transparent)]
+    Pem(pem::Error),
+    /// The file holds something else.
+    #[error("{0}")]
+    Contents(String),
+}
+
+impl PemError {
+    fn of(bytes: &[u8], wanted: PemKind, error: pem::Error) -> Self {
+        let contents = Contents::of(bytes);
+        match contents {
+            Some(Contents::Certificate) if wanted == PemKind::Certificate => Self::Pem(error),
+            Some(Contents::PrivateKey) if wanted == PemKind::PrivateKey => Self::Pem(error),
+            Some(contents) => Self::Contents(wanted.sentence(contents)),
+            None => Self::Contents(format!(
+                "it has no line `-----BEGIN {}-----`, so it is not {} as PEM",
+                wanted.label(),
+                wanted.name()
+            )),
+        }
+    }
+}
+
+/// The expected content of a file.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum PemKind {
+    Certificate,
+    PrivateKey,
+}
+
+impl PemKind {
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Certificate => "CERTIFICATE",
+            Self::PrivateKey => "PRIVATE KEY",
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Certificate => "a certificate",
+            Self::PrivateKey => "a private key",
+        }
+    }
+
+    /// Returns the text of the error: what is wrong, and how to fix it.
+    fn sentence(self, contents: Contents) -> String {
+        let convert = match (self, contents) {
+            (Self::Certificate, Contents::Der) => "openssl x509 -inform der -in FILE",
+            (Self::PrivateKey, Contents::Der) => "openssl pkey -inform der -in FILE",
+            (Self::Certificate, Contents::Pkcs12) => "openssl pkcs12 -nokeys -in FILE",
+            (Self::PrivateKey, Contents::Pkcs12) => "openssl pkcs12 -nocerts -nodes -in FILE",
+            (Self::PrivateKey, Contents::EncryptedKey) => "openssl pkey -in FILE",
+            (Self::PrivateKey, Contents::OpenSshKey) => "ssh-keygen -p -m PKCS8 -f FILE",
+            (_, Contents::Twice | Contents::Empty) => {
+                return format!("this is {}", contents.name());
+            }
+            _ => return format!("this is {}, not {}", contents.name(), self.name()),
+        };
+        format!("this is {}: convert it with `{convert}`", contents.name())
+    }
+}
+
+/// How often files such as certificates are checked for changes.
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// The sizes of some files, and when they were last changed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Stamps(Vec<Option<(SystemTime, u64)>>);
+
+impl Stamps {
+    /// Reads the stamps of the files at `paths`, in this order. A missing file has no stamp.
+    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {
+        let stamp = |path: &Path| -> io::Result<_> {
+            let found = fs::metadata(path)?;
+            Ok((found.modified()?, found.len()))
+        };
+        Self(paths.into_iter().map(|path| stamp(path).ok()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two certificates and a key, as PEM.
+    fn pem() -> (String, String) {
+        let make = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let (first, second) = (make(), make());
+        (first.cert.pem() + &second.cert.pem(), first.signing_key.serialize_pem())
+    }
+
+    fn utf16(text: &str) -> Vec<u8> {
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    #[test]
+    fn certificates_and_keys_are_read_however_they_were_saved() {
+        let (chain, key) = pem();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let saved: [fn(&str) -> Vec<u8>; 7] = [
+            |text| text.into(),
+            |text| format!("\u{feff}{text}").into(),
+            |text| text.replace('\n', "\r\n").into(),
+            |text| format!("  {}", text.replace('\n', "\n  ")).into(),
+            |text| text.replace('\n', "\\n").into(),
+            |text| text.replace("-----B", "\u{a0}-----B").into(),
+            utf16,
+        ];
+        let read = |save: fn(&str) -> Vec<u8>| {
+            fs::write(&file, save(&chain)).unwrap();
+            let certificates = certificates(file.path()).unwrap();
+            fs::write(&file, save(&key)).unwrap();
+            (certificates, private_key(file.path()).unwrap().secret_der().to_vec())
+        };
+        let expected = read(saved[0]);
+        assert_eq!(expected.0.len(), 2);
+        for (at, save) in saved.into_iter().enumerate() {
+            assert_eq!(read(save), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn an_indented_certificate_among_others_is_ignored() {
+        let (chain, _) = pem();
+        let second = chain.rfind("-----BEGIN").unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for mark in ["", "\u{feff}"] {
+            fs::write(&file, format!("{mark}{}  {}", &chain[..second], &chain[second..])).unwrap();
+            assert_eq!(certificates(file.path()).unwrap().len(), 1);
+        }
+    }
+
+    #[test]
+    fn the_error_names_what_a_wrong_file_holds_and_what_helps() {
+        let (chain, key) = pem();
+        let der = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let encrypted =
+            "-----BEGIN ENCRYPTED PRIVATE KEY-----\nTUlJ\n-----END ENCRYPTED PRIVATE KEY-----\n";
+        for (bytes, certificate, private) in [
+            (&*der, "DER, not PEM: convert it with `openssl x509", "`openssl pkey -inform der"),
+            (key.as_bytes(), "this is a private key, not a certificate", ""),
+            (chain.as_bytes(), "", "this is a certificate, not a private key"),
+            (encrypted.as_bytes(), "encrypted private key, not a cert", "`openssl pkey -in FILE`"),
+            (b"", "an empty file", "an empty file"),
+            (b"hello", "no line `-----BEGIN CERTIFICATE-----`", "no line `-----BEGIN PRIVATE KEY"),
+            (&chain.as_bytes()[..500], "missing section end", "this is a certificate, not"),
+        ] {
+            fs::write(&file, bytes).unwrap();
+            let errors = [
+                certificates(file.path()).err().map(|error| error.to_string()),
+                private_key(file.path()).err().map(|error| error.to_string()),
+            ];
+            for (error, expected) in errors.into_iter().zip([certificate, private]) {
+                let error = error.unwrap_or_default();
+                assert!(
+                    error.contains(expected) && error.is_empty() == expected.is_empty(),
+                    "{error}"
+                );
+            }
+        }
+    }
+}

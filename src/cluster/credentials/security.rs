@@ -1,0 +1,376 @@
+//! The choice of how nodes prove that they belong to a cluster, and the credentials that follow from it.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use ring::digest;
+use thiserror::Error;
+
+use super::{
+    identity::{Identity, IdentityError},
+    keys::Keys,
+    secret::{InvalidSecret, Secret, SecretError},
+};
+use crate::base::{Stamps, pem, pem::PemError, saved_text::is_blank};
+
+/// How the nodes of a cluster prove to each other that they belong to it.
+///
+/// In every case nodes talk over TLS 1.3, both ends show a certificate, and no node can impersonate
+/// another. The debug form shows no secret.
+///
+/// A secret may be text. Then a line end, a byte order mark or white space around it, or UTF-16 instead
+/// of UTF-8, does not matter: nodes that have the same text are one cluster.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::{Node, Security};
+///
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let secret = std::env::var("CHAT_SECRET")?;
+/// let builder = Node::builder("chat").security(Security::secret(secret));
+/// # drop(builder);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Default)]
+pub struct Security(Mode);
+
+#[derive(Clone, Default)]
+enum Mode {
+    #[default]
+    Auto,
+    Secrets(Vec<Source>),
+    Pki {
+        files: PkiFiles,
+        sealing: Vec<Source>,
+    },
+    Mixed(Mixed),
+}
+
+/// Where a secret comes from.
+#[derive(Clone)]
+enum Source {
+    Bytes(Vec<u8>),
+    File(PathBuf),
+    Passphrase(String),
+}
+
+impl Security {
+    /// Returns the kind of security, in one word.
+    pub(crate) fn name(&self) -> &'static str {
+        match &self.0 {
+            Mode::Auto => "auto",
+            Mode::Secrets(_) => "secret",
+            Mode::Pki { .. } | Mode::Mixed(_) => "pki",
+        }
+    }
+
+    /// Uses a secret of this user on this machine. This is the default.
+    ///
+    /// The secret is in the file `$HOME/.local/state/exosphere/<cluster>.secret`, which the node creates if
+    /// it is missing. Any secret that an earlier version has left in `$XDG_RUNTIME_DIR/exosphere` is used as
+    /// well. No other machine knows the secret, so a node that others can reach does not start with it.
+    pub fn auto() -> Self {
+        Self(Mode::Auto)
+    }
+
+    /// Uses a secret that all nodes are given: 16 to 1,024 bytes. They must be random, since anyone who dials
+    /// a node gets its certificate, and can test guesses against that.
+    pub fn secret(secret: impl Into<Vec<u8>>) -> Self {
+        Self(Mode::Secrets(vec![Source::Bytes(secret.into())]))
+    }
+
+    /// Uses the secret in a file. If the file is missing, the node creates it with a new secret.
+    ///
+    /// Only the user that runs the node may have access to the file. Files that root owns, and files on a
+    /// read-only mount, are how orchestrators hand over secrets: the node uses them, and logs a warning if
+    /// everybody can read them.
+    pub fn secret_file(path: impl Into<PathBuf>) -> Self {
+        Self(Mode::Secrets(vec![Source::File(path.into())]))
+    }
+
+    /// Uses a passphrase that all nodes are given, and that a person has chosen: at least 12 bytes.
+    ///
+    /// Argon2id stretches it (64 MiB of memory, 3 passes, 4 lanes), which takes a fraction of a second when
+    /// the node starts. A good passphrase is still weaker than random bytes.
+    pub fn passphrase(passphrase: impl Into<String>) -> Self {
+        Self(Mode::Secrets(vec![Source::Passphrase(passphrase.into())]))
+    }
+
+    /// Uses certificates of your own authority, in PEM files. `authorities` has the authorities whose nodes
+    /// are accepted. `certificate` has the node's own certificate, followed by the intermediate ones, and
+    /// `key` has its private key.
+    ///
+    /// A node's certificate is for the DNS name `exosphere` and the URI `exo://<cluster>/node`, and
+    /// may be used by servers and clients. In the URI, every byte except letters, digits, `-` and `_` is
+    /// written as `%` and two digits. Several nodes may have the same certificate.
+    ///
+    /// The node checks the files every five seconds, and uses changed ones from the next connection on. If
+    /// it cannot use them, it logs a warning and keeps those that it has. Certificates are not revoked:
+    /// let them be valid for days, and renew them.
+    pub fn pki(
+        authorities: impl Into<PathBuf>,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        let files = PkiFiles {
+            authorities: authorities.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        };
+        Self(Mode::Pki { files, sealing: Vec::new() })
+    }
+
+    /// Also accepts nodes that have the secret of `other`, so that a secret can be changed while the
+    /// cluster runs. Restart every node three times: with the old secret and accepting the new one, with
+    /// the new one and accepting the old one, and with the new one alone. A node may have four secrets.
+    ///
+    /// This is for secrets only: a file of authorities may hold several.
+    #[must_use]
+    pub fn accepting(self, other: Self) -> Self {
+        match (self.0, other.0) {
+            (Mode::Secrets(mut own), Mode::Secrets(others)) => {
+                own.extend(others);
+                Self(Mode::Secrets(own))
+            }
+            _ => Self(Mode::Mixed(Mixed::Accepting)),
+        }
+    }
+
+    /// Adds a secret to certificates. It encrypts what everybody can see: the beacons of
+    /// [`Discovery::multicast`](crate::Discovery::multicast), and the cookies of
+    /// [`Builder::browser_cookies`](crate::Builder::browser_cookies). It gives no access to the cluster.
+    #[must_use]
+    pub fn sealing(self, secret: Self) -> Self {
+        match (self.0, secret.0) {
+            (Mode::Pki { files, .. }, Mode::Secrets(sealing)) => Self(Mode::Pki { files, sealing }),
+            _ => Self(Mode::Mixed(Mixed::Sealing)),
+        }
+    }
+
+    /// Returns whether nodes of other machines can have the same credentials.
+    pub(crate) fn is_shared(&self) -> bool {
+        !matches!(self.0, Mode::Auto)
+    }
+
+    /// Reads the files and derives the keys. It may block for a second.
+    pub(crate) fn load(&self, cluster: &str) -> Result<Credentials, SecurityError> {
+        match &self.0 {
+            Mode::Auto => {
+                let secrets = Secret::of_user(cluster)?;
+                let forms = secrets.into_iter().flat_map(Secret::forms).collect();
+                Credentials::of_secrets(&[forms], cluster)
+            }
+            Mode::Secrets(sources) => {
+                Credentials::of_secrets(&load_all(sources, cluster)?, cluster)
+            }
+            Mode::Pki { files, sealing } => {
+                Credentials::of_files(files, &load_all(sealing, cluster)?, cluster)
+            }
+            Mode::Mixed(mixed) => Err((*mixed).into()),
+        }
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Mode::Auto => f.write_str("Security::auto()"),
+            Mode::Secrets(secrets) => write!(f, "Security of {} secrets", secrets.len()),
+            Mode::Pki { files, .. } => f.debug_tuple("Security").field(files).finish(),
+            Mode::Mixed(mixed) => f.debug_tuple("Security").field(mixed).finish(),
+        }
+    }
+}
+
+impl Source {
+    /// Returns the secret in all its forms. The first one is the one that earlier versions use.
+    fn load(&self, cluster: &str) -> Result<Vec<Secret>, SecurityError> {
+        match self {
+            Self::Bytes(bytes) => Ok(Secret::from_bytes(bytes.clone())?.forms()),
+            Self::File(path) => Ok(Secret::load_or_create(path)?.forms()),
+            Self::Passphrase(passphrase) => {
+                let mut forms = vec![Secret::from_passphrase(passphrase, cluster)?];
+                // Argon2id is slow, so the only other form is the passphrase with white space trimmed.
+                let plain = passphrase.trim_matches(is_blank);
+                if plain != passphrase {
+                    forms.extend(Secret::from_passphrase(plain, cluster).ok());
+                }
+                Ok(forms)
+            }
+        }
+    }
+}
+
+fn load_all(sources: &[Source], cluster: &str) -> Result<Vec<Vec<Secret>>, SecurityError> {
+    match sources.len() {
+        0..=MAX_SECRETS => sources.iter().map(|source| source.load(cluster)).collect(),
+        count => Err(SecurityError::TooMany { count }),
+    }
+}
+
+/// Two kinds of security that cannot be combined.
+#[derive(Clone, Copy, Debug, Error)]
+pub(crate) enum Mixed {
+    #[error("`Security::accepting` works only with secrets, not with certificates")]
+    Accepting,
+    #[error("`Security::sealing` must be called on `Security::pki`, with a secret as its argument")]
+    Sealing,
+}
+
+/// Why a node has no credentials. It was not started.
+#[derive(Debug, Error)]
+pub(crate) enum SecurityError {
+    /// The configured secret or passphrase is invalid. Trying again does not help.
+    #[error(transparent)]
+    Given(#[from] InvalidSecret),
+    /// Incompatible kinds of security were combined. Trying again does not help.
+    #[error(transparent)]
+    Mixed(#[from] Mixed),
+    /// The certificates cannot be used. Trying again helps once the files have changed.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// The secret cannot be loaded. The inner error says how to fix that.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// Too many secrets are configured. Trying again does not help.
+    #[error("there are {count} secrets, but a node may have only {MAX_SECRETS}")]
+    TooMany { count: usize },
+}
+
+/// How many secrets a node may have: the one that it presents, and those that it accepts during a change.
+const MAX_SECRETS: usize = 4;
+
+/// The certificates that a node shows to its peers, and the keys that seal what it sends to everybody.
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    pub(crate) identity: Identity,
+    /// The keys that all nodes have. The first key encrypts, and any of them decrypts. There are none if the
+    /// node has certificates and no secret.
+    pub(crate) shared: Vec<Keys>,
+    /// The keys for this node's QUIC endpoint.
+    pub(crate) own: Keys,
+    /// The certificate files to watch.
+    pub(crate) files: Option<PkiFiles>,
+}
+
+impl Credentials {
+    /// Returns the credentials of a node that has these secrets, each in all its forms. The node presents a
+    /// certificate of the first secret.
+    fn of_secrets(secrets: &[Vec<Secret>], cluster: &str) -> Result<Self, SecurityError> {
+        let (first, others) = secrets.split_first().expect("a node has at least one secret");
+        let forms = derive(first, cluster);
+        let others = derive(others.iter().flatten(), cluster);
+        let identity = Identity::derive(&forms, &others).map_err(PkiError::Made)?;
+        let own = forms[0].clone();
+        let shared = [forms, others].concat();
+        Ok(Self { identity, shared, own, files: None })
+    }
+
+    fn of_files(
+        files: &PkiFiles,
+        sealing: &[Vec<Secret>],
+        cluster: &str,
+    ) -> Result<Self, SecurityError> {
+        let identity = files.load(cluster)?;
+        // Only this node, and nodes with the same certificate, can derive these keys.
+        let key = digest::digest(&digest::SHA256, identity.private_key());
+        let own = Secret::from_bytes(key.as_ref().to_vec())?;
+        let own = Keys::derive(&own, cluster);
+        let shared = derive(sealing.iter().flatten(), cluster);
+        Ok(Self { identity, shared, own, files: Some(files.clone()) })
+    }
+}
+
+fn derive<'a>(secrets: impl IntoIterator<Item = &'a Secret>, cluster: &str) -> Vec<Keys> {
+    secrets.into_iter().map(|secret| Keys::derive(secret, cluster)).collect()
+}
+
+/// The PEM files of the authorities, the certificate and the key.
+#[derive(Clone, Debug)]
+pub(crate) struct PkiFiles {
+    authorities: PathBuf,
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+impl PkiFiles {
+    /// Reads the files, and checks that a node of `cluster` can use them today.
+    pub(crate) fn load(&self, cluster: &str) -> Result<Identity, PkiError> {
+        let unread = |path: &Path| {
+            let path = path.to_owned();
+            move |source| PkiError::Pem { path, source }
+        };
+        let authorities =
+            pem::certificates(&self.authorities).map_err(unread(&self.authorities))?;
+        let chain = pem::certificates(&self.certificate).map_err(unread(&self.certificate))?;
+        let key = pem::private_key(&self.key).map_err(unread(&self.key))?;
+        let unfit = |source| PkiError::Unfit { path: self.certificate.clone(), source };
+        let identity = Identity::check(authorities, chain, key, cluster).map_err(unfit)?;
+        // This fails if the key does not belong to the certificate.
+        identity.server_config().map_err(unfit)?;
+        Ok(identity)
+    }
+
+    /// Returns when the files were last changed.
+    pub(crate) fn stamps(&self) -> Stamps {
+        Stamps::of([&*self.authorities, &*self.certificate, &*self.key])
+    }
+}
+
+/// Why there is no certificate that the node can use.
+#[derive(Debug, Error)]
+pub(crate) enum PkiError {
+    /// No certificate can be derived from the secret. Trying again does not help.
+    #[error("cannot make a certificate from the secret")]
+    Made(#[source] IdentityError),
+    /// A PEM file cannot be read. Trying again helps once the file has changed.
+    #[error("cannot read the certificate or key in {}", path.display())]
+    Pem { path: PathBuf, source: PemError },
+    /// Peers would reject the certificate. Trying again helps with another certificate.
+    #[error("no node of this cluster would accept the certificate in {}", path.display())]
+    Unfit { path: PathBuf, source: IdentityError },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(security: &Security) -> String {
+        security.load("chat").unwrap_err().to_string()
+    }
+
+    #[test]
+    fn invalid_combinations_are_refused() {
+        let secret = || Security::secret([7; 16]);
+        let pki = || Security::pki("ca", "certificate", "key");
+        for security in [Security::auto(), pki()] {
+            assert!(refused(&security.accepting(secret())).contains("accepting"));
+        }
+        assert!(refused(&secret().accepting(pki())).contains("accepting"));
+        assert!(refused(&secret().sealing(secret())).contains("sealing"));
+        assert!(refused(&pki().sealing(Security::auto())).contains("sealing"));
+    }
+
+    #[test]
+    fn a_node_has_at_most_four_secrets_and_each_must_be_valid() {
+        let secrets = |count| {
+            let first = Security::secret([0; 16]);
+            (1..count).fold(first, |all, n| all.accepting(Security::secret([n; 16])))
+        };
+        assert_eq!(secrets(4).load("chat").unwrap().shared.len(), 4);
+        assert!(refused(&secrets(5)).contains("5 secrets"));
+        assert!(
+            refused(&secrets(2).accepting(Security::secret([7; 15]))).contains("it has 15 bytes")
+        );
+    }
+
+    #[test]
+    fn the_debug_form_shows_no_secret() {
+        let security = Security::secret("0123456789abcdef").accepting(Security::passphrase("abc"));
+        assert_eq!(format!("{security:?}"), "Security of 2 secrets");
+    }
+}

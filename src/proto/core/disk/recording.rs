@@ -1,0 +1,90 @@
+//! Feeds the flight recorder and the events for operators, from which a message's way is explained.
+
+use crate::{
+    id::{MessageId, NodeId, SessionId},
+    proto::{
+        CloseReason, NodeEvent, Op, Parting, Presence, SessionRecord, What, core::Core,
+        explain::flight::Happened,
+    },
+};
+
+impl Core {
+    /// Records the events of an operation that is about to be applied.
+    pub(in crate::proto::core) fn note_op(&mut self, node: NodeId, op: &Op) {
+        match op {
+            Op::Joined { session, topic, from, .. } => {
+                let from = Some(Box::new(from.clone()));
+                self.flight.record(*session, Happened::Joined { topic: topic.clone(), from });
+            }
+            Op::Left { session, topic, until, .. } => {
+                let until = Box::new(until.clone());
+                self.flight.record(*session, Happened::Left { topic: topic.clone(), until });
+            }
+            Op::SessionClaimed(state) => {
+                if state.session.presence == Presence::Attached {
+                    let SessionRecord { id, ref path, .. } = state.session;
+                    let resumed = self.replica.session(id).is_some();
+                    self.tell(|| {
+                        let path = path.as_ref().into();
+                        NodeEvent::SessionAttached { session: id, node, path, resumed }
+                    });
+                }
+                for (topic, _) in &state.memberships {
+                    if self.replica.membership(state.session.id, topic).is_none()
+                        && topic.private_session().is_none()
+                    {
+                        let joined = Happened::Joined { topic: topic.clone(), from: None };
+                        self.flight.record(state.session.id, joined);
+                    }
+                }
+            }
+            Op::SessionDetached { session, epoch, why } => {
+                if self.takeovers.is_from(*session, node) {
+                    // It lost its connection to the client, perhaps before this node's claim.
+                    self.attachments.note_parting(*session, Parting::Lost);
+                }
+                let claim = self.replica.session(*session).map(|known| known.claim);
+                if claim.is_some_and(|claim| (claim.epoch, claim.node) == (*epoch, node)) {
+                    let session = *session;
+                    let why = *why;
+                    self.tell(|| NodeEvent::SessionDetached { session, node, why });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Records that messages were withheld from a session after its connection was given them.
+    pub fn note_withheld(&mut self, session: SessionId, messages: Vec<MessageId>) {
+        self.flight.withhold(session, messages.into_iter());
+    }
+
+    /// Records the end of a session.
+    pub(in crate::proto::core) fn note_closed(
+        &mut self,
+        session: &SessionRecord,
+        reason: CloseReason,
+    ) {
+        self.pushes.note_ended(session.id);
+        self.flight.record(session.id, Happened::Step(What::Closed(reason)));
+        let (session, node) = (session.id, session.claim.node);
+        self.tell(|| NodeEvent::SessionClosed { session, node, reason });
+    }
+
+    fn tell(&mut self, event: impl FnOnce() -> NodeEvent) {
+        self.replica.topics_mut().ledger.events.tell(event);
+    }
+
+    /// Records that another node claimed a session of this node.
+    pub(in crate::proto::core) fn note_claimed(&mut self, session: SessionId) {
+        let by = self.replica.owner(session);
+        if let Some(by) = by.filter(|by| *by != self.id) {
+            self.flight.record(session, Happened::Step(What::Claimed { by }));
+        }
+    }
+
+    /// Starts or stops the counting of deliveries.
+    pub fn count_deliveries(&mut self, on: bool) {
+        self.flight.is_counting = on;
+    }
+}

@@ -1,0 +1,173 @@
+//! Restoring snapshots from other nodes. A node that receives a million sessions restores some at a time, and
+//! does its other work in between.
+//!
+//! ```text
+//!             all parts are there              all are merged
+//!   arriving ---------------------> restoring ----------------> done: the next complete one
+//!      |                            |       ^
+//!      |  too large: refused        +-------+  at_once parts, and a pause
+//! ```
+//!
+//! While a snapshot is being restored:
+//!
+//! - Operations of other nodes are held back: see [`Replica::begin_restore`](crate::proto::Replica).
+//! - No snapshot and no checkpoint is made, as this node's state is incomplete.
+//! - Nothing is trimmed or forgotten.
+//! - No reports are sent, as a report names the state that it is based on, which is incomplete.
+//! - Handlers receive pushes later, as another handler may have received them.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use crate::{
+    id::{MessageId, NodeId, SessionId},
+    proto::{
+        Op, Position,
+        core::{Core, Lane},
+        duties::sweep_timer::PAUSE,
+        replica::Restoring,
+        wire::{Encoded, SnapshotPart},
+    },
+};
+
+/// The most operations that are held back while a snapshot is restored. At the limit a further one is dropped,
+/// and its sender sends it again.
+const MAX_HELD: usize = 16_384;
+
+/// A snapshot that is being restored.
+#[derive(Debug)]
+pub(in crate::proto::core) struct Restoration {
+    restoring: Restoring,
+    /// When to restore the next part.
+    due: Instant,
+    /// The operations that arrived from other nodes during the restore. They are applied after it.
+    held: Vec<(MessageId, Op, Encoded)>,
+    /// How many more bytes of operations may be held.
+    room_bytes: usize,
+    /// The memory that the snapshot took when it was complete, in bytes.
+    bytes: usize,
+    /// The sessions whose pushes are passed to their handlers once the restore ends.
+    pushed: BTreeSet<SessionId>,
+}
+
+impl Restoration {
+    /// Returns when to restore the next part.
+    pub(in crate::proto::core) fn due(&self) -> Instant {
+        self.due
+    }
+
+    /// Delays the pushes of a session until the snapshot is restored.
+    pub(in crate::proto::core) fn hold_pushes(&mut self, session: SessionId) {
+        self.pushed.insert(session);
+    }
+
+    /// Holds back an operation of another node until the snapshot is restored.
+    pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
+        if self.held.len() < MAX_HELD && encoded.cost() <= self.room_bytes {
+            self.room_bytes -= encoded.cost();
+            self.held.push((id, op, encoded));
+        }
+    }
+}
+
+impl Core {
+    pub(in crate::proto::core) fn handle_part(
+        &mut self,
+        peer: NodeId,
+        number: u64,
+        index: u32,
+        part: SnapshotPart,
+        now: Instant,
+    ) {
+        let restoring_bytes = self.restoring.as_ref().map_or(0, |restoration| restoration.bytes);
+        let limit_bytes = self.limits.snapshot_bytes().saturating_sub(restoring_bytes);
+        if self.peers.handle_part(peer, number, index, part, limit_bytes, now) {
+            self.begin_restoration(now);
+        }
+    }
+
+    /// Restores the next part of a snapshot, if it is time.
+    pub(in crate::proto::core) fn continue_restoration(&mut self, now: Instant) {
+        let Some(mut restoration) = self.restoring.take_if(|it| it.due <= now) else {
+            return;
+        };
+        self.queues.note_news(); // Clients may wait for their sessions.
+        let before = self.replica.applied().clone();
+        let at_once = self.limits.at_once.get();
+        if self.replica.continue_restore(&mut restoration.restoring, at_once, now) {
+            self.end_restoration(&before, restoration, now);
+            self.begin_restoration(now);
+        } else {
+            restoration.due = now + PAUSE;
+            self.restoring = Some(restoration);
+            self.handle_changes(now);
+        }
+    }
+
+    /// Returns whether a snapshot is being restored. This node's state is incomplete until that is done.
+    pub fn is_restoring(&self) -> bool {
+        self.restoring.is_some()
+    }
+
+    /// Restores all complete snapshots without pausing, as this node may be about to stop.
+    pub(in crate::proto::core) fn finish_restorations(&mut self, now: Instant) {
+        while let Some(restoration) = &mut self.restoring {
+            restoration.due = now;
+            self.continue_restoration(now);
+        }
+    }
+
+    /// Starts to restore the next complete snapshot, unless one is being restored.
+    fn begin_restoration(&mut self, now: Instant) {
+        while self.restoring.is_none()
+            && let Some((peer, whole)) = self.peers.take_snapshot()
+        {
+            let bytes = whole.kept_bytes();
+            let (view, parts) = whole.into_parts();
+            if !self.peers.is_credible(peer, &view, self.replica.applied())
+                || !self.replica.has_room_for_all(&view)
+            {
+                continue;
+            }
+            self.recall_those_in(&view);
+            if let Some(restoring) = self.replica.begin_restore(view, parts) {
+                self.large.clear_indexes();
+                self.disk.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
+                self.restoring = Some(Restoration {
+                    restoring,
+                    due: now,
+                    held: Vec::new(),
+                    room_bytes: self.limits.held_bytes(),
+                    bytes,
+                    pushed: BTreeSet::new(),
+                });
+                self.continue_restoration(now);
+            }
+        }
+    }
+
+    fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
+        let Restoration { held, pushed, .. } = restoration;
+        self.flight.set_now(now);
+        self.flight.handle_missed();
+        self.disk.record_all();
+        self.peers.tails.skip(before, self.replica.applied());
+        let named =
+            self.peers.iter().flat_map(|(_, peer)| peer.have.iter()).map(|(origin, _)| origin);
+        let named = named.chain(self.peers.liveness.dead());
+        let retired: BTreeSet<_> = named.filter(|&node| self.replica.is_retired(node)).collect();
+        self.forget_nodes(&Vec::from_iter(retired), now);
+        self.apply_put_off(now);
+        self.handle_progress_made(None, now);
+        self.pushes.wake_patient(None, &mut self.attachments);
+        self.subscriptions.handle_restored(before, &self.replica);
+        self.retire_dead(now);
+        // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
+        // restore.
+        self.peers.wake(Lane::Progress, None);
+        self.peers.wake(Lane::Journal, None);
+        pushed.into_iter().for_each(|session| self.tell_of_pushes(session));
+        for (id, op, encoded) in held {
+            self.handle_op(id, op, encoded, now);
+        }
+    }
+}

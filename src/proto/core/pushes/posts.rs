@@ -1,0 +1,94 @@
+//! Takes the [posts](crate::proto::pushing::posts) of clients, or forwards them to the owners of their sessions.
+
+use std::time::Instant;
+
+use crate::{
+    id::NodeId,
+    proto::{
+        CloseReason, Mark, Post, PostKey, Posted,
+        core::{AttachmentKey, Core, Push},
+        pushing::posts::Poster,
+    },
+};
+
+impl Core {
+    /// Accepts a client's post. Its result appears in the [outputs](Self::outputs).
+    pub fn post(&mut self, post: Post, now: Instant) -> PostKey {
+        let key = self.posts.make_key();
+        match self.replica.owner(post.session) {
+            Some(owner) if owner == self.id => self.take_post(Poster::Client(key), post, now),
+            Some(owner) => self.posts.forward(key, owner, &post, &mut self.peers),
+            None => self.posts.put_off(key),
+        }
+        key
+    }
+
+    /// Drops a post whose answer nobody waits for any more. Its content may take effect all the same, unless
+    /// it still had to be sent to the owner.
+    pub fn forget_post(&mut self, key: PostKey) {
+        for (_, peer) in self.peers.iter_mut() {
+            peer.handed_on.remove(key);
+        }
+    }
+
+    /// Sets the id that a client's posts must carry to confirm this attachment's marks. No other attachment has
+    /// the same id, so a late post cannot confirm the marks of another attachment.
+    pub fn set_series(&mut self, key: AttachmentKey, series: u64) {
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.series = Some(series);
+        }
+    }
+
+    /// Handles a post that a peer received and forwarded, because it considers this node the session's owner.
+    pub(in crate::proto::core) fn handle_post(
+        &mut self,
+        peer: NodeId,
+        number: u64,
+        post: Post,
+        now: Instant,
+    ) {
+        let owner = self.replica.owner(post.session);
+        if owner == Some(self.id) {
+            self.take_post(Poster::Peer(peer, number), post, now)
+        } else {
+            self.posts.answer(Poster::Peer(peer, number), Posted::Later, &mut self.peers)
+        }
+    }
+
+    /// Accepts a post's pushes in order, up to the first one that cannot be accepted now.
+    fn take_post(&mut self, poster: Poster, post: Post, now: Instant) {
+        if post.is_done {
+            // The attachment may be gone already, as it ended with the client's connection.
+            self.close_when_idle(post.session, CloseReason::Client, now);
+            return self.posts.answer(poster, Posted::Stored(Vec::new()), &mut self.peers);
+        }
+        let Some(attachment) = self.attachment_of(post.session) else {
+            return self.posts.answer(poster, Posted::Later, &mut self.peers);
+        };
+        if let Some((series, mark)) = post.confirmed {
+            self.confirm_posted(attachment, series, mark);
+        }
+        let key = self.posts.open(poster);
+        let mut is_taken = post.pushes.is_empty();
+        for (name, message) in &post.pushes {
+            self.posts.begin_one(key);
+            if self.push_for(attachment, Some(key), name, message, now) != Push::Accepted {
+                self.posts.finish_one(key, None, &mut self.peers);
+                break; // Later pushes must not overtake it.
+            }
+            is_taken = true;
+        }
+        if is_taken {
+            self.posts.finish_one(key, None, &mut self.peers)
+        } else {
+            self.posts.refuse(key, &mut self.peers)
+        }
+    }
+
+    fn confirm_posted(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
+        if self.attachments.get(key).is_some_and(|it| it.series == Some(series)) {
+            self.acknowledge(key, mark);
+            self.attachments.wake(key); // It may have another mark to be confirmed.
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! What was sent to a client before the application ended its session arrives before the close.
+//!
+//! The session ends at once, and its topics need not keep anything for it. So its unread messages are read just
+//! before that, and the driver writes them before it closes the connection.
+
+use crate::proto::{
+    Batch, Budget, CloseReason, Op,
+    core::{Core, CoreEvent},
+};
+
+/// More than a topic keeps by default.
+const BUDGET: Budget = Budget { messages: 16_384, bytes: 32 << 20 };
+
+impl Core {
+    /// Reads all unread messages of a session that `op` is about to end, if its client is connected here.
+    pub(in crate::proto::core) fn take_last_words(&mut self, op: &Op) {
+        let &Op::SessionClosed { session, reason: CloseReason::Application, .. } = op else {
+            return;
+        };
+        let Some(key) = self.attachment_of(session) else { return };
+        // A client that `ready` has refused must not read the topics that it has joined meanwhile.
+        if !self.replica.session(session).is_some_and(|known| known.ready) {
+            return;
+        }
+        for topic in self.replica.topics_of(session).to_vec() {
+            self.attachments.follow(session, topic, self.replica.topics());
+        }
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.forget_loan();
+        }
+        let mut batch = Box::<Batch>::default();
+        self.read_into(key, BUDGET, &mut batch);
+        if !batch.is_empty() {
+            self.queues.push(CoreEvent::LastWords { key, batch });
+        }
+    }
+}

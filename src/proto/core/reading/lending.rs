@@ -1,0 +1,64 @@
+//! Lends the readers of busy topics to [live topics](LiveTopic), and takes them back.
+//!
+//! While a reader is lent, the core believes that it has read less than it has. That is safe, because only a
+//! mark lets messages be acknowledged, and the driver takes the reader back before it asks for one.
+//!
+//! After each input, a driver that lends does this, in this order:
+//!
+//! 1. It takes back each lent attachment that has ended, or is in [`Outputs::wakes`](crate::proto::core::Outputs::wakes).
+//! 2. It supplies each topic in [`Outputs::lent`](crate::proto::core::Outputs::lent).
+//!
+//! So a lent reader never gets a message before older news from the core.
+
+use std::time::Instant;
+
+use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey, core::Core};
+
+impl Core {
+    /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.
+    pub fn busy_topic(&self, key: AttachmentKey) -> Option<TopicKey> {
+        self.attachments.get(key)?.busy_topic()
+    }
+
+    /// Lends an attachment's reader to a live topic, if it has read everything. The driver must
+    /// [take it back](Self::take_back) before it reads from the core, asks for a mark, or asks how far the
+    /// attachment has read, such as with [`given`](Self::given).
+    pub fn lend<W: Clone>(
+        &mut self,
+        key: AttachmentKey,
+        live: &mut LiveTopic<W>,
+        waiter: W,
+    ) -> Option<Loan> {
+        if self.is_to_close(key) || self.is_asking(self.session_of(key)?) {
+            return None;
+        }
+        let log = &self.replica.topics().try_get(live.topic)?.log;
+        self.attachments.lend(key, log, live, waiter)
+    }
+
+    /// Ends a loan, and records what the reader has read. Does nothing if the loan has ended.
+    pub fn take_back<W: Clone>(&mut self, loan: Loan, live: &mut LiveTopic<W>) {
+        let Some((reader, read)) = live.progress(loan) else { return };
+        let given = read.clone().map(|it| (it.entry.id(), it.micros));
+        self.flight.give_at(reader.session, (reader.key.number(), reader.mark.get()), given);
+        if let Some(attachment) = self.attachments.get_mut(reader.key) {
+            attachment.take_back(&reader, read.map(|it| it.entry.id()));
+        }
+        self.attachments.end_loan(reader.key, live.topic);
+        live.dismiss(loan);
+    }
+
+    /// Gives a live topic the new messages of its log, and returns the readers to wake. If anything unusual has
+    /// happened in the topic, this ends all its loans instead.
+    pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
+        let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
+        if let Some(log) = log.filter(|log| live.can_append(log)) {
+            self.flight.set_now(now);
+            let has_grown = live.append(log, now, self.flight.micros());
+            return if has_grown { live.take_waiting() } else { Vec::new() };
+        }
+        let waiting = live.take_waiting();
+        live.loans().into_iter().for_each(|loan| self.take_back(loan, live));
+        waiting
+    }
+}

@@ -1,0 +1,207 @@
+//! Exclusive subscriptions: of all nodes that have one with the same name, one reads.
+//!
+//! A replicated record names the reading node, which a [`Lease`] chooses, and the position up to which the application
+//! has handled everything. All nodes keep the later messages. If the reader dies, another one continues there.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::lease::{ANSWER_TIMEOUT, Claim, Holder, Lease};
+use crate::{
+    id::{NodeId, Seq},
+    proto::{
+        Position, Record, Replica, SubscriptionKey,
+        readers::{durable_readers::DurableReaders, subscriptions::Subscriptions},
+        replication::{peers::Peers, records::SUBSCRIPTION},
+    },
+};
+
+/// The value of an exclusive subscription's replicated record.
+#[derive(Debug, Deserialize, Serialize)]
+pub(in crate::proto) struct ReaderRecord {
+    /// The position up to which the application has handled all messages.
+    pub(in crate::proto) handled: Position,
+    /// False if the node that set the record no longer reads.
+    pub(in crate::proto) is_taken: bool,
+}
+
+impl ReaderRecord {
+    pub(in crate::proto) fn read(name: &str, replica: &Replica) -> Option<(Record, Self)> {
+        let (record, value) = replica.records().get(name)?;
+        Some((record.clone(), rmp_serde::from_slice(value).ok()?))
+    }
+
+    pub(in crate::proto) fn encode(&self) -> Bytes {
+        rmp_serde::to_vec(self).expect("writing to memory does not fail").into()
+    }
+}
+
+/// Whether an exclusive subscription is the one that reads.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum LeaseState {
+    /// It is not, or it is no exclusive subscription.
+    Waiting,
+    /// It is.
+    Holding {
+        /// A number that is higher for each later reader.
+        epoch: u64,
+    },
+    /// It was, but its node stood still and may have been replaced.
+    InDoubt,
+}
+
+/// An exclusive subscription, as all nodes know it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ExclusiveReader<'a> {
+    /// The pagination cursor for continuing a list after this subscription.
+    pub key: &'a str,
+    /// The topic or the pattern.
+    pub topics: &'a str,
+    /// The name of the subscription.
+    pub name: &'a str,
+    /// The live node that reads, if one does.
+    pub node: Option<NodeId>,
+    /// When its position or its node changed last.
+    pub since: Instant,
+}
+
+/// The exclusive subscriptions of a node.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Exclusives {
+    all: BTreeMap<SubscriptionKey, Exclusive>,
+    /// The subscriptions by record name. If two have the same name, the older one reads.
+    named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
+    /// The subscriptions that ended while they were reading, each with its last position.
+    ended: Vec<(Arc<str>, Position)>,
+    /// Until when a new node waits for the peers that it was told of.
+    expects_peers_until: Option<Instant>,
+    /// How many subscriptions are jobs, and read no messages.
+    jobs: usize,
+}
+
+#[derive(Debug)]
+struct Exclusive {
+    /// The name of the record.
+    name: Arc<str>,
+    lease: Lease,
+}
+
+impl Exclusives {
+    /// Adds a subscription whose record is `name`.
+    pub(in crate::proto) fn insert(&mut self, key: SubscriptionKey, name: &Arc<str>) {
+        self.named.entry(Arc::clone(name)).or_default().insert(key);
+        self.all.insert(key, Exclusive { name: Arc::clone(name), lease: Lease::default() });
+    }
+
+    /// Counts a subscription that is about to be added, if it is a job.
+    pub(in crate::proto) fn count_job(&mut self, name: &str) {
+        self.jobs += usize::from(DurableReaders::is_job(name));
+    }
+
+    pub(in crate::proto) fn jobs(&self) -> usize {
+        self.jobs
+    }
+
+    pub(in crate::proto) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(in crate::proto) fn names(&self) -> Vec<Arc<str>> {
+        self.named.keys().cloned().collect()
+    }
+
+    /// Returns the subscriptions that share a record, the oldest first.
+    pub(in crate::proto) fn named(&self, name: &str) -> Vec<SubscriptionKey> {
+        self.named.get(name).into_iter().flatten().copied().collect()
+    }
+
+    pub(in crate::proto) fn lease(&mut self, key: SubscriptionKey) -> Option<&mut Lease> {
+        self.all.get_mut(&key).map(|exclusive| &mut exclusive.lease)
+    }
+
+    /// Returns the claim with which a subscription reads.
+    pub(in crate::proto) fn held(&self, key: SubscriptionKey) -> Option<Claim> {
+        self.all.get(&key)?.lease.held()
+    }
+
+    /// Takes the names and last positions of the subscriptions that ended while they were reading.
+    pub(in crate::proto) fn take_ended(&mut self) -> Vec<(Arc<str>, Position)> {
+        std::mem::take(&mut self.ended)
+    }
+
+    /// Lets a new node wait a moment for the peers that it was told of.
+    pub(in crate::proto) fn expect_peers(&mut self, now: Instant) {
+        self.expects_peers_until = Some(now + ANSWER_TIMEOUT);
+    }
+
+    /// Returns whether any exclusive subscription of this node does not read yet.
+    pub(in crate::proto) fn await_turn(&self) -> bool {
+        self.named.values().any(|keys| keys.iter().all(|key| self.all[key].lease.held().is_none()))
+    }
+
+    /// Removes an exclusive subscription that ends. If it was the reader, queues its last position, so that
+    /// another subscription with the same name can continue there.
+    pub(in crate::proto) fn remove(&mut self, key: SubscriptionKey, subscriptions: &Subscriptions) {
+        let Some(Exclusive { name, .. }) = self.all.remove(&key) else { return };
+        self.jobs -= usize::from(DurableReaders::is_job(&name));
+        if let Some(named) = self.named.get_mut(&name) {
+            named.remove(&key);
+            if named.is_empty() {
+                self.named.remove(&name);
+            }
+        }
+        if let Some(handled) = subscriptions.reading_from(key) {
+            self.ended.push((name, handled.clone()));
+        }
+    }
+
+    /// Returns who reads, as far as this node can tell.
+    pub(in crate::proto) fn holder(
+        &self,
+        known: Option<&(Record, ReaderRecord)>,
+        replica: &Replica,
+        peers: &Peers,
+        now: Instant,
+    ) -> Holder {
+        let is_early =
+            peers.liveness.is_alone() && self.expects_peers_until.is_some_and(|until| now < until);
+        match known.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
+            Some(node) if node == replica.origins().own() => Holder::This,
+            Some(node) if peers.liveness.is_live(node) => Holder::Other,
+            Some(node) if !has_gone(node, replica, peers) => Holder::Unknown,
+            _ if is_early || known.is_none() && !peers.is_caught_up(replica.applied()) => {
+                Holder::Unknown
+            }
+            _ => Holder::Nobody,
+        }
+    }
+
+    /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
+    pub(in crate::proto) fn list<'a>(
+        replica: &'a Replica,
+        peers: &'a Peers,
+        after: &str,
+    ) -> impl Iterator<Item = ExclusiveReader<'a>> {
+        replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
+            let turn: ReaderRecord = rmp_serde::from_slice(value).ok()?;
+            let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
+            let node = Some(record.by.origin)
+                .filter(|&node| turn.is_taken && !has_gone(node, replica, peers));
+            Some(ExclusiveReader { key, topics, name, node, since: record.since })
+        })
+    }
+}
+
+/// Returns whether a node is known to be gone, or was never heard of.
+fn has_gone(node: NodeId, replica: &Replica, peers: &Peers) -> bool {
+    let is_known = node == replica.origins().own() || replica.known().get(node) > Seq::FIRST;
+    peers.is_gone(node, replica) || !is_known
+}

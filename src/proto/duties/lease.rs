@@ -1,0 +1,245 @@
+//! The rule for "which one node does this".
+//!
+//! ```text
+//!            it is free, and this node's turn          all live nodes have the claim
+//!   Waiting ---------------------------------> Claimed -----------------------------> Holding
+//!      ^                                          |                                      |
+//!      +------------------------------------------+--------------------------------------+
+//!                                  another node's claim is higher
+//! ```
+//!
+//! A claim is a replicated record, and the highest one wins on every node. A node acts only once its peers have
+//! answered its claim, so two nodes that can reach each other never begin at once. There is no quorum: each side of a
+//! partition has a holder. The epoch of a claim lets a database refuse the older one.
+//!
+//! A node that stood still may have been replaced meanwhile. [`Standstill`] holds it back until it knows.
+
+use std::time::{Duration, Instant};
+
+use crate::id::{MessageId, NodeId};
+
+/// The delay per rank before a node claims, and the rank at which the delay stops growing.
+const WAIT_PER_RANK: Duration = Duration::from_millis(100);
+const MAX_RANK: u32 = 5;
+
+/// How long a node waits for peers that it has not heard from: for their answers, or for a sign of life.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
+const STILL_FROM: Duration = Duration::from_millis(1_100);
+
+/// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One node's part in the choice of the holder.
+#[derive(Debug, Default)]
+pub(crate) struct Lease(State);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Waiting,
+    /// Nobody has held it since then.
+    Free(Instant),
+    Claimed {
+        by: MessageId,
+        claim: Claim,
+        since: Instant,
+    },
+    Holding(Claim),
+}
+
+/// The rank of a claim. It follows the time of day, so that it also grows if a whole cluster loses its memory.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Claim(u64);
+
+impl Claim {
+    /// Creates a claim whose record has at least the number `next`.
+    pub(crate) fn new(next: u64, since_1970: Option<Duration>) -> Self {
+        let millis = since_1970.map_or(0, |since| since.as_millis().min(1 << 42) as u64);
+        Self(millis.max(next >> 16))
+    }
+
+    /// Returns the number of its record. The low bits are for updates.
+    pub(crate) fn number(self) -> u64 {
+        self.0 << 16
+    }
+
+    /// Returns the epoch of this claim of `node`. Of two equal claims, the node with the higher id wins.
+    pub(crate) fn epoch(self, node: NodeId) -> u64 {
+        self.0 << 10 | node.to_bits() >> 54
+    }
+}
+
+/// Who holds a lease, according to its record.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Holder {
+    Nobody,
+    /// A node that this one has not met yet, or any node while this one has not caught up.
+    Unknown,
+    Other,
+    This,
+}
+
+/// What a node must do about a lease.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Step {
+    Wait,
+    /// Set the record, and call [`Lease::handle_claim`].
+    Claim,
+    Begin,
+    GoOn,
+}
+
+impl Lease {
+    /// Returns the next step. `rank` is how many live nodes come before this one. `is_answered` says whether all of
+    /// them have this node's claim, and this node has what they did before.
+    pub(crate) fn decide(
+        &mut self,
+        holder: Holder,
+        rank: u32,
+        is_answered: bool,
+        now: Instant,
+    ) -> Step {
+        match (holder, &self.0) {
+            (Holder::Other, _) => {
+                self.0 = State::Waiting;
+                Step::Wait
+            }
+            (Holder::This, State::Holding(_)) => Step::GoOn,
+            (Holder::This, &State::Claimed { claim, since, .. }) => {
+                if !is_answered && now < since + ANSWER_TIMEOUT {
+                    return Step::Wait;
+                }
+                self.0 = State::Holding(claim);
+                Step::Begin
+            }
+            (_, state) => {
+                let since = if let State::Free(since) = state { *since } else { now };
+                self.0 = State::Free(since);
+                let doubt = if holder == Holder::Unknown { ANSWER_TIMEOUT } else { Duration::ZERO };
+                let is_due = now >= since + doubt + WAIT_PER_RANK * rank.min(MAX_RANK);
+                if is_due { Step::Claim } else { Step::Wait }
+            }
+        }
+    }
+
+    /// Notes the operation with which this node has claimed the lease.
+    pub(crate) fn handle_claim(&mut self, by: MessageId, claim: Claim, now: Instant) {
+        self.0 = State::Claimed { by, claim, since: now };
+    }
+
+    /// Returns the operation whose answers this node waits for.
+    pub(crate) fn claimed_by(&self) -> Option<MessageId> {
+        if let State::Claimed { by, .. } = self.0 { Some(by) } else { None }
+    }
+
+    /// Returns the claim with which this node holds the lease.
+    pub(crate) fn held(&self) -> Option<Claim> {
+        if let State::Holding(claim) = self.0 { Some(claim) } else { None }
+    }
+}
+
+/// Notices that a node with peers stood still, and holds it back until it has caught up.
+#[derive(Debug, Default)]
+pub(crate) struct Standstill {
+    /// When the node's timers ran last, while it had peers.
+    awake_at: Option<Instant>,
+    /// What the node waits for, and until when.
+    awaited: Option<(Awaited, Instant)>,
+}
+
+/// What a node waits for before it acts for the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Awaited {
+    /// Its peers' answers to an operation that it has made after it stood still.
+    Answers(MessageId),
+    /// Its first peers, and what they did while it was not running. There may be none.
+    Peers,
+}
+
+impl Standstill {
+    /// Notes that the node's timers run. Returns true if they did not for too long.
+    pub(crate) fn handle_awake(&mut self, has_peers: bool, now: Instant) -> bool {
+        let stood_still = self.has_stood_still(now);
+        self.awake_at = has_peers.then_some(now);
+        stood_still
+    }
+
+    /// Holds the node back.
+    pub(crate) fn wait_for(&mut self, awaited: Awaited, now: Instant) {
+        let timeout = match awaited {
+            Awaited::Answers(_) => CATCH_UP_TIMEOUT,
+            Awaited::Peers => ANSWER_TIMEOUT,
+        };
+        self.awaited = Some((awaited, now + timeout));
+    }
+
+    /// Returns true once, when the node has caught up or stops waiting.
+    pub(crate) fn poll_caught_up(&mut self, is_over: bool, now: Instant) -> bool {
+        self.awaited.take_if(|(_, until)| is_over || *until <= now).is_some()
+    }
+
+    pub(crate) fn awaited(&self) -> Option<Awaited> {
+        self.awaited.map(|(awaited, _)| awaited)
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.awaited.is_some()
+    }
+
+    /// Returns whether the node may act for the cluster.
+    pub(crate) fn is_current(&self, now: Instant) -> bool {
+        !self.is_waiting() && !self.has_stood_still(now)
+    }
+
+    fn has_stood_still(&self, now: Instant) -> bool {
+        self.awake_at.is_some_and(|then| now > then + STILL_FROM)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Seq;
+
+    const CLAIM: MessageId = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn a_node_begins_only_once_its_claim_is_answered_and_has_won() {
+        for (holder, step, epoch) in
+            [(Holder::This, Step::Begin, Some(Claim(7))), (Holder::Other, Step::Wait, None)]
+        {
+            let (mut lease, start) = (Lease::default(), start());
+            assert_eq!(lease.decide(Holder::Nobody, 1, true, start), Step::Wait);
+            let now = start + WAIT_PER_RANK;
+            assert_eq!(lease.decide(Holder::Nobody, 1, true, now), Step::Claim);
+            lease.handle_claim(CLAIM, Claim(7), now);
+            assert_eq!(lease.decide(Holder::This, 1, false, now), Step::Wait);
+            assert_eq!((lease.decide(holder, 1, true, now), lease.held()), (step, epoch));
+        }
+    }
+
+    #[test]
+    fn an_unknown_holder_has_time_to_appear() {
+        let (mut lease, now) = (Lease::default(), start());
+        assert_eq!(lease.decide(Holder::Unknown, 0, true, now), Step::Wait);
+        assert_eq!(lease.decide(Holder::Unknown, 0, true, now + ANSWER_TIMEOUT), Step::Claim);
+    }
+
+    #[test]
+    fn a_node_that_stood_still_is_held_back_even_before_its_timers_run() {
+        let (mut standstill, start) = (Standstill::default(), start());
+        assert!(!standstill.handle_awake(true, start) && standstill.is_current(start));
+        let now = start + STILL_FROM * 2;
+        assert!(!standstill.is_current(now) && standstill.handle_awake(true, now));
+        standstill.wait_for(Awaited::Answers(CLAIM), now);
+        assert!(!standstill.poll_caught_up(false, now) && !standstill.is_current(now));
+        assert!(standstill.poll_caught_up(true, now) && standstill.is_current(now));
+    }
+}

@@ -1,0 +1,264 @@
+//! Scheduled messages, which are published after a delay, once or periodically.
+//!
+//! Each is a replicated record, so it outlives the node that accepted it. When it is due, a node chosen by
+//! hash publishes it. If that node has died, the next in rank does so a second later. Both use the same
+//! idempotency key, so the message counts once.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::sweep_timer::PAUSE;
+use crate::{
+    id::{Cause, MessageId, PushKey, TopicName},
+    message::Message,
+    proto::{
+        Record, Records, Replica, membership::liveness::Liveness, replication::records::SCHEDULE,
+        tools::deadlines::Deadlines,
+    },
+};
+
+/// How long each node waits for the node ranked before it to publish a message.
+const TURN: Duration = Duration::from_secs(1);
+
+/// The shortest period of a periodic message.
+const SHORTEST: Duration = Duration::from_millis(100);
+
+/// The longest delay and period. An instant cannot lie much further ahead.
+const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// A message that is published later.
+#[derive(Debug, Deserialize, Serialize)]
+pub(in crate::proto) struct Plan {
+    pub(in crate::proto) topic: TopicName,
+    /// How long after the record was set the message is published.
+    delay: Duration,
+    /// The interval between repetitions, if the message is periodic.
+    period: Option<Duration>,
+    /// The operation that scheduled the message. Together with `turn`, it forms the idempotency key.
+    accepted: MessageId,
+    /// How often it has been published.
+    turn: u64,
+    is_text: bool,
+    /// When the record was set, as the time since 1970. Only a node that loads it from a store needs that.
+    #[serde(default)]
+    set_at: Option<Duration>,
+}
+
+/// A message that waits to be published.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Scheduled<'a> {
+    /// The pagination cursor for continuing a list after this message.
+    pub key: &'a str,
+    /// The topic.
+    pub topic: TopicName,
+    /// The name by which it is cancelled or replaced.
+    pub name: &'a str,
+    /// When it is published next.
+    pub due: Instant,
+    /// The interval between repetitions, if the message is periodic.
+    pub period: Option<Duration>,
+    /// How often it has been published.
+    pub published: u64,
+}
+
+/// A message that this node must publish now.
+#[derive(Debug)]
+pub(in crate::proto) struct Due {
+    pub(in crate::proto) plan: Plan,
+    pub(in crate::proto) message: Message,
+    /// When it was due.
+    pub(in crate::proto) at: Instant,
+}
+
+/// This node's timers for scheduled messages, by the names of their records.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Schedules {
+    timers: Deadlines<Arc<str>>,
+    /// When publishing resumes, if it is paused.
+    resume_at: Option<Instant>,
+}
+
+impl Schedules {
+    pub(in crate::proto) fn len(&self) -> usize {
+        self.timers.len()
+    }
+
+    /// Notes when a message is due, after its record has changed.
+    pub(in crate::proto) fn handle_record(&mut self, name: &Arc<str>, records: &Records) {
+        match Due::read(name, records) {
+            Some(due) => self.timers.set(Arc::clone(name), due.at),
+            None => self.timers.clear(name),
+        }
+    }
+
+    /// Returns when a timer must be checked.
+    pub(in crate::proto) fn next_due(&self) -> Option<Instant> {
+        self.timers.next().map(|due| self.resume_at.map_or(due, |resume_at| due.max(resume_at)))
+    }
+
+    /// Returns the name of the first timer that has expired.
+    pub(in crate::proto) fn expired(&self, now: Instant) -> Option<Arc<str>> {
+        self.timers.due(now).cloned()
+    }
+
+    /// Returns the message of an expired timer if it is this node's turn. Otherwise sets the timer again.
+    pub(in crate::proto) fn check(
+        &mut self,
+        name: &Arc<str>,
+        records: &Records,
+        liveness: &Liveness,
+        now: Instant,
+    ) -> Option<Due> {
+        let Some(due) = Due::read(name, records) else {
+            self.timers.clear(name);
+            return None;
+        };
+        let turn = due.at + TURN * liveness.rank(name);
+        if turn > now {
+            // This node's rank improves if others die, so check again within one `TURN`.
+            self.timers.set(Arc::clone(name), turn.min(now + TURN));
+            return None;
+        }
+        Some(due)
+    }
+
+    /// Tries a message again later, because it cannot be published now.
+    pub(in crate::proto) fn retry(&mut self, name: Arc<str>, now: Instant) {
+        self.timers.set(name, now + TURN);
+    }
+
+    /// Pauses, so that the node can do other things.
+    pub(in crate::proto) fn pause(&mut self, now: Instant) {
+        self.resume_at = Some(now + PAUSE);
+    }
+
+    /// Computes the age of the scheduled messages that were loaded from a store.
+    pub(in crate::proto) fn date(replica: &mut Replica, today: Duration, now: Instant) {
+        let records = replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
+        let dated = records.filter_map(|(name, record)| {
+            let (plan, _) = Plan::decode(record.value.as_ref()?)?;
+            let since = now.checked_sub(today.saturating_sub(plan.set_at?))?;
+            Some((Arc::clone(name), Record { since, ..record.clone() }))
+        });
+        for (name, record) in dated.collect::<Vec<_>>() {
+            replica.fold_record(&name, record);
+        }
+    }
+
+    /// Returns the scheduled messages that follow the cursor `after`.
+    pub(in crate::proto) fn list<'a>(
+        records: &'a Records,
+        after: &str,
+    ) -> impl Iterator<Item = Scheduled<'a>> {
+        records.of_kind(SCHEDULE, after).filter_map(|(key, record, value)| {
+            let (Plan { topic, delay, period, turn, .. }, _) = Plan::decode(value)?;
+            let (_, name) = key.split_once('\n')?;
+            Some(Scheduled { key, topic, name, due: record.since + delay, period, published: turn })
+        })
+    }
+}
+
+impl Due {
+    fn read(name: &str, records: &Records) -> Option<Self> {
+        let (record, value) = records.get(name)?;
+        let (plan, message) = Plan::decode(value)?;
+        Some(Self { at: record.since + plan.delay, plan, message })
+    }
+
+    /// Returns the idempotency key with which every node would publish it.
+    pub(in crate::proto) fn cause(&self) -> Cause {
+        let key = format!("{SCHEDULE}{} {}", self.plan.accepted, self.plan.turn);
+        Cause::published(PushKey::Named(key.into()))
+    }
+
+    /// Returns the value of the record for the next repetition, if the message is periodic.
+    pub(in crate::proto) fn repetition(
+        self,
+        today: Option<Duration>,
+        now: Instant,
+    ) -> Option<Bytes> {
+        let period = self.plan.period?;
+        // Skip the periods that were missed while no node was running.
+        let late = now.saturating_duration_since(self.at).as_nanos() % period.as_nanos().max(1);
+        let delay = period.saturating_sub(Duration::from_nanos(late as u64));
+        let turn = self.plan.turn.saturating_add(1);
+        Some(Plan { delay, turn, set_at: today, ..self.plan }.encode(self.message.as_bytes()))
+    }
+}
+
+impl Plan {
+    /// Plans a message that the operation `accepted` will schedule.
+    pub(in crate::proto) fn new(
+        topic: TopicName,
+        message: &Message,
+        delay: Duration,
+        period: Option<Duration>,
+        accepted: MessageId,
+        today: Option<Duration>,
+    ) -> Self {
+        Self {
+            topic,
+            delay: delay.min(LONGEST),
+            period: period.map(|period| period.clamp(SHORTEST, LONGEST)),
+            accepted,
+            turn: 0,
+            is_text: message.is_text(),
+            set_at: today,
+        }
+    }
+
+    /// Returns the plan and the message as the value of a record: the length of the plan, the plan, and the body.
+    pub(in crate::proto) fn encode(&self, body: &[u8]) -> Bytes {
+        let plan = rmp_serde::to_vec(self).expect("writing to memory does not fail");
+        let length = u32::try_from(plan.len()).expect("a topic's name is short").to_be_bytes();
+        [&length[..], &plan, body].concat().into()
+    }
+
+    /// Reads a plan and its message. Returns `None` if another version has written them differently.
+    fn decode(value: &Bytes) -> Option<(Self, Message)> {
+        let length = u32::from_be_bytes(*value.first_chunk()?) as usize;
+        let end = length.checked_add(4).filter(|&end| end <= value.len())?;
+        let plan: Self = rmp_serde::from_slice(&value[4..end]).ok()?;
+        let is_valid = plan.delay <= LONGEST && plan.period.is_none_or(|period| period <= LONGEST);
+        let body = value.slice(end..);
+        let message =
+            if plan.is_text { Message::from_utf8(body).ok()? } else { Message::binary(body) };
+        is_valid.then_some((plan, message))
+    }
+}
+
+/// Returns the name of the record for a message. No topic's name contains a line feed.
+pub(in crate::proto) fn record_of(topic: &TopicName, name: &str) -> Arc<str> {
+    format!("{SCHEDULE}{topic}\n{name}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::testing::{id, start};
+
+    #[test]
+    fn a_late_repetition_keeps_its_rhythm_and_has_a_new_key() {
+        let (message, period, at) = (Message::text("tick"), Duration::from_secs(10), start());
+        let plan = Plan::new(
+            TopicName::parse("/a").unwrap(),
+            &message,
+            period,
+            Some(period),
+            id(1, 0),
+            None,
+        );
+        let first = Due { plan, message, at };
+        let cause = first.cause();
+        let value = first.repetition(None, at + Duration::from_secs(33)).unwrap();
+        let (plan, message) = Plan::decode(&value).unwrap();
+        assert_eq!((plan.delay, message.as_text()), (Duration::from_secs(7), Some("tick")));
+        assert_ne!(Due { plan, message, at }.cause(), cause);
+    }
+}

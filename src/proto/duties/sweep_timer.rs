@@ -1,0 +1,84 @@
+//! When a node sweeps: looks for data to drop, for missing operations, and for what peers may have missed.
+
+use std::time::{Duration, Instant};
+
+/// The interval between sweeps, which look for data to drop and for missing operations.
+const SWEEP_EVERY: Duration = Duration::from_millis(250);
+
+/// The shorter interval that applies while something waits for a sweep.
+pub(crate) const SWEEP_SOON: Duration = Duration::from_millis(100);
+
+/// The pause between two parts of a large piece of work, in which the node does other things.
+pub(crate) const PAUSE: Duration = Duration::from_millis(1);
+
+/// The interval of retransmissions to peers, in case frames were lost.
+const REPEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// The time of the next sweep. A node with nothing to do has none.
+#[derive(Debug, Default)]
+pub(crate) struct SweepTimer {
+    due: Option<Instant>,
+    repeat_at: Option<Instant>,
+}
+
+impl SweepTimer {
+    /// Schedules a sweep that other work waits for.
+    pub(crate) fn soon(&mut self, now: Instant) {
+        self.by(now + SWEEP_SOON);
+    }
+
+    /// Schedules a sweep that nothing waits for.
+    pub(crate) fn later(&mut self, now: Instant) {
+        self.by(now + SWEEP_EVERY);
+    }
+
+    /// Moves the next sweep to `due`, or cancels it.
+    pub(crate) fn set(&mut self, due: Option<Instant>) {
+        self.due = due;
+    }
+
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Returns whether it is time to sweep. If so, no further sweep is scheduled.
+    pub(crate) fn take_due(&mut self, now: Instant) -> bool {
+        self.due.take_if(|due| *due <= now).is_some()
+    }
+
+    /// Returns whether a sweep at this time must also retransmit.
+    pub(crate) fn take_repeat(&mut self, now: Instant) -> bool {
+        let is_due = self.repeat_at.is_none_or(|due| due <= now);
+        if is_due {
+            self.repeat_at = Some(now + REPEAT_EVERY);
+        }
+        is_due
+    }
+
+    fn by(&mut self, latest: Instant) {
+        self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::testing::start;
+
+    #[test]
+    fn the_earliest_request_sets_the_time_of_one_sweep() {
+        let (mut timer, now) = (SweepTimer::default(), start());
+        timer.later(now);
+        timer.soon(now);
+        timer.later(now);
+        let times = [now, now + SWEEP_SOON, now + SWEEP_EVERY];
+        assert_eq!(times.map(|time| timer.take_due(time)), [false, true, false]);
+    }
+
+    #[test]
+    fn not_every_sweep_retransmits() {
+        let (mut timer, now) = (SweepTimer::default(), start());
+        let times = [now, now + SWEEP_EVERY, now + REPEAT_EVERY];
+        assert_eq!(times.map(|time| timer.take_repeat(time)), [true, false, true]);
+    }
+}

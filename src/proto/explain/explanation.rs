@@ -1,0 +1,387 @@
+//! Explains why a session got a message or did not, from the testimonies of several nodes.
+
+mod sentence;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::{MessageId, NodeId, SessionId, TopicName},
+    proto::{DropCause, Ending, InTopic, Kept, Step, Testimony, What},
+};
+
+/// The outcome of a message for a session.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The client has the message.
+    Acknowledged,
+    /// The message was handed to the client's connection, and the client has not confirmed it yet.
+    Delivered,
+    /// The message is kept and on its way. The client is away or slow, or the message has not
+    /// reached the client's node.
+    InFlight,
+    /// The session was not in the topic.
+    NeverJoined,
+    /// The session joined after the message.
+    JoinedLater,
+    /// The session left before the message.
+    LeftBefore,
+    /// The message was for other sessions of the topic.
+    NotAddressed,
+    /// The session ended before its client had the message.
+    Closed,
+    /// The message was dropped at a limit before the client had it.
+    Dropped(DropCause),
+    /// The message waited too long for the client.
+    Expired,
+    /// The message was lost with the node that had accepted it, or before it reached the session's
+    /// node.
+    Gap,
+    /// The message was taken back before the client had it.
+    Withdrawn,
+    /// The outcome is not known. The explanation names what is missing.
+    Unknown,
+}
+
+impl Outcome {
+    /// Returns the outcome as one word, for programs.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acknowledged => "acknowledged",
+            Self::Closed => "closed",
+            Self::Delivered => "delivered",
+            Self::Dropped(_) => "dropped",
+            Self::Expired => "expired",
+            Self::Gap => "gap",
+            Self::InFlight => "in_flight",
+            Self::JoinedLater => "joined_later",
+            Self::LeftBefore => "left_before",
+            Self::NeverJoined => "never_joined",
+            Self::NotAddressed => "not_addressed",
+            Self::Unknown => "unknown",
+            Self::Withdrawn => "withdrawn",
+        }
+    }
+}
+
+/// The reason why a session got a message, or did not.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Explanation {
+    /// The message.
+    pub message: MessageId,
+    /// The session.
+    pub session: SessionId,
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The outcome and its reason, as a sentence for people.
+    pub sentence: String,
+    /// The topic of the message, if any node knows it.
+    pub topic: Option<TopicName>,
+    /// The nodes that keep the message.
+    pub kept_on: Vec<NodeId>,
+    /// The events on all nodes that answered, in the order of their clocks.
+    pub steps: Vec<Step>,
+    /// The nodes that did not answer.
+    pub unanswered: Vec<NodeId>,
+}
+
+impl Explanation {
+    /// Combines the testimonies of several nodes. `unanswered` lists the nodes that did not answer.
+    ///
+    /// A node that does not know the message cannot testify about the session's topics. So the
+    /// caller first asks a node that knows the message, and passes its [topic](Testimony::topic) on
+    /// to the others.
+    pub fn of(
+        message: MessageId,
+        session: SessionId,
+        testimonies: &[Testimony],
+        unanswered: Vec<NodeId>,
+    ) -> Self {
+        let owner = testimonies.iter().find(|it| it.owner == Some(it.node));
+        let evidence = Evidence { message, all: testimonies, unanswered: &unanswered, owner };
+        let (outcome, sentence) = evidence.decide();
+        let mut steps: Vec<_> = testimonies.iter().flat_map(|it| it.steps.clone()).collect();
+        steps.sort_by_key(|step| step.at_ms);
+        let keeps = |it: &&Testimony| it.kept == Kept::Still;
+        let mut kept_on: Vec<_> = testimonies.iter().filter(keeps).map(|it| it.node).collect();
+        kept_on.sort_unstable();
+        let topic = testimonies.iter().find_map(|it| it.topic.clone());
+        Self { message, session, outcome, sentence, topic, kept_on, steps, unanswered }
+    }
+}
+
+/// All testimonies about one message and session, with the session owner's singled out.
+struct Evidence<'a> {
+    message: MessageId,
+    all: &'a [Testimony],
+    unanswered: &'a [NodeId],
+    /// The testimony of the node that owns the session, if it answered.
+    owner: Option<&'a Testimony>,
+}
+
+type Decision = (Outcome, String);
+
+const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
+
+impl Evidence<'_> {
+    /// Decides the outcome. The checks run in order of precedence, and the first match wins.
+    fn decide(&self) -> Decision {
+        if self.has_step(What::Confirmed) {
+            return self.certain(Outcome::Acknowledged);
+        }
+        if self.has_step(What::Withheld) {
+            return (Outcome::NotAddressed, sentence::FILTERED.to_owned());
+        }
+        if let Some(told) = self.all.iter().find(|it| has(it, What::Gap { over: true })) {
+            return self.gone(told);
+        }
+        if !self.all.iter().any(is_heard) {
+            return self.unheard();
+        }
+        // A delivery proves that the session was in the topic: the delivering node knew of the join and
+        // of no leave, whatever other nodes know.
+        let is_given = self.has_step(What::Given);
+        let in_topic = if is_given { InTopic::In } else { self.in_topic() };
+        let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
+        let is_not_for_it = self.all.iter().any(|it| it.is_for == Some(false));
+        let is_taken_back =
+            self.all.iter().any(|it| it.is_withdrawn || it.kept == Kept::Ended(WITHDRAWN));
+        match in_topic {
+            // A delivered message was addressed to the session. If it no longer is, it was withdrawn.
+            _ if is_given && (is_taken_back || is_not_for_it) => self.withdrawn(is_given),
+            _ if is_taken_back && !was_elsewhere => self.withdrawn(is_given),
+            _ if is_not_for_it && !is_taken_back => self.certain(Outcome::NotAddressed),
+            InTopic::Never | InTopic::Behind | InTopic::Left if self.is_contradicted() => {
+                self.unknown_membership()
+            }
+            InTopic::Never => self.certain(Outcome::NeverJoined),
+            InTopic::Behind => self.certain(Outcome::JoinedLater),
+            InTopic::Left if self.came_back() => self.unknown_membership(),
+            InTopic::Left => self.certain(Outcome::LeftBefore),
+            _ if self.is_over() => self.over(),
+            InTopic::In => self.owed(),
+            InTopic::Unknown => self.unknown_membership(),
+        }
+    }
+
+    /// Returns whether a session that left before the message may have rejoined in time for it. That is so if the
+    /// session also left after the message, or if its position is past the message and no later join explains
+    /// that.
+    fn came_back(&self) -> bool {
+        let is_past = self.all.iter().any(|it| it.is_past);
+        self.has_step(What::Left { before: false }) || (is_past && !self.joined_anew())
+    }
+
+    /// Returns whether any node reports that the session was in the topic, whatever others
+    /// remember.
+    fn is_contradicted(&self) -> bool {
+        self.all.iter().any(|it| it.seat == InTopic::In)
+    }
+
+    /// Decides the outcome when no node that answered has or remembers the message.
+    fn unheard(&self) -> Decision {
+        let origin = self.all.iter().find(|it| it.node == self.message.origin);
+        let is_lost = |it: &&Testimony| it.is_lost && it.seat == InTopic::In;
+        let is_gone = self.all.iter().all(|it| !it.origin_lives);
+        let knows_origin = |it: &Testimony| it.knows_origin;
+        if self.all.iter().filter(is_lost).any(|it| !it.is_past) {
+            self.certain(Outcome::Gap)
+        } else if self.all.iter().any(|it| is_lost(&it)) {
+            self.unknown(sentence::HAD_OR_TOLD)
+        } else if self.all.iter().any(|it| it.kept == Kept::Forgotten) {
+            self.unknown(sentence::FORGOTTEN)
+        } else if origin.is_some() {
+            self.unknown(sentence::NO_SUCH)
+        } else if !self.unanswered.is_empty() || !is_gone || self.all.is_empty() {
+            self.unknown(sentence::ORIGIN_SILENT)
+        } else if !self.all.iter().any(knows_origin) {
+            self.unknown(sentence::NO_SUCH_NODE)
+        } else {
+            (Outcome::Gap, sentence::died(self.message))
+        }
+    }
+
+    /// Returns the session's membership. The owner's testimony counts first.
+    fn in_topic(&self) -> InTopic {
+        let told =
+            self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
+        let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
+        let first = |in_topic: &InTopic| self.all.iter().any(|it| it.seat == *in_topic);
+        told.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
+    }
+
+    /// Decides the outcome of a message that was taken back from the session.
+    fn withdrawn(&self, is_given: bool) -> Decision {
+        let is_past = self.all.iter().any(|it| it.is_past);
+        match is_given {
+            true => (Outcome::Withdrawn, sentence::TAKEN_BACK_LATE.to_owned()),
+            false if !is_past || self.remembers_given() => self.certain(Outcome::Withdrawn),
+            false => self.unknown(sentence::HAD_OR_TAKEN_BACK),
+        }
+    }
+
+    /// Decides the outcome for a session that has ended.
+    fn over(&self) -> Decision {
+        if self.remembers_given() {
+            self.certain(Outcome::Closed)
+        } else {
+            self.unknown(sentence::HAD_OR_OVER)
+        }
+    }
+
+    /// Returns whether all nodes that had the message remember to which sessions they gave it.
+    fn remembers_given(&self) -> bool {
+        self.all.iter().all(|it| it.remembers_given || it.stored_ms.is_none())
+    }
+
+    /// Returns whether the session has ended and no node knows an owner of it.
+    fn is_over(&self) -> bool {
+        self.all.iter().all(|it| it.owner.is_none())
+            && self.all.iter().any(|it| it.closed.is_some())
+    }
+
+    /// Decides the outcome for a session that was in the topic and was not notified of a gap.
+    fn owed(&self) -> Decision {
+        let is_kept = self.all.iter().any(|it| it.kept == Kept::Still);
+        let owner = self.owner;
+        let is_past = owner.map_or_else(|| self.all.iter().any(|it| it.is_past), |it| it.is_past);
+        let loss = self.all.iter().find_map(loss_of);
+        let is_certain = owner.is_some_and(|owner| self.has_all_of(owner));
+        let is_let_pass =
+            self.all.iter().all(|it| it.remembers_withheld) || self.has_step(What::Given);
+        match (is_past, loss) {
+            // The owner never had the message. A node unaware of the session may have dropped it.
+            (true, _) if owner.is_some_and(|it| !is_heard(it)) => {
+                self.unknown(sentence::HAD_OR_TOLD)
+            }
+            (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
+            (true, _) if is_certain => self.certain(Outcome::Acknowledged),
+            // A node that is gone may have sent the session a gap, which also advances its position.
+            (true, None) if self.all.iter().any(|it| it.is_lost) || self.misses_an_owner() => {
+                self.unknown(sentence::HAD_OR_TOLD)
+            }
+            (true, None) if !self.joined_anew() && self.is_vouched_for() => {
+                self.certain(Outcome::Acknowledged)
+            }
+            (true, None) => self.unknown(sentence::HAD_OR_JOINED),
+            (true, Some(_)) => self.unknown(sentence::HAD_OR_TOLD),
+            (false, _) if owner.is_some_and(|it| it.is_given && it.kept == Kept::Still) => {
+                self.certain(Outcome::Delivered)
+            }
+            (false, _) if owner.is_some_and(|it| it.is_lost) => self.certain(Outcome::Gap),
+            (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
+            (false, _) if is_kept => self.on_its_way(),
+            // A node dropped the message as acknowledged, unaware of this session or of what it lacks.
+            (false, _) if owner.is_some() => self.certain(Outcome::Gap),
+            (false, _) => self.unknown(sentence::OWNER_UNKNOWN),
+        }
+    }
+
+    /// Returns whether the session's delivery history is complete since the message was stored:
+    /// each node that owned the session since then reports that it remembers everything.
+    fn has_all_of(&self, owner: &Testimony) -> bool {
+        let is_told = |node| self.all.iter().any(|it| it.node == node && it.is_complete);
+        let mut others = self.other_owners();
+        owner.is_complete && !joined_behind(owner) && others.all(is_told)
+    }
+
+    /// Returns whether any owner of the session since the message was stored has sent no testimony.
+    fn misses_an_owner(&self) -> bool {
+        self.other_owners().any(|node| self.all.iter().all(|it| it.node != node))
+    }
+
+    /// Returns the nodes from which or to which the session has moved since any node stored the message.
+    fn other_owners(&self) -> impl Iterator<Item = NodeId> {
+        let stored_ms = self.all.iter().filter_map(|it| it.stored_ms).min();
+        let steps = self.all.iter().flat_map(|it| &it.steps);
+        steps.filter(move |step| Some(step.at_ms) >= stored_ms).filter_map(|step| match step.what {
+            What::Adopted { from } | What::Attached { from: Some(from), .. } => Some(from),
+            What::Claimed { by } => Some(by),
+            _ => None,
+        })
+    }
+
+    /// Returns whether a node had the message while it knew that the session was in the topic, or the session has
+    /// not moved since the message was stored. Otherwise a node that did not know the session may have dropped
+    /// the message.
+    fn is_vouched_for(&self) -> bool {
+        let knew_both = |it: &Testimony| is_heard(it) && it.seat == InTopic::In;
+        self.all.iter().any(knew_both) || self.other_owners().next().is_none()
+    }
+
+    /// Returns whether the session joined again, perhaps after the message. Such a join alone can put the
+    /// session's position past the message.
+    fn joined_anew(&self) -> bool {
+        self.all.iter().any(joined_behind)
+    }
+
+    fn on_its_way(&self) -> Decision {
+        let Some(owner) = self.owner else {
+            return self.unknown(sentence::OWNER_UNKNOWN);
+        };
+        let why = match (owner.away, owner.kept) {
+            (Some(why), _) => sentence::away(why),
+            (None, Kept::Still) => sentence::NOT_TAKEN.to_owned(),
+            (None, _) => sentence::NOT_THERE.to_owned(),
+        };
+        (Outcome::InFlight, why)
+    }
+
+    /// Decides the outcome when the client was notified that the message is gone. The node that
+    /// notified it knows why.
+    fn gone(&self, told: &Testimony) -> Decision {
+        let loss = loss_of(told).or_else(|| self.all.iter().find_map(loss_of));
+        self.certain(loss.unwrap_or(Outcome::Gap))
+    }
+
+    /// Decides the outcome when the session's membership is not known.
+    fn unknown_membership(&self) -> Decision {
+        let is_known = self.all.iter().any(|it| it.owner.is_some() || it.closed.is_some());
+        match is_known {
+            false => self.unknown(sentence::NO_SESSION),
+            true if self.all.iter().any(|it| it.is_past) => self.unknown(sentence::HAD_OR_JOINED),
+            true => self.unknown(sentence::NOT_REMEMBERED),
+        }
+    }
+
+    fn has_step(&self, what: What) -> bool {
+        self.all.iter().any(|it| has(it, what))
+    }
+
+    fn certain(&self, outcome: Outcome) -> Decision {
+        (outcome, sentence::of(outcome).to_owned())
+    }
+
+    fn unknown(&self, missing: &str) -> Decision {
+        (Outcome::Unknown, sentence::unknown(missing, self.unanswered))
+    }
+}
+
+fn has(testimony: &Testimony, what: What) -> bool {
+    testimony.steps.iter().any(|step| step.what == what)
+}
+
+fn joined_behind(testimony: &Testimony) -> bool {
+    let is_behind = |step: &Step| matches!(step.what, What::Joined { behind: Some(true) | None });
+    testimony.steps.iter().any(is_behind)
+}
+
+/// Returns whether the node had the message and remembers it.
+fn is_heard(testimony: &Testimony) -> bool {
+    matches!(testimony.kept, Kept::Ended(_) | Kept::Still)
+}
+
+fn has_ended(testimony: &Testimony) -> bool {
+    matches!(testimony.kept, Kept::Ended(_))
+}
+
+/// Returns how the node lost the message, if it dropped it before all recipients had it.
+fn loss_of(testimony: &Testimony) -> Option<Outcome> {
+    match testimony.kept {
+        Kept::Ended(Ending::Expired) => Some(Outcome::Expired),
+        Kept::Ended(WITHDRAWN) => Some(Outcome::Withdrawn),
+        Kept::Ended(Ending::Dropped(cause)) => Some(Outcome::Dropped(cause)),
+        _ => None,
+    }
+}

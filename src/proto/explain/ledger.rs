@@ -1,0 +1,229 @@
+//! The ledger of a node's messages: where each one is, and how the last ones ended.
+//!
+//! # Invariants
+//!
+//! 1. Every message in a log of this node is in `lines`, without an ending.
+//! 2. At most [`MAX_ENDED`] ended messages are remembered. `ended` lists them, oldest first.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Instant,
+};
+
+use crate::{
+    id::{MessageId, NodeId, TopicName},
+    proto::{
+        Accounting, DropCause, Ending, Entry, Position, Recipients, Tally,
+        membership::news::EventQueue,
+    },
+};
+
+/// How many ended messages are remembered. At the limit, the one that ended first is forgotten.
+/// They take 120 bytes each, or 8 MiB together.
+const MAX_ENDED: usize = 65_536;
+
+/// The most sessions that a message may name for its recipient list to be kept after it has ended.
+/// Each takes 16 bytes, or 4 MiB in total if all messages name that many.
+const MAX_NAMED: usize = 4;
+
+/// The ledger's entry for one message.
+#[derive(Clone, Debug)]
+pub(crate) struct LedgerLine {
+    /// The topic that it was published to.
+    pub(crate) topic: TopicName,
+    /// How the message ended, if it has.
+    pub(crate) ending: Option<Ending>,
+    /// When this node stored the message.
+    pub(crate) stored: Instant,
+    /// When the message ended, if it has. This is the last time passed to `set_now` before that.
+    pub(crate) ended: Option<Instant>,
+    /// The recipients, if the message has ended and they are remembered.
+    pub(crate) to: Option<Recipients>,
+}
+
+/// The ledger of one node.
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    /// The node that keeps the ledger.
+    own: NodeId,
+    /// The counts of all messages that were stored here, including those of topics that are closed
+    /// by now.
+    pub(crate) total: Accounting,
+    /// The memory that all kept messages take together, in bytes.
+    pub(crate) bytes: usize,
+    lines: BTreeMap<MessageId, LedgerLine>,
+    ended: VecDeque<MessageId>,
+    /// The messages for whose ending a caller waits.
+    pub(crate) watched: BTreeSet<MessageId>,
+    /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
+    news: Vec<(MessageId, Ending)>,
+    /// The time of the last event.
+    now: Option<Instant>,
+    /// The queue of node events for the application.
+    pub(crate) events: EventQueue,
+}
+
+impl Ledger {
+    /// Creates the empty ledger of node `own`.
+    pub(crate) fn new(own: NodeId) -> Self {
+        Self {
+            own,
+            total: Accounting::default(),
+            bytes: 0,
+            lines: BTreeMap::new(),
+            ended: VecDeque::new(),
+            watched: BTreeSet::new(),
+            news: Vec::new(),
+            now: None,
+            events: EventQueue::default(),
+        }
+    }
+
+    /// Sets the time of the events that follow.
+    pub(crate) fn set_now(&mut self, now: Instant) {
+        self.now = Some(now);
+    }
+
+    /// Adds a message that was stored.
+    pub(crate) fn open(&mut self, topic: &TopicName, id: MessageId, now: Instant) {
+        self.set_now(now);
+        let topic = topic.clone();
+        let ending = None;
+        let ended = None;
+        let to = None;
+        self.lines.insert(id, LedgerLine { topic, ending, stored: now, ended, to });
+    }
+
+    /// Counts a message that enters a log.
+    pub(crate) fn push(&mut self, entry: &Entry) {
+        self.total.count(self.is_own(entry.id()), |tally| {
+            tally.accepted += 1;
+            tally.pending += 1;
+        });
+        self.bytes += entry.cost();
+    }
+
+    /// Counts a message that leaves its log.
+    pub(crate) fn pop(&mut self, entry: &Entry) {
+        self.total.count(self.is_own(entry.id()), |tally| tally.pending -= 1);
+        self.bytes -= entry.cost();
+    }
+
+    /// Updates the memory count when a withdrawal replaces a log's `entry` with `left`.
+    pub(crate) fn replace(&mut self, entry: &Entry, left: &Entry) {
+        self.bytes = self.bytes - entry.cost() + left.cost();
+    }
+
+    /// Records the ending of a message that has left its log.
+    pub(crate) fn end(&mut self, entry: &Entry, how: Ending) {
+        let id = entry.id();
+        self.total.count(self.is_own(id), |tally| tally.end(how));
+        if how != Ending::Acknowledged {
+            self.events.drop_one(entry.topic(), how);
+        }
+        if self.watched.remove(&id) {
+            self.news.push((id, how));
+        }
+        if let Some(line) = self.lines.get_mut(&id) {
+            (line.ending, line.ended) = (Some(how), self.now);
+            line.to = (entry.to().named() <= MAX_NAMED).then(|| entry.to().clone());
+            self.ended.push_back(id);
+        }
+        while self.ended.len() > MAX_ENDED
+            && let Some(oldest) = self.ended.pop_front()
+        {
+            // Keep a message that has no ending: it was stored again after its retired origin came back.
+            if self.lines.get(&oldest).is_some_and(|line| line.ending.is_some()) {
+                self.lines.remove(&oldest);
+            }
+        }
+    }
+
+    /// Reclassifies messages of `topic` that were counted as acknowledged too soon: those between
+    /// `from` and `upto` now count as dropped. Returns the ones that the ledger still has.
+    pub(crate) fn revoke(
+        &mut self,
+        topic: &TopicName,
+        from: &Position,
+        upto: &Position,
+    ) -> Vec<MessageId> {
+        let mut revoked = Vec::new();
+        for (origin, end) in upto.iter().filter(|&(origin, end)| from.get(origin) < end) {
+            let between = MessageId::new(origin, from.get(origin))..MessageId::new(origin, end);
+            for (&id, line) in self.lines.range_mut(between) {
+                if line.topic == *topic && line.ending == Some(Ending::Acknowledged) {
+                    line.ending = Some(Ending::Dropped(DropCause::Unheard));
+                    self.total.count(origin == self.own, Tally::revoke);
+                    revoked.push(id);
+                }
+            }
+        }
+        revoked
+    }
+
+    /// Takes the watched messages that have ended.
+    pub(crate) fn take_watched_ends(&mut self) -> Vec<(MessageId, Ending)> {
+        std::mem::take(&mut self.news)
+    }
+
+    /// Returns whether this node published the message.
+    pub(crate) fn is_own(&self, id: MessageId) -> bool {
+        id.origin == self.own
+    }
+
+    /// Returns the entry of a message, if it is remembered.
+    pub(crate) fn line(&self, id: MessageId) -> Option<&LedgerLine> {
+        self.lines.get(&id)
+    }
+
+    /// Returns how many ended messages are remembered.
+    pub(crate) fn ended(&self) -> usize {
+        self.ended.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Seq, SessionId};
+
+    fn id(seq: usize) -> MessageId {
+        MessageId::new(NodeId::from_bits(1), Seq::new(seq as u64))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn recipients_of_an_ended_message_are_remembered_if_it_names_few() {
+        let mut ledger = Ledger::new(NodeId::from_bits(1));
+        let topic = TopicName::parse("/a").unwrap();
+        let named = |count| Recipients::only((0..count).map(SessionId::from_bits));
+        for (seq, to) in [Recipients::Everyone, named(4), named(5)].into_iter().enumerate() {
+            ledger.open(&topic, id(seq), start());
+            ledger.end(&Entry::new(id(seq), topic.clone(), to, "m".into()), Ending::Expired);
+        }
+        let to = |seq| ledger.line(id(seq)).unwrap().to.clone();
+        assert_eq!((to(0), to(1)), (Some(Recipients::Everyone), Some(named(4))));
+        assert_eq!(to(2), None);
+    }
+
+    #[test]
+    fn the_ledger_keeps_all_open_messages_and_only_the_last_ended_ones() {
+        let mut ledger = Ledger::new(NodeId::from_bits(1));
+        let topic = TopicName::parse("/a").unwrap();
+        let entry = |seq, to| Entry::new(id(seq), topic.clone(), to, "m".into());
+        for seq in 0..=MAX_ENDED + 1 {
+            ledger.open(&topic, id(seq), start());
+        }
+        for seq in 1..=MAX_ENDED + 1 {
+            ledger.end(&entry(seq, Recipients::Everyone), Ending::Expired);
+        }
+        assert_eq!((ledger.ended(), ledger.lines.len()), (MAX_ENDED, MAX_ENDED + 1));
+        assert!(ledger.line(id(0)).unwrap().ending.is_none());
+        assert!(ledger.line(id(1)).is_none());
+        assert_eq!(ledger.line(id(2)).unwrap().ending, Some(Ending::Expired));
+    }
+}

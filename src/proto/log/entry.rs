@@ -1,0 +1,200 @@
+//! A published message, as a topic's log holds it and its readers share it.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use crate::{
+    id::{Cause, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
+    message::{Message, TraceContext},
+    proto::{Recipients, Time, position::PAST},
+};
+
+/// One published message, shared by all its readers.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub(in crate::proto) id: MessageId,
+    pub(in crate::proto) topic: TopicName,
+    pub(in crate::proto) to: Recipients,
+    pub(in crate::proto) message: Message,
+    pub(in crate::proto) cause: Option<Cause>,
+    pub(in crate::proto) time: Time,
+    /// How long other nodes had kept the message when it came here in a snapshot.
+    pub(in crate::proto) age: Duration,
+    /// True if the message's origin is retired: see [`place`](Self::place).
+    pub(in crate::proto) is_past: bool,
+    /// What an emptied duplicate had. A history shows that if it is the earlier of the two.
+    pub(in crate::proto) original: Option<Box<(Recipients, Message)>>,
+    /// The form that was encoded first, with its number. The readers of most messages need no other.
+    first_form: OnceLock<(usize, Bytes)>,
+    other_forms: OnceLock<Box<[OnceLock<Bytes>; Self::FORMS]>>,
+}
+
+impl Entry {
+    /// How many encoded forms can be kept next to a message.
+    pub const FORMS: usize =
+        9 + cfg!(feature = "grpc") as usize + 2 * cfg!(feature = "socketio") as usize;
+
+    /// The approximate overhead of an entry with several forms, in bytes. The encoded forms themselves are
+    /// not counted. Each form in use is another copy of the message.
+    const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
+
+    /// Creates the entry of message `id`, published to `topic` for the recipients `to`.
+    pub fn new(id: MessageId, topic: TopicName, to: Recipients, mut message: Message) -> Self {
+        Self {
+            id,
+            topic,
+            to,
+            time: Time::from_bits(std::mem::take(&mut message.time)),
+            message,
+            cause: None,
+            age: Duration::ZERO,
+            is_past: false,
+            original: None,
+            first_form: OnceLock::new(),
+            other_forms: OnceLock::new(),
+        }
+    }
+
+    /// Creates the entry of a [fleeting](crate::proto::Fleeting) message, which has no id of its own.
+    pub(in crate::proto) fn fleeting(topic: TopicName, to: Recipients, message: Message) -> Self {
+        // No real operation ever gets this sequence number.
+        let id = MessageId::new(NodeId::from_bits(0), Seq::new(u64::MAX));
+        Self::new(id, topic, to, message)
+    }
+
+    /// Returns whether this is a fleeting message.
+    pub fn is_fleeting(&self) -> bool {
+        self.id.seq == Seq::new(u64::MAX)
+    }
+
+    /// Sets the entry's cause: the push that made a handler publish it.
+    #[must_use]
+    pub fn caused_by(self, cause: Option<Cause>) -> Self {
+        Self { cause, ..self }
+    }
+
+    /// Returns a copy with other contents, which keeps the entry's place in the log.
+    pub(in crate::proto) fn with(&self, to: Recipients, message: Message) -> Self {
+        let Self { time, age, is_past, .. } = *self;
+        let other = Self::new(self.id, self.topic.clone(), to, message);
+        Self { time, age, is_past, cause: self.cause.clone(), ..other }
+    }
+
+    /// Returns a copy without payload and recipients. It remembers them if `is_history` is true.
+    pub(in crate::proto) fn emptied(&self, is_history: bool) -> Self {
+        let original = is_history.then(|| Box::new((self.to.clone(), self.message.clone())));
+        Self { original, ..self.with(Recipients::only([]), Message::binary(Bytes::new())) }
+    }
+
+    /// Returns the entry as it was before it was [emptied](Self::emptied), if that is remembered.
+    pub(in crate::proto) fn unemptied(self: &Arc<Self>) -> Arc<Self> {
+        match self.original.as_deref() {
+            Some((to, message)) => Arc::new(self.with(to.clone(), message.clone())),
+            None => Arc::clone(self),
+        }
+    }
+
+    /// Returns the message's place in [positions](crate::proto::Position). That is its id, until its origin is retired.
+    pub fn place(&self) -> MessageId {
+        if self.is_past { MessageId::new(PAST, self.time.seq()) } else { self.id }
+    }
+
+    /// Returns what a history is sorted by.
+    pub(in crate::proto) fn rank(&self) -> (Time, NodeId) {
+        (self.time, self.id.origin)
+    }
+
+    /// Returns whether this stands for messages that were lost before they came to this cluster: see
+    /// [`Core::publish_gap`](crate::proto::Core::publish_gap). Its readers get a gap.
+    pub fn is_gap(&self) -> bool {
+        let key = self.cause.as_ref().and_then(Cause::published_key);
+        let is_named = |key: &PushKey| matches!(key, PushKey::Named(it) if it.starts_with(GAP_KEY));
+        // If two nodes publish the same gap, the duplicate entry is emptied and is no gap.
+        self.to.are_none() && !self.message.is_empty() && key.is_some_and(is_named)
+    }
+
+    /// Returns the push that made a handler publish it, or the key with which it was published, if there was
+    /// one. Two messages of one topic with one cause are the same message. It was published twice, because
+    /// two nodes did not know of each other at that moment.
+    pub fn cause(&self) -> Option<&Cause> {
+        self.cause.as_ref()
+    }
+
+    /// Returns the message's id.
+    pub fn id(&self) -> MessageId {
+        self.id
+    }
+
+    /// Returns the message's topic.
+    pub fn topic(&self) -> &TopicName {
+        &self.topic
+    }
+
+    /// Returns the recipients.
+    pub fn to(&self) -> &Recipients {
+        &self.to
+    }
+
+    /// Returns the message itself.
+    pub fn message(&self) -> &Message {
+        &self.message
+    }
+
+    /// Returns the message as a transport writes it. It is encoded once and shared by all clients
+    /// of that transport. `form` identifies the form, and is less than [`FORMS`](Self::FORMS).
+    pub fn form(&self, form: usize, encode: impl Fn(&Self) -> Bytes) -> &Bytes {
+        let (first, bytes) = self.first_form.get_or_init(|| (form, encode(self)));
+        if *first == form {
+            return bytes;
+        }
+        self.other_forms.get_or_init(Box::default)[form].get_or_init(|| encode(self))
+    }
+
+    /// Returns how much memory the entry takes, in bytes.
+    pub(in crate::proto) fn cost(&self) -> usize {
+        let original = self.original.as_deref().map(|(to, message)| (to, message));
+        let (to, message) = original.unwrap_or((&self.to, &self.message));
+        let named = to.named() * size_of::<SessionId>();
+        let key = self.cause.as_ref().map_or(0, |cause| cause.key.cost());
+        let trace = message.trace().map_or(0, |_| size_of::<TraceContext>());
+        Self::OVERHEAD_BYTES + message.len() + self.topic.as_str().len() + named + key + trace
+    }
+}
+
+/// The key prefix of an entry that [is a gap](Entry::is_gap).
+pub(in crate::proto) const GAP_KEY: &str = "exosphere-gap:";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_encoded_once_for_each_transport_format() {
+        let entry =
+            Entry::fleeting(TopicName::parse("/a").unwrap(), Recipients::Everyone, "m".into());
+        for (form, text) in [(3, "first"), (0, "second"), (8, "third")] {
+            assert_eq!(entry.form(form, |_| text.into()), text);
+            assert_eq!(entry.form(form, |_| panic!("form {form} is encoded again")), text);
+        }
+    }
+
+    #[test]
+    fn the_memory_of_an_entry_includes_recipients_topic_and_key() {
+        let id = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
+        let cost = |topic: &str, to, key| {
+            let topic = TopicName::parse(topic).unwrap();
+            let cause = Cause::new(SessionId::from_bits(1), key, 0);
+            Entry::new(id, topic, to, "m".into()).caused_by(Some(cause)).cost()
+        };
+        let number = || PushKey::Counted { epoch: 1, number: 1 };
+        let plain = cost("/a", Recipients::Everyone, number());
+        let named = Recipients::only((0..1_000).map(SessionId::from_bits));
+        assert_eq!(cost("/a", named, number()), plain + 16_000);
+        let key = PushKey::Named("x".repeat(100).into());
+        assert_eq!(cost("/aa", Recipients::Everyone, key), plain + 101);
+    }
+}

@@ -1,0 +1,130 @@
+//! Fleeting messages: ephemeral data, such as typing indicators and cursors.
+//!
+//! They are in no journal or log, are never acknowledged, and have no position. A message queued for a
+//! slow client or peer is replaced by the next one from the same sending client, or dropped at a limit.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{SessionId, TopicName},
+    message::Message,
+    proto::{Budget, Entry, Recipients},
+};
+
+/// A fleeting message.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Fleeting {
+    /// The session of the client that it comes from, or `None` if the application sends it.
+    pub from: Option<SessionId>,
+    /// The message, with its topic and recipients. Its id means nothing.
+    pub entry: Arc<Entry>,
+}
+
+impl Fleeting {
+    /// Creates a message to a topic.
+    pub fn new(
+        from: Option<SessionId>,
+        topic: TopicName,
+        to: Recipients,
+        message: Message,
+    ) -> Self {
+        Self { from, entry: Arc::new(Entry::fleeting(topic, to, message)) }
+    }
+
+    /// Returns whether this message supersedes an earlier one.
+    fn replaces(&self, earlier: &Self) -> bool {
+        let new = &self.entry;
+        let old = &earlier.entry;
+        self.from.is_some()
+            && self.from == earlier.from
+            && new.topic() == old.topic()
+            && new.to() == old.to()
+    }
+}
+
+/// The fleeting messages that wait for one client.
+pub(in crate::proto) type ClientQueue = FleetingQueue<32, { 64 << 10 }>;
+
+/// The fleeting messages that wait for one peer. They are for all of its clients, in all topics.
+pub(in crate::proto) type PeerQueue = FleetingQueue<1_024, { 2 << 20 }>;
+
+/// A queue of at most `MAX` fleeting messages and `MAX_BYTES` bytes, though a single message may be
+/// larger. At a limit, the oldest message is dropped.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct FleetingQueue<const MAX: usize, const MAX_BYTES: usize>(Vec<Fleeting>);
+
+impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
+    /// Adds a message. Returns how many others are dropped for it.
+    pub(in crate::proto) fn push(&mut self, message: Fleeting) -> u64 {
+        let before = self.0.len();
+        match self.0.iter_mut().find(|earlier| message.replaces(earlier)) {
+            Some(earlier) => *earlier = message,
+            None => self.0.push(message),
+        }
+        let bytes = |it: &Fleeting| it.entry.message().len();
+        let mut left: usize = self.0.iter().map(bytes).sum();
+        while self.0.len() > MAX || (left > MAX_BYTES && self.0.len() > 1) {
+            left -= bytes(&self.0.remove(0));
+        }
+        (before + 1 - self.0.len()) as u64
+    }
+
+    pub(in crate::proto) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Dequeues as many messages as the budget `left` allows, and deducts them from it.
+    pub(in crate::proto) fn take(&mut self, left: &mut Budget) -> impl Iterator<Item = Fleeting> {
+        let fits = |message: &&Fleeting| {
+            let is_room = left.has_room();
+            left.spend(&message.entry);
+            is_room
+        };
+        let taken = self.0.iter().take_while(fits).count();
+        self.0.drain(..taken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(from: Option<u128>, to: Recipients, text: &str) -> Fleeting {
+        let topic = TopicName::parse("/a").unwrap();
+        Fleeting::new(from.map(SessionId::from_bits), topic, to, text.into())
+    }
+
+    fn take(queue: &mut ClientQueue, messages: usize) -> Vec<String> {
+        let mut left = Budget { messages, bytes: 1 << 20 };
+        let taken = queue.take(&mut left);
+        taken.map(|it| it.entry.message().as_text().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn a_queue_keeps_the_latest_message_per_client_and_all_application_messages() {
+        let (mut queue, all) = (ClientQueue::default(), || Recipients::Everyone);
+        assert_eq!(queue.push(said(Some(1), all(), "1")), 0);
+        queue.push(said(Some(2), all(), "2"));
+        let only = Recipients::only([SessionId::from_bits(7)]);
+        queue.push(said(Some(1), only, "for one"));
+        assert_eq!(queue.push(said(Some(1), all(), "3")), 1);
+        queue.push(said(None, all(), "4"));
+        queue.push(said(None, all(), "5"));
+        assert_eq!(take(&mut queue, 2), ["3", "2"]);
+        assert_eq!(take(&mut queue, 9), ["for one", "4", "5"]);
+    }
+
+    #[test]
+    fn a_queue_stays_within_its_message_and_byte_limits() {
+        let mut queue = ClientQueue::default();
+        let dropped: u64 = (0..100)
+            .map(|number| queue.push(said(None, Recipients::Everyone, &number.to_string())))
+            .sum();
+        assert_eq!(dropped, 68);
+        assert_eq!(take(&mut queue, 1), ["68"]);
+        let long = "x".repeat(64 << 10);
+        assert_eq!(queue.push(said(None, Recipients::Everyone, &long)), 31);
+        assert_eq!(take(&mut queue, 9), [long]);
+    }
+}

@@ -1,0 +1,244 @@
+//! Remembers, for topics that were removed as idle, up to which position their messages were dropped.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{Position, position::PAST},
+};
+
+/// The drop positions of topics that this node removed because it knew of no session in them. A session on a node
+/// that this node had not heard from may still have been a member. That session must get a gap when the topic is
+/// opened again.
+///
+/// Private topics are not remembered: they disappear with their sessions.
+#[derive(Debug, Default)]
+pub(crate) struct ForgottenTopics {
+    topics: BTreeMap<TopicName, (u64, Gone)>,
+    /// The topics, in the order in which they were forgotten.
+    order: BTreeMap<u64, TopicName>,
+    turn: u64,
+}
+
+impl ForgottenTopics {
+    /// How many topics are remembered. At the limit, the topic that was forgotten first is dropped.
+    const MAX: usize = 4_096;
+
+    /// Saves the drop positions of a topic that is being removed.
+    pub(crate) fn remember(&mut self, topic: &TopicName, gone: Gone) {
+        if gone.is_nothing() || topic.private_session().is_some() {
+            return;
+        }
+        self.take(topic);
+        self.topics.insert(topic.clone(), (self.turn, gone));
+        self.order.insert(self.turn, topic.clone());
+        self.turn += 1;
+        if self.order.len() > Self::MAX
+            && let Some((_, first)) = self.order.pop_first()
+        {
+            self.topics.remove(&first);
+        }
+    }
+
+    /// Removes and returns the drop positions of a topic that is being opened.
+    pub(crate) fn take(&mut self, topic: &TopicName) -> Gone {
+        let Some((turn, gone)) = self.topics.remove(topic) else {
+            return Gone::default();
+        };
+        self.order.remove(&turn);
+        gone
+    }
+
+    /// Updates the record of how far a removed topic's messages were dropped, without creating the topic again.
+    pub(crate) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut Gone)) {
+        let mut gone = self.take(topic);
+        change(&mut gone);
+        self.remember(topic, gone);
+    }
+
+    /// Returns the drop positions of a topic.
+    pub(crate) fn get(&self, topic: &TopicName) -> Option<&Gone> {
+        self.topics.get(topic).map(|(_, gone)| gone)
+    }
+
+    /// Returns the drop positions of each topic.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, &Gone)> {
+        self.topics.iter().map(|(topic, (_, gone))| (topic, gone))
+    }
+
+    /// Forgets an origin of which no message is left.
+    pub(crate) fn forget(&mut self, origin: NodeId) {
+        let order = &mut self.order;
+        self.topics.retain(|_, (turn, gone)| {
+            gone.forget(origin);
+            if gone.is_nothing() {
+                order.remove(turn);
+            }
+            !gone.is_nothing()
+        });
+    }
+}
+
+/// The drop positions of a topic: up to where its messages were dropped, by reason.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Gone {
+    /// The upper bound of the messages that were dropped although some session may have lacked them.
+    pub(crate) lost: Position,
+    /// The upper bound of the messages dropped because all sessions that this node knew had them.
+    pub(crate) settled: Position,
+    /// The upper bound of the messages that other nodes dropped before this node received them.
+    pub(crate) absent: Position,
+    /// True if any message was dropped. This remains known when its origin is forgotten.
+    pub(crate) is_cut: bool,
+    /// The message that was dropped last. This remains known, too.
+    pub(crate) last: Option<MessageId>,
+}
+
+impl Gone {
+    /// Returns the upper bound of all dropped messages, whatever the reason.
+    pub(crate) fn passed(&self) -> Position {
+        let mut passed = self.lost.clone();
+        passed.merge(&self.settled);
+        passed.merge(&self.absent);
+        passed
+    }
+
+    /// Returns whether any message of `origin` was dropped.
+    pub(crate) fn has_passed(&self, origin: NodeId) -> bool {
+        [&self.lost, &self.settled, &self.absent]
+            .iter()
+            .any(|before| before.get(origin) > Seq::FIRST)
+    }
+
+    /// Returns the upper bound of the messages that were dropped from the past.
+    pub(crate) fn past_end(&self) -> Seq {
+        self.lost.get(PAST).max(self.settled.get(PAST)).max(self.absent.get(PAST))
+    }
+
+    /// Returns whether a reader that has been away since `position` has missed messages of retired origins.
+    /// `retired` returns the place of an origin in the order of retirement.
+    pub(crate) fn is_missed_in_past(
+        &self,
+        position: &Position,
+        retired: impl Fn(NodeId) -> Option<usize>,
+    ) -> bool {
+        let Some(last) = self.last.filter(|&last| !position.covers(last)) else { return false };
+        if position.get(PAST) > Seq::FIRST {
+            return position.get(PAST) < self.past_end();
+        }
+        // A position does not name the origins that were retired before it was made. This one is older.
+        retired(last.origin).is_some_and(|last| {
+            position.iter().filter_map(|(origin, _)| retired(origin)).any(|named| named <= last)
+        })
+    }
+
+    /// Records that other nodes have dropped settled messages below `before`.
+    pub(crate) fn handle_passed(&mut self, before: &Position) {
+        self.handle_past_dropped(before.get(PAST));
+        // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
+        self.settled.advance(PAST, before.get(PAST));
+        self.absent.merge(before);
+        self.absent.forget(PAST);
+        self.is_cut = true;
+    }
+
+    /// Records that other nodes have lost the messages of `origin` below `before`.
+    pub(crate) fn handle_lost(&mut self, origin: NodeId, before: Seq) {
+        if origin == PAST {
+            self.handle_past_dropped(before);
+        }
+        self.lost.advance(origin, before);
+    }
+
+    /// Forgets the last dropped message if another node has dropped later ones. That node names its own next.
+    fn handle_past_dropped(&mut self, before: Seq) {
+        if before > self.past_end() {
+            self.last = None;
+        }
+    }
+
+    /// Returns whether a local reader at position `given` misses a message. Either the message was
+    /// lost, or other nodes dropped it before this node had it.
+    pub(crate) fn lacks_after(&self, given: &Position) -> bool {
+        !given.includes(&self.lost) || !given.includes(&self.absent)
+    }
+
+    /// Advances a position past all messages that are missing on this node.
+    pub(crate) fn skip_missing(&self, given: &mut Position) {
+        given.merge(&self.lost);
+        given.merge(&self.absent);
+    }
+
+    /// Returns whether no message was dropped.
+    pub(crate) fn is_nothing(&self) -> bool {
+        !self.is_cut && self.passed() == Position::new()
+    }
+
+    /// Forgets an origin of which no message is left.
+    pub(crate) fn forget(&mut self, origin: NodeId) {
+        self.lost.forget(origin);
+        self.settled.forget(origin);
+        self.absent.forget(origin);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Seq;
+
+    const ORIGIN: NodeId = NodeId::from_bits(1);
+
+    fn topic(number: usize) -> TopicName {
+        TopicName::parse(&format!("/{number}")).unwrap()
+    }
+
+    fn lost(upto: u64) -> Gone {
+        let mut gone = Gone::default();
+        gone.lost.advance(ORIGIN, Seq::new(upto));
+        gone
+    }
+
+    /// Goal: a node that starts from its store, and then gets a snapshot, reports no gap to a reader that has all.
+    #[test]
+    fn the_last_dropped_message_of_a_snapshot_replaces_an_older_one() {
+        let [old, new] =
+            [2, 3].map(|origin| MessageId::new(NodeId::from_bits(origin), Seq::new(7)));
+        let reader = Position::from_iter([(PAST, Seq::new(100)), (new.origin, Seq::new(8))]);
+        let mut gone = Gone { last: Some(old), ..Gone::default() };
+        gone.handle_passed(&Position::from_iter([(PAST, Seq::new(200))]));
+        gone.last.get_or_insert(new);
+        assert!(!gone.is_missed_in_past(&reader, |_| Some(0)));
+        assert!(gone.is_missed_in_past(&Position::from_iter([(PAST, Seq::new(100))]), |_| Some(0)));
+    }
+
+    #[test]
+    fn a_topic_that_is_opened_again_gets_its_losses_back_once() {
+        let mut forgotten = ForgottenTopics::default();
+        forgotten.remember(&topic(1), lost(7));
+        forgotten.update(&topic(1), |gone| _ = gone.lost.advance(ORIGIN, Seq::new(9)));
+        assert_eq!(forgotten.take(&topic(1)).lost.get(ORIGIN), Seq::new(9));
+        assert!(forgotten.take(&topic(1)).is_nothing());
+        assert!(forgotten.order.is_empty());
+    }
+
+    #[test]
+    fn the_table_is_bounded_and_forgetting_an_origin_removes_its_entries() {
+        let mut forgotten = ForgottenTopics::default();
+        for number in 0..=ForgottenTopics::MAX {
+            forgotten.remember(&topic(number), lost(7));
+        }
+        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (4_096, 4_096));
+        assert!(forgotten.take(&topic(0)).is_nothing(), "it was forgotten first");
+        forgotten.forget(ORIGIN);
+        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (0, 0));
+    }
+
+    #[test]
+    fn private_topics_are_not_remembered() {
+        let mut forgotten = ForgottenTopics::default();
+        let session = crate::id::SessionId::from_bits(1);
+        forgotten.remember(&TopicName::private(session), lost(7));
+        assert_eq!(forgotten.iter().count(), 0);
+    }
+}

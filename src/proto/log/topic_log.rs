@@ -1,0 +1,564 @@
+//! The log of a topic: its messages, in the order in which this node received them, and their limits. What it keeps
+//! as history has [one order](order) on all nodes, and [outlives](past) the nodes that published it.
+//!
+//! There is one log for each topic on each node, however many sessions read it. A reader keeps a cursor,
+//! which is a place in this node's order, and a [`Position`], which means the same on every node.
+//!
+//! # Invariants
+//!
+//! 1. Messages of one origin are in that origin's order.
+//! 2. `bytes` is the memory that the entries take. Their number and memory never exceed the limits.
+//! 3. `lost` covers every message that was dropped before everybody had it, so that sessions
+//!    without it are notified of the gap.
+//! 4. Every message that was pushed is an entry, or was counted as ended once.
+
+mod order;
+mod past;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    num::NonZeroUsize,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use super::forgotten_topics::Gone;
+use crate::{
+    id::{MessageId, Seq, SessionId, TopicName},
+    message::Message,
+    proto::{
+        Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, explain::ledger::Ledger,
+    },
+};
+use order::Order;
+
+/// The outcome of taking a message back.
+#[derive(Debug)]
+pub(in crate::proto) struct Withdrawal {
+    /// The remaining recipients.
+    to: Recipients,
+    /// All sessions from which the message is withdrawn, including earlier withdrawals.
+    from: Recipients,
+    /// The length of the longer session list of `to` and `from`.
+    pub(in crate::proto) named: usize,
+    /// True if the withdrawal affects additional sessions, and `named` is within the limit.
+    pub(in crate::proto) is_news: bool,
+}
+
+/// A place in one node's order of a topic. It means nothing on other nodes.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Cursor(u64);
+
+impl Cursor {
+    /// Returns the place that is `count` messages later.
+    pub(in crate::proto) fn plus(self, count: usize) -> Self {
+        Self(self.0 + count as u64)
+    }
+
+    /// Returns how many messages lie between `earlier` and this place. Zero if `earlier` is later.
+    pub(in crate::proto) fn since(self, earlier: Self) -> usize {
+        usize::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(usize::MAX)
+    }
+}
+
+/// The messages of one topic.
+#[derive(Debug)]
+pub struct TopicLog {
+    entries: VecDeque<(Instant, Arc<Entry>)>,
+    /// The place of the oldest entry.
+    start: Cursor,
+    bytes: usize,
+    pub(in crate::proto) gone: Gone,
+    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the
+    /// value of `gone.settled` at that time, and the lowest position of those sessions.
+    late: Option<(Position, Position)>,
+    /// The message counts of this topic, except for `pending`, which is computed from the entries. The
+    /// [`Ledger`] has those of the whole node, which outlast the topic.
+    counted: Accounting,
+    /// How many entries this node has published itself.
+    own: u64,
+    /// The kept messages that were taken back, and from which sessions.
+    withdrawn: BTreeMap<MessageId, Recipients>,
+    limits: LogLimits,
+    /// How much is kept for later readers.
+    pub(in crate::proto) history: History,
+    order: Order,
+    /// The time after the latest message that has moved to the past.
+    past_end: Seq,
+}
+
+impl TopicLog {
+    /// Creates an empty log. `gone` holds the topic's earlier losses.
+    pub(in crate::proto) fn new(limits: LogLimits, history: History, gone: Gone) -> Self {
+        Self {
+            entries: VecDeque::new(),
+            start: Cursor::default(),
+            bytes: 0,
+            gone,
+            late: None,
+            counted: Accounting::default(),
+            own: 0,
+            withdrawn: BTreeMap::new(),
+            limits,
+            history,
+            order: Order::default(),
+            past_end: Seq::FIRST,
+        }
+    }
+
+    /// Adds a message, which was not here before.
+    pub(in crate::proto) fn push(
+        &mut self,
+        mut entry: Arc<Entry>,
+        now: Instant,
+        ledger: &mut Ledger,
+    ) {
+        self.place(Arc::make_mut(&mut entry), now);
+        if entry.is_past {
+            self.past_end = self.past_end.max(entry.time.seq().next());
+        }
+        let is_own = ledger.is_own(entry.id);
+        self.counted.count(is_own, |tally| tally.accepted += 1);
+        self.own += u64::from(is_own);
+        self.bytes += entry.cost();
+        ledger.push(&entry);
+        self.entries.push_back((now, entry));
+        self.keep_limits(ledger);
+    }
+
+    /// Takes a message back from the sessions in `from`. The entry keeps its place, so that readers
+    /// continue after it, and loses these recipients. If none are left, it also loses its body.
+    /// Returns whether that changed anything.
+    pub(in crate::proto) fn withdraw(
+        &mut self,
+        id: MessageId,
+        from: &Recipients,
+        ledger: &mut Ledger,
+    ) -> bool {
+        let Some(Withdrawal { to, from, .. }) = self.withdrawal(id, from).filter(|it| it.is_news)
+        else {
+            return false;
+        };
+        let kept = self.entries.iter_mut().rev().find(|(_, entry)| entry.id == id);
+        let (_, entry) = kept.expect("`withdrawal` has found it");
+        let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
+        if has_key && entry.to.are_none() && from != Recipients::Everyone {
+            return false; // An emptied duplicate has no recipients, but is not withdrawn from all.
+        }
+        let message =
+            if to.are_none() { Message::binary(Bytes::new()) } else { entry.message.clone() };
+        let narrowed = entry.with(to, message);
+        self.bytes = self.bytes - entry.cost() + narrowed.cost();
+        ledger.replace(entry, &narrowed);
+        *entry = Arc::new(narrowed);
+        self.withdrawn.insert(id, from);
+        self.keep_limits(ledger);
+        true
+    }
+
+    /// Returns the outcome of taking a message back from the sessions in `from`, if the message is kept.
+    pub(in crate::proto) fn withdrawal(
+        &self,
+        id: MessageId,
+        from: &Recipients,
+    ) -> Option<Withdrawal> {
+        let entry = self.find(id)?;
+        let before = self.withdrawn.get(&id).cloned().unwrap_or_else(|| Recipients::only([]));
+        let to = entry.to.without(from);
+        let from = before.with(from);
+        let named = to.named().max(from.named());
+        let is_news = from != before && named <= Recipients::MAX_NAMED;
+        Some(Withdrawal { to, from, named, is_news })
+    }
+
+    /// Returns the kept messages that were taken back, and from which sessions.
+    pub(in crate::proto) fn withdrawn(&self) -> impl Iterator<Item = (MessageId, &Recipients)> {
+        self.withdrawn.iter().map(|(&id, from)| (id, from))
+    }
+
+    /// Returns whether a kept message was taken back from a session.
+    pub(in crate::proto) fn is_withdrawn_from(&self, id: MessageId, session: SessionId) -> bool {
+        self.withdrawn.get(&id).is_some_and(|from| from.include(session))
+    }
+
+    /// Returns whether a kept message was taken back from all sessions that had not received it.
+    pub fn is_withdrawn(&self, id: MessageId) -> bool {
+        let is_for_nobody = |entry: &Arc<Entry>| entry.to.are_none();
+        self.withdrawn.contains_key(&id) && self.find(id).is_some_and(is_for_nobody)
+    }
+
+    /// Sets new limits. Returns whether messages were dropped for that.
+    pub(in crate::proto) fn set_limits(&mut self, limits: LogLimits, ledger: &mut Ledger) -> bool {
+        let before = self.entries.len();
+        self.limits = limits;
+        self.keep_limits(ledger);
+        self.entries.len() < before
+    }
+
+    /// Drops the oldest messages until the log keeps to its limits.
+    fn keep_limits(&mut self, ledger: &mut Ledger) {
+        let (messages, bytes) = self.capacity();
+        while self.entries.len() > messages {
+            self.lose(Ending::Dropped(DropCause::TopicMessages), ledger);
+        }
+        while self.bytes > bytes {
+            self.lose(Ending::Dropped(DropCause::TopicBytes), ledger);
+        }
+        self.check();
+    }
+
+    /// Returns how many messages and bytes the log may hold. That is at least a quarter more than the
+    /// history, so that the history is trimmed before the log is full, and nothing counts as lost.
+    fn capacity(&self) -> (usize, usize) {
+        let with_room = |history: usize| history.saturating_add(history / 4);
+        let messages = self.limits.messages.get().max(with_room(self.history.messages));
+        (messages, self.limits.bytes.get().max(with_room(self.history.bytes)))
+    }
+
+    /// Returns whether the oldest message is within the limits of the history.
+    fn is_history(&self, now: Instant) -> bool {
+        let History { messages, bytes, .. } = self.history;
+        self.entries.len() <= messages && self.bytes <= bytes && self.is_young(now)
+    }
+
+    /// Returns whether there is an oldest message, and the history would keep it judging by its age.
+    fn is_young(&self, now: Instant) -> bool {
+        !self.entries.is_empty() && self.history_ends().is_none_or(|end| now < end)
+    }
+
+    /// Returns whether all messages are kept only as history, judging by their age.
+    pub(in crate::proto) fn is_at_rest(&self, now: Instant) -> bool {
+        const UNREAD_FOR: Duration = Duration::from_secs(10);
+        let newest = self.entries.back();
+        let is_old =
+            |(stored, _): &(Instant, _)| now.saturating_duration_since(*stored) >= UNREAD_FOR;
+        self.is_history(now) && newest.is_some_and(is_old) && !self.is_sort_due()
+    }
+
+    /// Returns when the oldest message is too old for the history, if ever.
+    pub(in crate::proto) fn history_ends(&self) -> Option<Instant> {
+        let (stored, entry) = self.entries.front()?;
+        stored.checked_add(self.history.kept_for.saturating_sub(entry.age))
+    }
+
+    /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
+    /// until the rest takes `bytes` or less. Returns how many were dropped.
+    pub(in crate::proto) fn release(
+        &mut self,
+        settled: Option<&Position>,
+        stable: &Position,
+        bytes: usize,
+        ledger: &mut Ledger,
+    ) -> u64 {
+        let mut released = 0;
+        while self.bytes > bytes
+            && let Some((_, entry)) = self.entries.front()
+            && settled.is_none_or(|settled| settled.covers(entry.place()))
+            && (entry.is_past || stable.covers(entry.id))
+        {
+            self.settle_oldest(ledger);
+            released += 1;
+        }
+        released
+    }
+
+    /// Drops the oldest message, because everybody has it.
+    fn settle_oldest(&mut self, ledger: &mut Ledger) {
+        if let Some((id, Ending::Acknowledged)) = self.end_oldest(Ending::Acknowledged, ledger) {
+            self.gone.settled.advance(id.origin, id.seq.next());
+        }
+    }
+
+    /// Drops messages that `settled` and `stable` cover and that are older than [`LogLimits::floor`],
+    /// because everybody has them and they are not kept for later readers. A crowded log does not wait for the floor.
+    /// Also drops messages that have waited too long. Returns whether any were dropped.
+    pub(in crate::proto) fn trim(
+        &mut self,
+        settled: Option<&Position>,
+        stable: &Position,
+        now: Instant,
+        ledger: &mut Ledger,
+    ) -> bool {
+        let before = self.entries.len();
+        let first_of_history = self.first_of_history();
+        while !self.is_history(now)
+            && let Some((stored, entry)) = self.entries.front()
+        {
+            let age = now.saturating_duration_since(*stored);
+            if first_of_history.is_some_and(|first| entry.rank() >= first) && self.is_young(now) {
+                break; // An earlier message must go first, and is not sorted yet.
+            }
+            let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
+            let may_go = age >= self.limits.floor || self.is_crowded();
+            if is_settled && (entry.is_past || stable.covers(entry.id)) && may_go {
+                self.settle_oldest(ledger);
+            } else if age >= self.limits.unread_for {
+                self.lose(Ending::Expired, ledger);
+            } else {
+                break;
+            }
+        }
+        self.check();
+        self.entries.len() < before
+    }
+
+    /// Returns the place of the oldest message.
+    pub(in crate::proto) fn start(&self) -> Cursor {
+        self.start
+    }
+
+    /// Returns whether the oldest message may be dropped, if everybody has it.
+    pub fn is_trim_due(&self, now: Instant) -> bool {
+        let oldest = self.entries.front();
+        let is_old = oldest.is_some_and(|(stored, _)| {
+            now.saturating_duration_since(*stored) >= self.limits.floor.min(self.limits.unread_for)
+        });
+        (is_old || self.is_crowded()) && !self.is_history(now)
+    }
+
+    /// Returns whether the log is more than half full.
+    pub fn is_crowded(&self) -> bool {
+        let (messages, bytes) = self.capacity();
+        self.entries.len() > (messages / 2).max(self.history.messages)
+            || self.bytes > (bytes / 2).max(self.history.bytes)
+    }
+
+    /// Returns whether a publisher that can wait should: the log is three quarters full, and its readers have not
+    /// been stuck for long.
+    pub fn is_backlogged(&self, now: Instant) -> bool {
+        const STUCK_AFTER: Duration = Duration::from_secs(20);
+        let (messages, bytes) = self.capacity();
+        let is_moving = self.entries.front().is_some_and(|(stored, _)| now < *stored + STUCK_AFTER);
+        is_moving
+            && (self.entries.len() > messages - messages / 4 || self.bytes > bytes - bytes / 4)
+    }
+
+    /// Returns whether the newest message has filled the log to seven eighths.
+    pub(in crate::proto) fn has_become_nearly_full(&self) -> bool {
+        let (messages, bytes) = self.capacity();
+        let newest = self.entries.back().map_or(0, |(_, entry)| entry.cost());
+        let nearly = |limit: usize| limit - limit / 8;
+        self.entries.len() == nearly(messages)
+            || (self.bytes - newest + 1..=self.bytes).contains(&nearly(bytes))
+    }
+
+    /// Drops the oldest message, even if sessions lack it. It counts as lost, unless it was taken back.
+    pub(in crate::proto) fn lose(&mut self, how: Ending, ledger: &mut Ledger) {
+        if let Some((id, ended)) = self.end_oldest(how, ledger)
+            && ended == how
+        {
+            self.gone.lost.advance(id.origin, id.seq.next());
+        }
+    }
+
+    /// Handles a late reader: a session that reads from `from` on, and that this node learns of only
+    /// now. Messages dropped as settled may have been for that session too. They count as lost then.
+    pub(in crate::proto) fn handle_late_reader(
+        &mut self,
+        topic: &TopicName,
+        from: &Position,
+        ledger: &mut Ledger,
+    ) {
+        if !from.includes(&self.gone.absent) {
+            self.gone.lost.merge(&self.gone.absent);
+        }
+        if from.includes(&self.gone.settled) {
+            return;
+        }
+        self.gone.lost.merge(&self.gone.settled);
+        let mut all = from.clone();
+        if let Some((settled, before)) = &self.late
+            && *settled == self.gone.settled
+        {
+            if from.includes(before) {
+                return;
+            }
+            all.meet(before);
+        }
+        for id in ledger.revoke(topic, from, &self.gone.settled) {
+            self.counted.count(ledger.is_own(id), Tally::revoke);
+        }
+        self.late = Some((self.gone.settled.clone(), all));
+    }
+
+    /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.
+    pub fn read(&self, cursor: Cursor) -> Option<(&Arc<Entry>, Cursor)> {
+        let at = cursor.max(self.start);
+        self.entries.get(at.since(self.start)).map(|(_, entry)| (entry, at.plus(1)))
+    }
+
+    /// Returns the kept entries from `cursor` on, oldest first.
+    pub(in crate::proto) fn after(&self, cursor: Cursor) -> impl Iterator<Item = &Arc<Entry>> {
+        let first = cursor.since(self.start).min(self.entries.len());
+        self.entries.range(first..).map(|(_, entry)| entry)
+    }
+
+    /// Returns the cursor after the newest entry.
+    pub fn end(&self) -> Cursor {
+        self.start.plus(self.entries.len())
+    }
+
+    /// Returns all entries, oldest first, each with the time for which it has been kept by `now`.
+    pub(in crate::proto) fn aged(
+        &self,
+        now: Option<Instant>,
+    ) -> impl Iterator<Item = (Duration, &Arc<Entry>)> {
+        self.entries.iter().map(move |(stored, entry)| {
+            let here = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(*stored));
+            (here.saturating_add(entry.age), entry)
+        })
+    }
+
+    /// Returns all entries, oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Entry>> {
+        self.entries.iter().map(|(_, entry)| entry)
+    }
+
+    /// Returns the message `id`, if it is kept. The search begins at the newest.
+    pub fn find(&self, id: MessageId) -> Option<&Arc<Entry>> {
+        self.iter().rev().find(|entry| entry.id == id)
+    }
+
+    /// Returns whether a session that has left at `until`, and has everything before `had`, misses a message
+    /// because two nodes published it with one key. `entry` is the emptied duplicate from before the leave, and
+    /// the one that this node has kept is from after it.
+    pub(in crate::proto) fn is_missed_duplicate(
+        &self,
+        entry: &Entry,
+        session: SessionId,
+        (had, until): (&Position, &Position),
+    ) -> bool {
+        let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
+        let is_missed = |kept: &Arc<Entry>| {
+            let is_later = !until.covers(kept.place()) && !had.covers(kept.place());
+            is_later && kept.cause == entry.cause && kept.to.include(session)
+        };
+        has_key && entry.to.are_none() && self.iter().any(is_missed)
+    }
+
+    /// Returns the position below which messages were dropped before everybody had them.
+    pub fn lost(&self) -> &Position {
+        &self.gone.lost
+    }
+
+    /// Returns the counts of the messages since the topic was opened.
+    pub fn accounting(&self) -> Accounting {
+        let mut accounting = self.counted;
+        accounting.stored.pending = self.entries.len() as u64;
+        accounting.published.pending = self.own;
+        accounting
+    }
+
+    /// Returns how much memory the entries take, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns how many messages there are.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns whether there is no message.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Drops the oldest message, and counts it as ended by `how`, or as withdrawn if it was taken back. Returns
+    /// its place.
+    fn end_oldest(&mut self, how: Ending, ledger: &mut Ledger) -> Option<(MessageId, Ending)> {
+        let entry = self.pop(ledger)?;
+        let was_withdrawn = self.withdrawn.remove(&entry.id).is_some() && entry.to.are_none();
+        self.gone.is_cut = true;
+        self.gone.last = Some(entry.id);
+        let how = if was_withdrawn { Ending::Dropped(DropCause::Withdrawn) } else { how };
+        let is_own = ledger.is_own(entry.id);
+        self.counted.count(is_own, |tally| tally.end(how));
+        self.own -= u64::from(is_own);
+        ledger.end(&entry, how);
+        Some((entry.place(), how))
+    }
+
+    fn pop(&mut self, ledger: &mut Ledger) -> Option<Arc<Entry>> {
+        let (_, entry) = self.entries.pop_front()?;
+        self.bytes -= entry.cost();
+        ledger.pop(&entry);
+        self.order.remove(&entry, self.entries.is_empty());
+        self.start.0 += 1;
+        if self.entries.is_empty() {
+            self.entries = VecDeque::new();
+        }
+        Some(entry)
+    }
+
+    fn check(&self) {
+        debug_assert!(self.entries.len() <= self.capacity().0);
+        debug_assert!(self.bytes <= self.capacity().1);
+        debug_assert!(!self.entries.is_empty() || self.bytes == 0);
+    }
+}
+
+/// How much of a topic is kept. At a limit, the oldest message is dropped, and sessions that lack
+/// it are notified of a gap.
+#[derive(Clone, Copy, Debug)]
+#[expect(
+    clippy::exhaustive_structs,
+    reason = "every value is valid, and a new limit breaks no caller"
+)]
+pub struct LogLimits {
+    /// The maximum number of messages. Defaults to 10,000.
+    pub messages: NonZeroUsize,
+    /// The maximum size in bytes. Defaults to 16 MiB.
+    pub bytes: NonZeroUsize,
+    /// How long a message waits for sessions that have not read it. Defaults to 5 minutes.
+    pub unread_for: Duration,
+    /// How long a message that everybody has is kept for joins that are still on their way, unless the log is
+    /// more than half full.
+    /// Defaults to 5 seconds.
+    pub floor: Duration,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        const MESSAGES: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
+        const BYTES: NonZeroUsize = NonZeroUsize::new(16 << 20).expect("not zero");
+        Self {
+            messages: MESSAGES,
+            bytes: BYTES,
+            unread_for: Duration::from_secs(300),
+            floor: Duration::from_secs(5),
+        }
+    }
+}
+
+/// How much of a topic is kept for later readers, although all of its sessions have it: see
+/// [`Builder::history`](crate::Builder::history). At a limit, the oldest message is dropped.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[expect(
+    clippy::exhaustive_structs,
+    reason = "a further limit would have a default, which callers fill in"
+)]
+pub struct History {
+    /// The maximum number of messages. Defaults to 1,000.
+    pub messages: usize,
+    /// The maximum size in bytes. Each message has some 600 bytes of overhead. Defaults to 4 MiB.
+    pub bytes: usize,
+    /// How long a message is kept. Time in which no node runs does not count. Defaults to a day.
+    pub kept_for: Duration,
+}
+
+impl History {
+    /// Keeps nothing.
+    pub(in crate::proto) const NONE: Self =
+        Self { messages: 0, bytes: 0, kept_for: Duration::ZERO };
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self { messages: 1_000, bytes: 4 << 20, kept_for: Duration::from_secs(86_400) }
+    }
+}

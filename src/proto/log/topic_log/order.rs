@@ -1,0 +1,191 @@
+//! The order of what a topic keeps, which is the same on every node: by [`Time`], and then by origin.
+//!
+//! A log is in the order of arrival, because its readers keep cursors. But the part that all readers have can be
+//! sorted without disturbing any of them, and sweeps do that. Pages, last values and the limits of a history follow
+//! the order even before.
+
+use std::{
+    collections::{BTreeMap, btree_map},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::TopicLog;
+use crate::{
+    id::{Cause, MessageId, NodeId, Seq},
+    proto::{Entry, Position, Time, log::published_keys::KEPT_FOR, replication::records::SCHEDULE},
+};
+
+/// What a log remembers to keep its entries in order.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    /// The latest time, and when its message was published by this node's clock.
+    latest: Option<(Time, Instant)>,
+    /// The time after the last message of each origin.
+    ends: Position,
+    /// True if the log may not be sorted.
+    is_mixed: bool,
+    /// How many entries of a history have each cause, by the cause's hash.
+    causes: BTreeMap<u64, u32>,
+    /// How many entries have the same hash as an earlier one.
+    repeats: usize,
+}
+
+impl Order {
+    /// Forgets an origin of which no further message will come.
+    pub(super) fn forget(&mut self, origin: NodeId) {
+        self.ends.forget(origin);
+    }
+
+    /// Counts an entry that leaves the log.
+    pub(super) fn remove(&mut self, entry: &Entry, is_last: bool) {
+        if let Some(cause) = entry.cause().filter(|_| !self.causes.is_empty())
+            && let btree_map::Entry::Occupied(mut count) = self.causes.entry(hash(cause))
+        {
+            *count.get_mut() -= 1;
+            match *count.get() {
+                0 => drop(count.remove()),
+                _ => self.repeats -= 1,
+            }
+        }
+        if is_last {
+            *self = Self { latest: self.latest, ..Self::default() };
+        }
+    }
+}
+
+impl TopicLog {
+    /// Returns the time for a new message of `node`, whose clock says `since_1970`.
+    pub(in crate::proto) fn next_time(
+        &self,
+        since_1970: Duration,
+        node: NodeId,
+        now: Instant,
+    ) -> Time {
+        let (latest, published) = self.order.latest.unwrap_or((Time::NONE, now));
+        latest.next(now.saturating_duration_since(published), since_1970, node)
+    }
+
+    /// Counts an entry that is about to be appended. Gives it a time if it has none, or one that contradicts the
+    /// order of its origin.
+    pub(super) fn place(&mut self, entry: &mut Entry, now: Instant) {
+        let origin = entry.id.origin;
+        if entry.time == Time::NONE
+            || !entry.is_past && entry.time.seq() < self.order.ends.get(origin)
+        {
+            let latest = self.order.latest.map_or(Time::NONE, |(latest, _)| latest);
+            entry.time = latest.next(Duration::ZERO, Duration::ZERO, origin);
+        }
+        if !entry.is_past {
+            self.order.ends.advance(origin, entry.time.seq().next());
+        }
+        if self.order.latest.is_none_or(|(latest, _)| latest < entry.time) {
+            self.order.latest = Some((entry.time, now.checked_sub(entry.age).unwrap_or(now)));
+        }
+        self.order.is_mixed |=
+            self.entries.back().is_some_and(|(_, last)| last.rank() > entry.rank());
+        if let Some(cause) = entry.cause().filter(|_| self.history.messages > 0) {
+            let count = self.order.causes.entry(hash(cause)).or_default();
+            self.order.repeats += usize::from(*count > 0);
+            *count += 1;
+        }
+    }
+
+    /// Returns whether the log keeps messages of any of these origins, outside its past.
+    pub(in crate::proto) fn has_any_of(&self, origins: &[NodeId]) -> bool {
+        origins.iter().any(|&origin| self.order.ends.get(origin) > Seq::FIRST)
+            && self.iter().any(|entry| origins.contains(&entry.place().origin))
+    }
+
+    /// Returns whether the log may not be sorted.
+    pub(super) fn is_mixed(&self) -> bool {
+        self.order.is_mixed
+    }
+
+    /// Returns whether this is a history that is not known to be sorted.
+    pub(in crate::proto) fn is_sort_due(&self) -> bool {
+        self.order.is_mixed && self.history.messages > 0
+    }
+
+    /// Sorts the first entries, as far as `read` covers them. No reader needs them, so its cursor may pass any of
+    /// them. Returns how many they are.
+    pub(in crate::proto) fn sort(&mut self, read: Option<&Position>) -> usize {
+        let is_read = |entry: &&Arc<Entry>| read.is_none_or(|read| read.covers(entry.place()));
+        let count = self.iter().take_while(is_read).count();
+        if self.order.is_mixed {
+            let entries = self.entries.make_contiguous();
+            entries[..count].sort_by_key(|(_, entry)| entry.rank());
+            self.order.is_mixed = !entries.is_sorted_by_key(|(_, entry)| entry.rank());
+        }
+        count
+    }
+
+    /// Returns the first entry of a log that is not sorted which the limits of its history keep.
+    pub(super) fn first_of_history(&self) -> Option<(Time, NodeId)> {
+        if !self.is_sort_due() {
+            return None;
+        }
+        let mut bytes = 0;
+        let fits = |entry: &&Arc<Entry>| {
+            bytes += entry.cost();
+            bytes <= self.history.bytes
+        };
+        let kept = self.sorted().into_iter().rev().take(self.history.messages).take_while(fits);
+        kept.last().map(|entry| entry.rank())
+    }
+
+    /// Returns the history, the latest message first. Of messages with one cause, it has only the first.
+    pub(crate) fn latest_first(&self) -> Box<dyn Iterator<Item = Arc<Entry>> + '_> {
+        if !self.order.is_mixed && self.order.repeats == 0 {
+            return Box::new(self.iter().rev().map(Entry::unemptied));
+        }
+        // The time of the first message with each cause, and whether this node has emptied all of them so far.
+        let mut firsts = BTreeMap::<&Cause, (Time, bool)>::new();
+        let mut shown = self.sorted();
+        shown.retain(|entry| {
+            let is_repeated = |cause: &&Cause| self.order.causes.get(&hash(cause)) > Some(&1);
+            let Some(cause) = entry.cause().filter(|_| self.order.repeats > 0).filter(is_repeated)
+            else {
+                return true;
+            };
+            let is_emptied = entry.original.is_some();
+            if let Some((first, are_emptied)) = firsts.get_mut(cause)
+                && (is_emptied || *are_emptied || !is_new_again(cause, first.distance(entry.time)))
+            {
+                *are_emptied &= is_emptied;
+                return false;
+            }
+            firsts.insert(cause, (entry.time, is_emptied));
+            true
+        });
+        Box::new(shown.into_iter().rev().map(Entry::unemptied))
+    }
+
+    /// Returns the place of the entry that gives a reader the latest message.
+    pub(in crate::proto) fn last_value(&self) -> Option<MessageId> {
+        self.latest_first().filter(|latest| latest.to.include_application()).find_map(|latest| {
+            let is_it = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();
+            let is_twin = |entry: &&Arc<Entry>| entry.cause == latest.cause && !entry.to.are_none();
+            let entry = self.iter().rev().find(is_it).or_else(|| self.iter().rev().find(is_twin));
+            entry.map(|entry| entry.place())
+        })
+    }
+
+    fn sorted(&self) -> Vec<&Arc<Entry>> {
+        let mut sorted: Vec<_> = self.iter().collect();
+        sorted.sort_by_key(|entry| entry.rank());
+        sorted
+    }
+}
+
+/// Returns whether a message counts as new although one with its cause was published `before`. The application may
+/// use a key again once the key is forgotten.
+fn is_new_again(cause: &Cause, before: Duration) -> bool {
+    let is_of_application = |key: &_| !ToString::to_string(key).starts_with(SCHEDULE);
+    before >= KEPT_FOR && cause.published_key().is_some_and(is_of_application)
+}
+
+fn hash(cause: &Cause) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(cause)
+}

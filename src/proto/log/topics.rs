@@ -1,0 +1,513 @@
+//! The topics of a node.
+//!
+//! # Invariants
+//!
+//! 1. `names` lists each topic in `slots`, and `private` counts the private ones.
+//! 2. `due` has every topic that was changed since its last check, that keeps messages, or that a session
+//!    is leaving. The others, however many they are, have nothing to trim and need not be closed.
+//! 3. A topic that keeps messages for later readers only is in `resting` instead, until its oldest message
+//!    is too old.
+
+mod fair_share;
+mod retirement;
+mod state;
+
+pub(in crate::proto) use fair_share::Readers;
+pub(in crate::proto) use retirement::Retired;
+pub use state::TopicState;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+    time::Instant,
+};
+
+use slab::Slab;
+
+use super::{
+    forgotten_topics::{ForgottenTopics, Gone},
+    idle_topics::IdleTopics,
+};
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{
+        Accounting, DropCause, Ending, Entry, History, LogLimits, NodeEvent, Pattern, Position,
+        Recipients, Selection, TopicLog, explain::ledger::Ledger,
+    },
+};
+
+/// The topics of a node.
+#[derive(Debug)]
+pub struct Topics {
+    slots: Slab<TopicState>,
+    names: BTreeMap<TopicName, TopicKey>,
+    /// How many topics are private.
+    private: usize,
+    /// The topics to check.
+    due: BTreeSet<TopicKey>,
+    /// The topic that was checked last, in a round of checks that is under way.
+    checked: Option<TopicKey>,
+    /// The topics that keep only history.
+    resting: BTreeMap<TopicKey, Rest>,
+    /// The sums of the message counts in `resting`.
+    rested: (u64, u64),
+    /// When to check each resting topic again.
+    rousing: BTreeSet<(Instant, TopicKey)>,
+    /// The history limits by topic pattern. The first match wins.
+    history: Vec<(Pattern, History)>,
+    /// The topics whose latest message each new reader gets.
+    latest: Vec<Pattern>,
+    pub(in crate::proto) ledger: Ledger,
+    forgotten: ForgottenTopics,
+    /// The topics that give way first. A session that has joined since the last check may be missing here.
+    idle: IdleTopics,
+    /// How many topics were opened, not counting private ones.
+    opened: u64,
+    /// How many messages of a history have given way to a limit of the node.
+    evicted: u64,
+    limits: LogLimits,
+}
+
+impl Topics {
+    /// Creates the empty topic table of node `own`. `limits` applies to each topic.
+    pub fn new(own: NodeId, limits: LogLimits) -> Self {
+        Self {
+            slots: Slab::new(),
+            names: BTreeMap::new(),
+            private: 0,
+            due: BTreeSet::new(),
+            resting: BTreeMap::new(),
+            rested: (0, 0),
+            rousing: BTreeSet::new(),
+            checked: None,
+            history: Vec::new(),
+            latest: Vec::new(),
+            ledger: Ledger::new(own),
+            forgotten: ForgottenTopics::default(),
+            idle: IdleTopics::default(),
+            opened: 0,
+            evicted: 0,
+            limits,
+        }
+    }
+
+    /// Returns the topic `name`, and creates it if there is none.
+    pub fn open(&mut self, name: &TopicName) -> TopicKey {
+        if let Some(&key) = self.names.get(name) {
+            return key;
+        }
+        let log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
+        let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));
+        self.names.insert(name.clone(), key);
+        if name.private_session().is_none() {
+            self.opened += 1;
+            self.ledger.events.tell(|| NodeEvent::TopicOpened(name.clone()));
+            self.note_use(key);
+        }
+        self.private += usize::from(name.private_session().is_some());
+        self.change(key);
+        key
+    }
+
+    /// Takes the next topic to check, or returns `None` at the end of a round. The caller must
+    /// [settle](Self::settle) it afterwards.
+    pub(in crate::proto) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
+        if let Some(&(_, key)) = self.rousing.first().filter(|(due, _)| *due <= now) {
+            self.rouse(key);
+            return Some(key);
+        }
+        let from = self.checked.map_or(Bound::Unbounded, Bound::Excluded);
+        self.checked = self.due.range((from, Bound::Unbounded)).next().copied();
+        self.due.take(&self.checked?)
+    }
+
+    /// Sets the history limits by topic pattern. The first match wins.
+    pub fn set_history(&mut self, history: Vec<(Pattern, History)>) {
+        self.history = history;
+        for key in self.keys() {
+            let history = self.history_of(&self.get(key).name);
+            self.get_mut(key).log.history = history;
+        }
+    }
+
+    /// Returns whether any topic keeps only history, which may be old.
+    pub(in crate::proto) fn has_resting(&self) -> bool {
+        !self.resting.is_empty()
+    }
+
+    /// Sets the topics whose latest message each new reader gets.
+    pub(in crate::proto) fn set_latest(&mut self, latest: Vec<Pattern>) {
+        self.latest = latest;
+    }
+
+    /// Returns whether each new reader of a topic gets its latest message.
+    pub fn has_last_value(&self, topic: &TopicName) -> bool {
+        topic.private_session().is_none() && self.latest.iter().any(|it| it.matches(topic))
+    }
+
+    /// Returns the position from which a new reader of a topic reads: the end of what was `applied`, or before
+    /// the latest message.
+    pub(in crate::proto) fn start_of(&self, topic: &TopicName, applied: &Position) -> Position {
+        let mut start = self.end_of(topic, applied);
+        let open = self.by_name(topic).filter(|_| self.has_last_value(topic));
+        if let Some(latest) = open.and_then(|topic| topic.log.last_value()) {
+            start.retreat(latest);
+        }
+        start
+    }
+
+    /// Returns how much of a topic is kept for later readers.
+    pub fn history_of(&self, topic: &TopicName) -> History {
+        let mut rules = self.history.iter().filter(|_| topic.private_session().is_none());
+        let rule = rules.find(|(pattern, _)| pattern.matches(topic));
+        rule.map_or(History::NONE, |(_, history)| *history)
+    }
+
+    /// Ends the check of a topic. Closes the topic if it is idle. Schedules another check if a message may still
+    /// be dropped or a session may still depart.
+    pub(in crate::proto) fn settle(&mut self, key: TopicKey, now: Instant) {
+        self.close_idle(key);
+        self.note_use(key);
+        let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {
+            return;
+        };
+        if topic.is_being_left() || !topic.log.is_at_rest(now) {
+            self.change(key);
+        } else if !self.due.contains(&key) && !self.resting.contains_key(&key) {
+            let Accounting { stored, published } = topic.log.accounting();
+            let counts = (stored.pending, published.pending);
+            let until = topic.log.history_ends();
+            self.rousing.extend(until.map(|until| (until, key)));
+            self.resting.insert(key, Rest { counts, until });
+            self.rested = (self.rested.0 + counts.0, self.rested.1 + counts.1);
+        }
+    }
+
+    /// Removes a topic from `resting`, and its messages from the sums.
+    fn rouse(&mut self, key: TopicKey) {
+        if let Some(Rest { counts: (stored, published), until }) = self.resting.remove(&key) {
+            if let Some(until) = until {
+                self.rousing.remove(&(until, key));
+            }
+            self.rested = (self.rested.0 - stored, self.rested.1 - published);
+        }
+    }
+
+    fn close_idle(&mut self, key: TopicKey) {
+        if self.slots.get(key.0).is_some_and(TopicState::is_idle) {
+            let topic = self.slots.remove(key.0);
+            self.due.remove(&key);
+            self.idle.remove(key);
+            self.rouse(key);
+            self.names.remove(&topic.name);
+            self.forgotten.remember(&topic.name, topic.log.gone);
+            if topic.name.private_session().is_none() {
+                self.ledger.events.tell(|| NodeEvent::TopicClosed(topic.name.clone()));
+            }
+            self.private -= usize::from(topic.name.private_session().is_some());
+        }
+    }
+
+    /// Records that another node has lost the messages of `origin` before `before` in a topic, so
+    /// that they are lost here too.
+    pub(in crate::proto) fn handle_lost(&mut self, topic: &TopicName, origin: NodeId, before: Seq) {
+        if self.find(topic).is_none() && topic.private_session().is_none() {
+            self.forgotten.update(topic, |gone| gone.handle_lost(origin, before));
+            return;
+        }
+        let key = self.open(topic);
+        self.get_mut(key).log.gone.handle_lost(origin, before);
+    }
+
+    /// Returns, for each forgotten topic with losses, the position below which messages were lost.
+    pub(in crate::proto) fn forgotten_lost(&self) -> impl Iterator<Item = (&TopicName, &Position)> {
+        let lost = self.forgotten.iter().map(|(topic, gone)| (topic, &gone.lost));
+        lost.filter(|(_, lost)| **lost != Position::new())
+    }
+
+    /// Returns up to where messages of each topic were dropped because everybody had them. Topics that are
+    /// forgotten are included.
+    pub(in crate::proto) fn passed(&self) -> impl Iterator<Item = (&TopicName, Position)> {
+        let open = self.iter().map(|(_, topic)| (&topic.name, topic.log.gone.passed()));
+        let forgotten = self.forgotten.iter().map(|(name, gone)| (name, gone.passed()));
+        let are_public = |(name, passed): &(&TopicName, Position)| {
+            name.private_session().is_none() && *passed != Position::new()
+        };
+        open.chain(forgotten).filter(are_public)
+    }
+
+    /// Stores a message, which was not here before.
+    pub fn store(&mut self, key: TopicKey, entry: Arc<Entry>, now: Instant) {
+        let (topic, ledger) = self.change(key);
+        ledger.open(&topic.name, entry.id(), now);
+        topic.log.push(entry, now, ledger);
+    }
+
+    /// Sets the limits of all topics from now on. Returns the topics that had to drop something.
+    pub fn set_limits(&mut self, limits: LogLimits) -> Vec<TopicKey> {
+        self.limits = limits;
+        let mut shrunk = Vec::new();
+        for (at, topic) in &mut self.slots {
+            if topic.log.set_limits(limits, &mut self.ledger) {
+                shrunk.push(TopicKey(at));
+            }
+        }
+        for &key in &shrunk {
+            self.change(key);
+        }
+        shrunk
+    }
+
+    /// Takes a message back from the sessions in `from`. Returns whether that changed anything.
+    pub fn withdraw(&mut self, key: TopicKey, id: MessageId, from: &Recipients) -> bool {
+        let (topic, ledger) = self.change(key);
+        topic.log.withdraw(id, from, ledger)
+    }
+
+    /// Drops the messages of a topic that everybody has, and those that have waited too long.
+    /// `settled` is what its sessions have, if it has any, and `stable` is what all nodes have.
+    pub fn trim(
+        &mut self,
+        key: TopicKey,
+        settled: Option<&Position>,
+        stable: &Position,
+        now: Instant,
+    ) {
+        let (topic, ledger) = self.change(key);
+        ledger.set_now(now);
+        topic.log.trim(settled, stable, now, ledger);
+    }
+
+    /// Records that other nodes have dropped a topic's settled messages below `before`.
+    pub(in crate::proto) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
+        match self.find(topic) {
+            Some(key) => self.get_mut(key).log.gone.handle_passed(before),
+            None => self.forgotten.update(topic, |gone| gone.handle_passed(before)),
+        }
+    }
+
+    /// Returns whether messages of a topic were dropped, for whatever reason, as far as this is remembered.
+    pub(in crate::proto) fn is_cut(&self, topic: &TopicName) -> bool {
+        self.gone(topic).is_some_and(|gone| gone.is_cut)
+    }
+
+    /// Returns what a topic has dropped, as far as this is remembered.
+    pub(in crate::proto) fn gone(&self, topic: &TopicName) -> Option<&Gone> {
+        self.by_name(topic).map(|topic| &topic.log.gone).or_else(|| self.forgotten.get(topic))
+    }
+
+    /// Drops a topic's oldest messages until they take `bytes` or less, because all topics together
+    /// take too much memory.
+    pub fn shrink(&mut self, key: TopicKey, bytes: usize) {
+        let (topic, ledger) = self.change(key);
+        while topic.log.bytes() > bytes {
+            topic.log.lose(Ending::Dropped(DropCause::NodeBytes), ledger);
+        }
+    }
+
+    /// Notes a session that reads a topic from `from` on, and that this node learns of only now.
+    pub fn handle_late_reader(&mut self, key: TopicKey, from: &Position) {
+        let (topic, ledger) = self.change(key);
+        topic.log.handle_late_reader(&topic.name, from, ledger);
+    }
+
+    /// Returns the counts of all messages, including those of closed topics.
+    pub fn accounting(&self) -> Accounting {
+        self.ledger.total
+    }
+
+    /// Returns the memory that all kept messages take together, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.ledger.bytes
+    }
+
+    /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
+    /// missing in the accounting from then on.
+    ///
+    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger. It is put
+    /// off while more than `at_most` topics are due.
+    pub(in crate::proto) fn recount(&mut self, at_most: usize) {
+        if self.due.len() > at_most {
+            return;
+        }
+        let logs = self.due.iter().filter_map(|&key| Some(&self.try_get(key)?.log));
+        let kept = logs.fold(self.rested, |(stored, published), log| {
+            let Accounting { stored: all, published: own } = log.accounting();
+            (stored + all.pending, published + own.pending)
+        });
+        (self.ledger.total.stored.pending, self.ledger.total.published.pending) = kept;
+    }
+
+    /// Returns whether any topic is to be checked.
+    pub(in crate::proto) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// Returns how many messages are kept in all topics.
+    pub fn messages(&self) -> usize {
+        usize::try_from(self.ledger.total.stored.pending).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the topics after `after` that keep messages, or have just changed. Those that keep messages for later readers only
+    /// are left out.
+    pub(in crate::proto) fn unsettled(
+        &self,
+        after: Option<TopicKey>,
+    ) -> impl Iterator<Item = TopicKey> {
+        self.due.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).copied()
+    }
+
+    /// Returns the topic at `key`.
+    ///
+    /// # Panics
+    ///
+    /// If the topic was closed. A caller that holds a key is a member, or has just opened the topic.
+    pub fn get(&self, key: TopicKey) -> &TopicState {
+        crate::proto::tools::work::step();
+        self.slots.get(key.0).expect("a key in use is of an open topic")
+    }
+
+    /// Returns the topic at `key`, to be changed.
+    ///
+    /// # Panics
+    ///
+    /// Like [`get`](Self::get).
+    pub fn get_mut(&mut self, key: TopicKey) -> &mut TopicState {
+        self.change(key).0
+    }
+
+    /// Lets the next sweep check a topic.
+    pub(in crate::proto) fn schedule_check(&mut self, key: TopicKey) {
+        self.change(key);
+    }
+
+    /// Returns the topic at `key`, to be changed, and schedules a check.
+    fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
+        self.rouse(key);
+        let topic = self.slots.get_mut(key.0).expect("a key in use is of an open topic");
+        self.due.insert(key);
+        (topic, &mut self.ledger)
+    }
+
+    /// Returns the topic at `key`, if it is still open.
+    pub fn try_get(&self, key: TopicKey) -> Option<&TopicState> {
+        crate::proto::tools::work::step();
+        self.slots.get(key.0)
+    }
+
+    /// Returns the topic at `key`, to be changed, if it is still open.
+    pub fn try_get_mut(&mut self, key: TopicKey) -> Option<&mut TopicState> {
+        self.try_get(key)?;
+        Some(self.get_mut(key))
+    }
+
+    /// Returns the key of the topic `name`.
+    pub fn find(&self, name: &TopicName) -> Option<TopicKey> {
+        self.names.get(name).copied()
+    }
+
+    /// Returns the topic `name`, if it is open.
+    pub fn by_name(&self, name: &TopicName) -> Option<&TopicState> {
+        self.find(name).map(|key| self.get(key))
+    }
+
+    /// Returns all topics, by name.
+    pub fn iter(&self) -> impl Iterator<Item = (TopicKey, &TopicState)> {
+        self.names.values().map(|&key| (key, self.get(key)))
+    }
+
+    /// Returns the topics of a selection, by name.
+    pub(in crate::proto) fn selected(&self, selection: &Selection) -> Vec<(TopicKey, &TopicState)> {
+        match selection {
+            Selection::Topic(name) => {
+                self.find(name).map(|key| (key, self.get(key))).into_iter().collect()
+            }
+            Selection::Pattern(_) => {
+                self.iter().filter(|(_, topic)| selection.includes(&topic.name)).collect()
+            }
+        }
+    }
+
+    /// Returns what the topics of a selection have dropped. Forgotten topics are included.
+    pub(in crate::proto) fn gone_of(&self, selection: &Selection) -> Vec<(&TopicName, &Gone)> {
+        let open = self.selected(selection).into_iter();
+        let open = open.map(|(_, topic)| (&topic.name, &topic.log.gone));
+        open.chain(self.forgotten.iter().filter(|(name, _)| selection.includes(name))).collect()
+    }
+
+    /// Returns the topics in a range of names, by name.
+    pub fn range(
+        &self,
+        names: (Bound<&str>, Bound<&str>),
+    ) -> impl Iterator<Item = (&TopicName, TopicKey)> {
+        self.names.range::<str, _>(names).map(|(name, &key)| (name, key))
+    }
+
+    /// Returns the keys of all topics, by name.
+    pub fn keys(&self) -> Vec<TopicKey> {
+        self.names.values().copied().collect()
+    }
+
+    /// Returns how many topics there are.
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Returns how many topics are not private.
+    pub fn named(&self) -> usize {
+        self.names.len() - self.private
+    }
+
+    /// Returns whether there is no topic.
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+}
+
+/// A topic that keeps only history.
+#[derive(Debug)]
+struct Rest {
+    /// Its message counts: all, and this node's own.
+    counts: (u64, u64),
+    /// When its oldest message is too old, if ever.
+    until: Option<Instant>,
+}
+
+/// A topic's index among those of its node. It means nothing on other nodes.
+///
+/// A sweep closes a topic without members and messages, and a later topic reuses its key. So state under
+/// a key must be removed with the membership or message that keeps the topic open, or when the topic
+/// closes. Sets of topics that are only to be checked may keep a stale key, and use [`Topics::try_get`].
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TopicKey(pub(in crate::proto) usize);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::Seq, proto::TopicLog};
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    /// Goal: if a message disappears from its log without an ending, it is missing in the
+    /// accounting, whatever removed it.
+    #[test]
+    fn a_message_without_an_ending_is_missing_in_the_accounting() {
+        let own = NodeId::from_bits(1);
+        let mut topics = Topics::new(own, LogLimits::default());
+        let name = TopicName::parse("/a").unwrap();
+        let key = topics.open(&name);
+        let id = MessageId::new(own, Seq::FIRST);
+        let entry = Entry::new(id, name, Recipients::Everyone, "m".into());
+        topics.store(key, Arc::new(entry), start());
+        topics.recount(1);
+        assert_eq!((topics.messages(), topics.accounting().unaccounted()), (1, 0));
+        topics.get_mut(key).log =
+            TopicLog::new(LogLimits::default(), History::NONE, Gone::default());
+        topics.recount(1);
+        assert_eq!((topics.messages(), topics.accounting().unaccounted()), (0, 1));
+    }
+}

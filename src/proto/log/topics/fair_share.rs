@@ -1,0 +1,188 @@
+//! What gives way when the topics of a node are too many, or take too much memory: the cheapest thing first.
+//!
+//! 1. The history of topics without sessions, least recently used first.
+//! 2. The history of other topics, largest first. Their sessions have these messages.
+//! 3. Unread messages of whoever uses most: one person with all the topics that only they read, or one shared topic.
+//!
+//! Only the first kind frees a topic. A new topic is refused only if no topic is of that kind.
+
+use std::collections::{BTreeMap, BinaryHeap};
+
+use super::{TopicKey, TopicState, Topics};
+use crate::proto::{Position, sessions::audience::Identity};
+
+/// How many topics that a subscription still needs are skipped in the search for one that can give way.
+const MAX_SKIPPED: usize = 64;
+
+/// What is known about the readers of all topics.
+pub(in crate::proto) struct Readers<'a> {
+    /// The position up to which every live node has stored everything.
+    pub(in crate::proto) stable: &'a Position,
+    /// Returns the position up to which all sessions and subscriptions have a topic, if it has any.
+    pub(in crate::proto) settled: &'a dyn Fn(TopicKey, &TopicState) -> Option<Position>,
+    /// Returns the person who alone reads a topic.
+    pub(in crate::proto) only_reader: &'a dyn Fn(&TopicState) -> Option<Identity>,
+}
+
+impl Topics {
+    /// Returns how many topics were opened so far, not counting private ones.
+    pub fn opened(&self) -> u64 {
+        self.opened
+    }
+
+    /// Returns how many messages that nobody waited for have given way to a limit of the node.
+    pub fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
+    /// Returns how many topics have no sessions, and so may give way to new ones.
+    pub fn without_sessions(&self) -> usize {
+        self.idle.len()
+    }
+
+    /// Updates a topic's place among those that give way.
+    pub(super) fn note_use(&mut self, key: TopicKey) {
+        match self.slots.get(key.0) {
+            Some(topic) if topic.members.is_empty() && topic.name.private_session().is_none() => {
+                self.idle.note(key, topic.log.end());
+            }
+            _ => self.idle.remove(key),
+        }
+    }
+
+    /// Empties the least recently used topic whose messages nobody waits for. The caller must
+    /// [settle](Self::settle) it, which closes it.
+    pub(in crate::proto) fn empty_least_used(&mut self, readers: &Readers<'_>) -> Option<TopicKey> {
+        let mut skipped = 0;
+        while skipped < MAX_SKIPPED {
+            let key = self.idle.pop()?;
+            let topic = self.get(key);
+            if !topic.members.is_empty() {
+                continue;
+            }
+            let settled = (readers.settled)(key, topic);
+            if settled.is_some_and(|had| topic.log.iter().any(|entry| !had.covers(entry.place()))) {
+                self.note_use(key);
+                skipped += 1;
+                continue;
+            }
+            self.release(key, None, readers.stable, 0);
+            self.shrink(key, 0); // What remains has not reached all nodes yet. Their journals still bring it.
+            return Some(key);
+        }
+        None
+    }
+
+    /// Drops messages until all logs together take `limit_bytes` or less. Returns the topics that lost some.
+    pub(in crate::proto) fn fit(
+        &mut self,
+        limit_bytes: usize,
+        readers: &Readers<'_>,
+    ) -> Vec<TopicKey> {
+        let mut shrunk = Vec::new();
+        while self.bytes() > limit_bytes
+            && let Some(key) = self.empty_least_used(readers)
+        {
+            shrunk.push(key);
+        }
+        if self.bytes() > limit_bytes {
+            self.drop_histories(limit_bytes, readers, &mut shrunk);
+        }
+        if self.bytes() > limit_bytes {
+            self.drop_unread(limit_bytes, readers, &mut shrunk);
+        }
+        shrunk.sort_unstable();
+        shrunk.dedup();
+        shrunk
+    }
+
+    fn drop_histories(
+        &mut self,
+        limit_bytes: usize,
+        readers: &Readers<'_>,
+        shrunk: &mut Vec<TopicKey>,
+    ) {
+        let sizes = self.iter().map(|(key, topic)| (topic.log.bytes(), key));
+        let mut largest: BinaryHeap<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
+        while self.bytes() > limit_bytes
+            && let Some((before, key)) = largest.pop()
+        {
+            let settled = (readers.settled)(key, self.get(key));
+            self.release(key, settled.as_ref(), readers.stable, next_size(before));
+            let bytes = self.get(key).log.bytes();
+            if bytes < before {
+                shrunk.push(key);
+                largest.push((bytes, key));
+            }
+        }
+    }
+
+    fn drop_unread(
+        &mut self,
+        limit_bytes: usize,
+        readers: &Readers<'_>,
+        shrunk: &mut Vec<TopicKey>,
+    ) {
+        let mut shares = Vec::new();
+        let mut of_people = BTreeMap::<Identity, Share>::new();
+        for (key, topic) in self.iter().filter(|(_, topic)| !topic.log.is_empty()) {
+            match (readers.only_reader)(topic) {
+                Some(person) => of_people.entry(person).or_default().add(key, topic.log.bytes()),
+                None => shares.push(Share::of(key, topic.log.bytes())),
+            }
+        }
+        shares.extend(of_people.into_values());
+        let mut largest: BinaryHeap<_> = shares.iter().map(|share| share.bytes).zip(0..).collect();
+        while self.bytes() > limit_bytes
+            && let Some((_, at)) = largest.pop()
+        {
+            let share: &mut Share = &mut shares[at];
+            let Some((before, key)) = share.topics.pop() else { continue };
+            share.bytes -= before;
+            self.shrink(key, next_size(before));
+            shrunk.push(key);
+            share.add(key, self.get(key).log.bytes());
+            largest.push((share.bytes, at));
+        }
+    }
+
+    /// Drops a topic's oldest messages that all readers and nodes have, until the rest takes `bytes` or less.
+    fn release(
+        &mut self,
+        key: TopicKey,
+        settled: Option<&Position>,
+        stable: &Position,
+        bytes: usize,
+    ) {
+        let (topic, ledger) = self.change(key);
+        let released = topic.log.release(settled, stable, bytes, ledger);
+        if topic.log.history.messages > 0 {
+            self.evicted += released;
+        }
+    }
+}
+
+/// The topics that count against one user of memory, the largest first.
+#[derive(Debug, Default)]
+struct Share {
+    bytes: usize,
+    topics: BinaryHeap<(usize, TopicKey)>,
+}
+
+impl Share {
+    fn of(key: TopicKey, bytes: usize) -> Self {
+        Self { bytes, topics: BinaryHeap::from([(bytes, key)]) }
+    }
+
+    fn add(&mut self, key: TopicKey, bytes: usize) {
+        if bytes > 0 {
+            self.bytes += bytes;
+            self.topics.push((bytes, key));
+        }
+    }
+}
+
+/// Returns the size to which a log shrinks in one step. Small steps spread a loss over equally large topics.
+fn next_size(bytes: usize) -> usize {
+    bytes - bytes.div_ceil(8)
+}

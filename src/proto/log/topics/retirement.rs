@@ -1,0 +1,108 @@
+//! What the retirement of origins changes in all topics, and positions that include the past.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{TopicKey, TopicState, Topics};
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{Position, Selection, log::forgotten_topics::Gone, position::PAST},
+};
+
+/// The origins that were just retired, and what that means for the positions of readers.
+#[derive(Debug)]
+pub(in crate::proto) struct Retired<'a> {
+    origins: &'a [NodeId],
+    /// For the topics whose past has grown, the number in it that all their readers have reached.
+    pub(in crate::proto) reached: BTreeMap<TopicKey, Seq>,
+}
+
+impl Retired<'_> {
+    /// Makes the position of a topic's reader mean the same as before.
+    pub(in crate::proto) fn update(&self, topic: TopicKey, position: &mut Position) {
+        self.strip(position);
+        position.advance(PAST, self.reached.get(&topic).copied().unwrap_or_default());
+    }
+
+    /// Removes the origins from a position.
+    pub(in crate::proto) fn strip(&self, position: &mut Position) {
+        position.retain(|origin| !self.origins.contains(&origin));
+    }
+}
+
+impl Topics {
+    /// Returns the position of a reader that has all of a topic, on a node that has `applied`.
+    pub(crate) fn end_of(&self, topic: &TopicName, applied: &Position) -> Position {
+        let open = self.by_name(topic).map(|topic| topic.log.past_end());
+        let past = open.or_else(|| self.forgotten.get(topic).map(Gone::past_end));
+        let mut end = applied.clone();
+        end.advance(PAST, past.unwrap_or_default());
+        end
+    }
+
+    /// Does the same as [`end_of`](Self::end_of) for all topics of a selection.
+    pub(crate) fn end_of_all(&self, selection: &Selection, applied: &Position) -> Position {
+        if let Selection::Topic(topic) = selection {
+            return self.end_of(topic, applied);
+        }
+        let open = self.selected(selection).into_iter().map(|(_, topic)| topic.log.past_end());
+        let gone = self.gone_of(selection).into_iter().map(|(_, gone)| gone.past_end());
+        let mut end = applied.clone();
+        end.advance(PAST, open.chain(gone).max().unwrap_or_default());
+        end
+    }
+
+    /// Returns the topics that keep messages of these origins.
+    pub(in crate::proto) fn keeping(&self, origins: &[NodeId]) -> Vec<TopicKey> {
+        let keeps = |topic: &TopicState| topic.log.has_any_of(origins);
+        self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
+    }
+
+    /// Moves the messages of these origins to the past, and removes the origins from all positions.
+    pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
+        let mut retired = Retired { origins, reached: BTreeMap::new() };
+        for (at, topic) in &mut self.slots {
+            let key = TopicKey(at);
+            let reached = topic.log.retire(origins);
+            if reached > Seq::FIRST {
+                retired.reached.insert(key, reached);
+            }
+            for member in topic.members.values_mut().map(Arc::make_mut) {
+                retired.update(key, &mut member.acknowledged);
+                if let Some(until) = &mut member.until {
+                    retired.update(key, until);
+                }
+            }
+        }
+        origins.iter().for_each(|&origin| self.forgotten.forget(origin));
+        retired
+    }
+
+    /// Notes that all sessions have the operations of a retired origin before `next`, because it is back.
+    pub(in crate::proto) fn recall(&mut self, origin: NodeId, next: Seq) {
+        for key in self.keys() {
+            for member in self.get_mut(key).members.values_mut() {
+                Arc::make_mut(member).acknowledged.advance(origin, next);
+            }
+        }
+    }
+
+    /// Returns the message that each topic has dropped last. Forgotten topics are included.
+    pub(in crate::proto) fn last_dropped(&self) -> impl Iterator<Item = (&TopicName, MessageId)> {
+        let open = self.iter().map(|(_, topic)| (&topic.name, &topic.log.gone));
+        let public =
+            open.chain(self.forgotten.iter()).filter(|(name, _)| name.private_session().is_none());
+        public.filter_map(|(name, gone)| Some((name, gone.last?)))
+    }
+
+    /// Notes the message that a topic has dropped last on another node, unless this node knows of one.
+    pub(in crate::proto) fn handle_last_dropped(&mut self, topic: &TopicName, id: MessageId) {
+        let note = |gone: &mut Gone| {
+            gone.is_cut = true;
+            gone.last.get_or_insert(id);
+        };
+        match self.find(topic) {
+            Some(key) => note(&mut self.get_mut(key).log.gone),
+            None => self.forgotten.update(topic, note),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The messages that were taken back recently, and from which sessions.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::{
+    id::{MessageId, TopicName},
+    proto::Recipients,
+};
+
+/// The last messages that were taken back. They may be kept on this node, gone, or not received
+/// yet. A node remembers them because a message may arrive after its withdrawal, and because a node
+/// that keeps the message may have missed the withdrawal.
+#[derive(Debug, Default)]
+pub(crate) struct Withdrawals {
+    taken: BTreeMap<MessageId, (TopicName, Recipients)>,
+    /// The messages, in the order in which they were first taken back.
+    order: VecDeque<MessageId>,
+    /// How many sessions are named in total.
+    named: usize,
+}
+
+impl Withdrawals {
+    /// How many messages are remembered. At the limit, the one that was taken back first is
+    /// forgotten.
+    pub(crate) const MAX: usize = 1_024;
+
+    /// How many sessions may be named in total. At the limit, the message that was taken back first
+    /// is forgotten.
+    pub(crate) const MAX_NAMED: usize = 64 * Recipients::MAX_NAMED;
+
+    /// Records that a message was taken back from the sessions in `from`. All withdrawals of one
+    /// message together may name no more sessions than a single one may.
+    pub(crate) fn learn(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
+        match self.taken.get_mut(&id) {
+            Some((known, before)) if known == topic => {
+                let both = before.with(from);
+                if both.named() <= Recipients::MAX_NAMED {
+                    self.named = self.named - before.named() + both.named();
+                    *before = both;
+                }
+            }
+            Some(_) => {}
+            None => {
+                self.named += from.named();
+                self.taken.insert(id, (topic.clone(), from.clone()));
+                self.order.push_back(id);
+            }
+        }
+        while self.order.len() > Self::MAX || self.named > Self::MAX_NAMED {
+            let first = self.order.pop_front().expect("a limit is exceeded");
+            let (_, from) = self.taken.remove(&first).expect("`taken` has all in `order`");
+            self.named -= from.named();
+        }
+    }
+
+    /// Returns the sessions from which a message of a topic was taken back.
+    pub(crate) fn of(&self, topic: &TopicName, id: MessageId) -> Option<&Recipients> {
+        let (known, from) = self.taken.get(&id)?;
+        (known == topic).then_some(from)
+    }
+
+    /// Returns all remembered withdrawals, by message.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, MessageId, &Recipients)> {
+        self.taken.iter().map(|(&id, (topic, from))| (topic, id, from))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{NodeId, Seq, SessionId};
+
+    fn id(seq: u64) -> MessageId {
+        MessageId::new(NodeId::from_bits(1), Seq::new(seq))
+    }
+
+    fn topic(name: &str) -> TopicName {
+        TopicName::parse(name).unwrap()
+    }
+
+    fn sessions(range: std::ops::Range<u128>) -> Recipients {
+        Recipients::only(range.map(SessionId::from_bits))
+    }
+
+    #[test]
+    fn two_withdrawals_of_a_message_add_up() {
+        let mut withdrawals = Withdrawals::default();
+        withdrawals.learn(&topic("/a"), id(1), &sessions(1..2));
+        withdrawals.learn(&topic("/a"), id(1), &sessions(2..3));
+        withdrawals.learn(&topic("/b"), id(1), &Recipients::Everyone);
+        assert_eq!(withdrawals.of(&topic("/a"), id(1)), Some(&sessions(1..3)));
+        assert_eq!(withdrawals.of(&topic("/b"), id(1)), None, "it is in another topic");
+        assert_eq!(withdrawals.named, 2);
+    }
+
+    #[test]
+    fn the_oldest_withdrawals_are_forgotten_beyond_each_limit() {
+        let mut withdrawals = Withdrawals::default();
+        for seq in 0..Withdrawals::MAX as u64 + 1 {
+            withdrawals.learn(&topic("/a"), id(seq), &Recipients::Everyone);
+        }
+        assert_eq!(withdrawals.iter().count(), Withdrawals::MAX);
+        assert_eq!(withdrawals.of(&topic("/a"), id(0)), None);
+        let many = Recipients::MAX_NAMED as u128;
+        for seq in 2_000..2_065 {
+            withdrawals.learn(&topic("/a"), id(seq), &sessions(0..many));
+        }
+        assert_eq!((withdrawals.named, withdrawals.iter().count()), (Withdrawals::MAX_NAMED, 64));
+    }
+}

@@ -1,0 +1,6 @@
+//! The nodes of a cluster: what they announce, and which of them are alive.
+
+pub(super) mod announcement;
+pub(super) mod liveness;
+pub(super) mod news;
+pub(super) mod roster;

@@ -1,0 +1,234 @@
+//! The announcement of a node to all others: its state, protocol, role, tags and address.
+
+use std::{collections::BTreeMap, fmt};
+
+use thiserror::Error;
+
+use crate::proto::wire::ProtocolRange;
+
+/// A node's state, as it announces it to the others.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum MemberState {
+    /// The node serves clients.
+    #[default]
+    Active,
+    /// The node sends its clients to other nodes, accepts no new ones, and then leaves. See
+    /// [`Node::drain`](crate::Node::drain).
+    Draining,
+    /// The node may not serve clients yet: it does not know whether the licence allows another active node, or it
+    /// waits until the licence does. See [`Builder::standby`](crate::Builder::standby).
+    Joining,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Active => "active",
+            Self::Draining => "draining",
+            Self::Joining => "joining",
+        })
+    }
+}
+
+/// A node's announcement of itself to all others. It is short, because every node receives each
+/// change.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Announcement {
+    /// The versions of the protocol between nodes that the node speaks.
+    pub protocol: ProtocolRange,
+    /// The node's state.
+    pub state: MemberState,
+    /// The node's purpose, as the application names it.
+    pub role: Option<String>,
+    /// Further names and values that the application gives the node.
+    pub tags: BTreeMap<String, String>,
+    /// The URL at which clients reach the node, as `scheme://host:port`.
+    pub url: Option<String>,
+}
+
+impl Announcement {
+    /// The most tags that a node may have.
+    pub const MAX_TAGS: usize = 8;
+
+    /// The longest role, tag name or tag value, in bytes.
+    pub const MAX_WORD_BYTES: usize = 48;
+
+    /// The longest URL, in bytes. It must fit into the close reason of a connection.
+    pub const MAX_URL_BYTES: usize = 100;
+
+    /// Checks that other nodes will be able to read the announcement.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidAnnouncement`] if they cannot, with the reason.
+    pub fn check(&self) -> Result<(), InvalidAnnouncement> {
+        if self.tags.len() > Self::MAX_TAGS {
+            return Err(InvalidAnnouncement::TooManyTags);
+        }
+        let words =
+            self.role.iter().chain(self.tags.iter().flat_map(|(name, value)| [name, value]));
+        for word in words {
+            if !is_word(word) {
+                return Err(InvalidAnnouncement::Word(word.clone()));
+            }
+        }
+        match &self.url {
+            Some(url) if !is_url(url) => Err(InvalidAnnouncement::Url(url.clone())),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a role, a tag name or a tag value is valid. These appear in logs and in lists of
+/// tags.
+fn is_word(word: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@+".contains(&byte);
+    (1..=Announcement::MAX_WORD_BYTES).contains(&word.len()) && word.bytes().all(is_plain)
+}
+
+/// Returns whether `url` is a server's base URL, to which clients append a path.
+fn is_url(url: &str) -> bool {
+    let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte);
+    let is_host = |host: &str| !host.is_empty() && host.bytes().all(is_plain);
+    url.len() <= Announcement::MAX_URL_BYTES && host.is_some_and(is_host)
+}
+
+/// Why an announcement is invalid.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum InvalidAnnouncement {
+    /// There are more tags than a node may have.
+    #[error("a node has at most {} tags", Announcement::MAX_TAGS)]
+    TooManyTags,
+    /// The URL does not name a server.
+    #[error("{0:?} is not the URL of a server without a path, such as https://a.example:8443")]
+    Url(String),
+    /// A role, a tag name or a tag value is empty, too long, or has invalid characters.
+    #[error(
+        "the role or tag {0:?} is not 1 to {max} letters, digits or any of -_./:@+",
+        max = Announcement::MAX_WORD_BYTES
+    )]
+    Word(String),
+}
+
+#[cfg(feature = "node")]
+impl Announcement {
+    /// The keys of the gossip entries.
+    const PROTOCOL: &str = "proto";
+    const STATE: &str = "st";
+    const ROLE: &str = "role";
+    const TAGS: &str = "tags";
+    const URL: &str = "url";
+
+    /// Returns the names and values of the gossip entries.
+    pub(crate) fn entries(&self) -> [(&'static str, String); 5] {
+        let tags = self.tags.iter().map(|(name, value)| format!("{name}={value}"));
+        [
+            (Self::PROTOCOL, self.protocol.to_string()),
+            (Self::STATE, self.state.to_string()),
+            (Self::ROLE, self.role.clone().unwrap_or_default()),
+            (Self::TAGS, tags.collect::<Vec<_>>().join(" ")),
+            (Self::URL, self.url.clone().unwrap_or_default()),
+        ]
+    }
+
+    /// Reads a peer's gossip entries. An invalid entry counts as missing.
+    pub(crate) fn read<'a>(entry: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let state = match entry(Self::STATE) {
+            Some("draining") => MemberState::Draining,
+            Some("joining") => MemberState::Joining,
+            _ => MemberState::Active,
+        };
+        let word = |text: &&str| is_word(text);
+        let tags = entry(Self::TAGS).unwrap_or_default().split(' ').take(Self::MAX_TAGS);
+        let tags = tags.filter_map(|tag| tag.split_once('='));
+        let tags = tags.filter(|(name, value)| is_word(name) && is_word(value));
+        Self {
+            protocol: entry(Self::PROTOCOL).and_then(ProtocolRange::parse).unwrap_or_default(),
+            state,
+            role: entry(Self::ROLE).filter(word).map(str::to_owned),
+            tags: tags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            url: entry(Self::URL).filter(|url| is_url(url)).map(str::to_owned),
+        }
+    }
+}
+
+#[cfg(all(test, feature = "node"))]
+mod tests {
+    use super::*;
+
+    fn announcement() -> Announcement {
+        let tags = [("zone", "eu-1"), ("rack", "7/b")];
+        let tags = tags.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Announcement {
+            protocol: ProtocolRange::new(3, 12),
+            state: MemberState::Draining,
+            role: Some("edge".into()),
+            tags: tags.into(),
+            url: Some("https://a.example:8443".into()),
+        }
+    }
+
+    #[test]
+    fn an_announcement_that_others_cannot_read_is_invalid() {
+        let with = |change: fn(&mut Announcement)| {
+            let mut announcement = announcement();
+            change(&mut announcement);
+            announcement.check()
+        };
+        let many = |it: &mut Announcement| {
+            it.tags = (0..9).map(|tag| (tag.to_string(), "x".to_owned())).collect();
+        };
+        assert_eq!(with(many), Err(InvalidAnnouncement::TooManyTags));
+        let word = with(|it| it.role = Some("a b".into()));
+        assert_eq!(word, Err(InvalidAnnouncement::Word("a b".into())));
+        for url in ["a.example", "ftp://a", "http://", "http://a/b", "http://a b", "http://u@a"] {
+            let announcement = Announcement { url: Some(url.into()), ..announcement() };
+            assert_eq!(announcement.check(), Err(InvalidAnnouncement::Url(url.into())));
+        }
+    }
+
+    fn read(entries: &[(&str, String)]) -> Announcement {
+        let entry = |key: &str| entries.iter().find(|(it, _)| *it == key);
+        Announcement::read(|key| entry(key).map(|(_, value)| &**value))
+    }
+
+    #[test]
+    fn an_announcement_reads_back_as_written() {
+        for told in [announcement(), Announcement::default()] {
+            assert_eq!(told.check(), Ok(()));
+            assert_eq!(read(&told.entries()), told);
+        }
+        assert_eq!(read(&[]), Announcement::default());
+    }
+
+    #[test]
+    fn invalid_entries_are_ignored() {
+        let long = "x".repeat(49);
+        let told = [
+            (Announcement::PROTOCOL, "2-1".to_owned()),
+            (Announcement::STATE, "of a later version".to_owned()),
+            (Announcement::ROLE, "two words".to_owned()),
+            (Announcement::TAGS, format!("a=b c {long}=1 d=\n e=f= g=h")),
+            (Announcement::URL, "https://a.example/path".to_owned()),
+        ];
+        let read = read(&told);
+        assert_eq!((read.protocol, read.state), (ProtocolRange::OURS, MemberState::Active));
+        assert_eq!((read.role, read.url), (None, None));
+        assert_eq!(read.tags.into_keys().collect::<Vec<_>>(), ["a", "g"]);
+    }
+
+    /// Goal: every valid announcement fits into entries of gossip.
+    #[test]
+    fn the_longest_announcement_fits_into_gossip() {
+        let word = "x".repeat(Announcement::MAX_WORD_BYTES);
+        let tags =
+            (0..Announcement::MAX_TAGS).map(|tag| (format!("{tag}{}", &word[1..]), word.clone()));
+        let longest = Announcement { tags: tags.collect(), ..announcement() };
+        assert_eq!(longest.check(), Ok(()));
+        assert!(longest.entries().iter().all(|(_, value)| value.len() <= 1024));
+    }
+}

@@ -1,0 +1,183 @@
+//! Which nodes are alive, which are dead, and which of the live ones a duty falls to.
+//!
+//! Each other node is *live*, *dead*, a *stranger*, or unknown. A stranger has left operations or sessions, but
+//! membership has never listed it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use crate::id::{NodeId, SessionId};
+
+/// How long an origin may stay unknown to membership before it counts as dead. Such a node must have died
+/// before this one started.
+const STRANGER_FOR: Duration = Duration::from_secs(5);
+
+/// What one node believes of the others.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    own: NodeId,
+    live: BTreeSet<NodeId>,
+    /// Since when each has been dead.
+    dead: BTreeMap<NodeId, Instant>,
+    /// Since when each has been a stranger.
+    strangers: BTreeMap<NodeId, Instant>,
+}
+
+impl Liveness {
+    pub(crate) fn new(own: NodeId) -> Self {
+        Self { own, live: BTreeSet::new(), dead: BTreeMap::new(), strangers: BTreeMap::new() }
+    }
+
+    pub(crate) fn handle_live(&mut self, node: NodeId) {
+        self.live.insert(node);
+        self.forget(node);
+    }
+
+    /// Notes the death of a live node or a stranger. Returns false, and changes nothing, for any other node.
+    pub(crate) fn handle_dead(&mut self, node: NodeId, now: Instant) -> bool {
+        let is_news = self.live.remove(&node) || self.strangers.remove(&node).is_some();
+        if is_news {
+            self.dead.insert(node, now);
+        }
+        is_news
+    }
+
+    /// Notes which nodes the replicated state names. Returns those that have been strangers for too long.
+    pub(crate) fn watch_strangers(
+        &mut self,
+        mut named: BTreeSet<NodeId>,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        named.retain(|&node| node != self.own && !self.is_live(node) && !self.is_dead(node));
+        self.strangers.retain(|node, _| named.contains(node));
+        let is_overdue =
+            |&node: &NodeId| now >= *self.strangers.entry(node).or_insert(now) + STRANGER_FOR;
+        named.into_iter().filter(is_overdue).collect()
+    }
+
+    /// Forgets that a node is dead or a stranger.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.dead.remove(&node);
+        self.strangers.remove(&node);
+    }
+
+    /// Returns the other nodes that are alive.
+    pub(crate) fn live(&self) -> impl ExactSizeIterator<Item = NodeId> {
+        self.live.iter().copied()
+    }
+
+    pub(crate) fn dead(&self) -> impl Iterator<Item = NodeId> {
+        self.dead.keys().copied()
+    }
+
+    /// Returns whether `node` is another node, and alive.
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.live.contains(&node)
+    }
+
+    pub(crate) fn is_dead(&self, node: NodeId) -> bool {
+        self.dead.contains_key(&node)
+    }
+
+    /// Returns whether a node has been dead for at least `time`.
+    pub(crate) fn is_dead_for(&self, node: NodeId, time: Duration, now: Instant) -> bool {
+        self.dead.get(&node).is_some_and(|&since| now.saturating_duration_since(since) >= time)
+    }
+
+    /// Returns whether no other node is alive.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.live.is_empty()
+    }
+
+    /// Returns whether no other node is known at all.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_alone() && self.dead.is_empty() && self.strangers.is_empty()
+    }
+
+    /// Returns whether rendezvous hashing over the live nodes assigns a dead node's session to this node.
+    pub(crate) fn falls_to_us(&self, session: SessionId) -> bool {
+        let others = self.live().map(|node| weight(session, node));
+        others.max().is_none_or(|most| weight(session, self.own) > most)
+    }
+
+    /// Returns how many live nodes rank before this one for the job `name`: a scheduled message or an
+    /// exclusive subscription. Each job has its own ranking.
+    pub(crate) fn rank(&self, name: &str) -> u32 {
+        let place = SessionId::from_bits(hash(name).into());
+        let own = weight(place, self.own);
+        self.live().map(|node| u32::from(weight(place, node) > own)).sum()
+    }
+}
+
+/// Returns the weight of `node` for `session`. The node with the highest weight gets the session (rendezvous
+/// hashing). The mixing is that of splitmix64.
+fn weight(session: SessionId, node: NodeId) -> u64 {
+    let bits = session.to_bits();
+    let mut mixed = (bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ node.to_bits();
+    for multiplier in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(multiplier);
+    }
+    mixed ^ (mixed >> 31)
+}
+
+/// Returns the FNV-1a hash of a name, which is the same on every node.
+pub(crate) fn hash(name: &str) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{
+        derived,
+        testing::{node, start},
+    };
+
+    #[test]
+    fn a_stranger_is_overdue_unless_membership_lists_it_in_time() {
+        let (mut liveness, now) = (Liveness::new(node(1)), start());
+        let named = || BTreeSet::from([1, 2, 3].map(node));
+        assert_eq!(liveness.watch_strangers(named(), now), []);
+        liveness.handle_live(node(2));
+        assert_eq!(liveness.watch_strangers(named(), now + STRANGER_FOR), [node(3)]);
+    }
+
+    #[test]
+    fn only_the_first_report_of_a_known_nodes_death_is_news() {
+        let (mut liveness, now) = (Liveness::new(node(1)), start());
+        liveness.handle_live(node(2));
+        assert_eq!(
+            [3, 2, 2].map(|dead| liveness.handle_dead(node(dead), now)),
+            [false, true, false]
+        );
+        assert!(liveness.is_alone() && liveness.is_dead(node(2)));
+        liveness.handle_live(node(2));
+        assert!(!liveness.is_dead(node(2)));
+    }
+
+    #[test]
+    fn nodes_that_see_each_other_agree_on_who_does_what() {
+        let views = [1, 2, 3].map(|own| {
+            let mut liveness = Liveness::new(node(own));
+            for other in [1, 2, 3].into_iter().filter(|&other| other != own) {
+                liveness.handle_live(node(other));
+            }
+            liveness
+        });
+        for session in (0..50).map(SessionId::from_bits) {
+            assert_eq!(views.iter().filter(|view| view.falls_to_us(session)).count(), 1);
+        }
+        assert_eq!(BTreeSet::from(views.map(|view| view.rank("job"))), BTreeSet::from([0, 1, 2]));
+    }
+
+    #[test]
+    fn a_node_has_the_released_weights_for_a_session_and_a_job() {
+        let weight = |session| weight(session, NodeId::from_bits(0xab)).to_be_bytes();
+        assert_eq!(derived::bytes("weight for a session"), weight(derived::SESSION));
+        let job = SessionId::from_bits(hash("orders").into());
+        assert_eq!(derived::bytes("weight for a job"), weight(job));
+    }
+}

@@ -1,0 +1,8 @@
+//! What clients send: pushes and posts, and how safely they must be stored before they are acknowledged.
+
+pub(super) mod durability;
+pub(super) mod inbox;
+pub(super) mod post;
+pub(super) mod posts;
+pub(super) mod pushes;
+pub(super) mod watches;

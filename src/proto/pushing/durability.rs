@@ -1,0 +1,98 @@
+//! How safely a message must be stored before it counts as accepted, and what happens to slow
+//! clients.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::PushKey;
+
+/// How safely a push is stored before it is acknowledged, so that its client need not send it
+/// again.
+///
+/// This level may be out of reach, because there are fewer nodes or the disk failed. Then a push is
+/// acknowledged as soon as that is certain, which takes two seconds. The acknowledgement names the
+/// [`Level`] that was reached. Only [`Strict`](Self::Strict) makes no such exception.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Durability {
+    /// In the memory of the node that accepted it. The push is lost if that node dies before its
+    /// peers have it, which takes a few milliseconds.
+    Local,
+    /// In the memory of this many further nodes. The default is one, if there is another node.
+    Replicated(usize),
+    /// On the disk of the node that accepted it, and stored by one further node, if there is
+    /// another. The disk preserves the push if all nodes die. The second copy preserves the order
+    /// of a client's pushes: all nodes may die, and the client may reach another node before the
+    /// one with the disk is back.
+    Disk,
+    /// In the memory of this many further nodes, and never of fewer. A node that has too few peers accepts no
+    /// pushes, sends the clients that push to other nodes, and answers its health check with 503.
+    Strict(usize),
+}
+
+impl Durability {
+    /// Returns how many peers must store a push, if the cluster has that many.
+    pub(in crate::proto) const fn peers(self) -> usize {
+        match self {
+            Self::Local => 0,
+            Self::Replicated(wanted) | Self::Strict(wanted) => wanted,
+            Self::Disk => 1,
+        }
+    }
+}
+
+impl Default for Durability {
+    fn default() -> Self {
+        Self::Replicated(1)
+    }
+}
+
+/// How safely a push is stored.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Level {
+    /// One node has it in memory.
+    Local,
+    /// Other nodes have it in memory, too.
+    Replicated,
+    /// At least the disk of the node that accepted it has it.
+    Disk,
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Local => "local",
+            Self::Replicated => "replicated",
+            Self::Disk => "disk",
+        })
+    }
+}
+
+/// The treatment of a connected client that reads too slowly, once a limit drops a message that it
+/// was to get. The client is notified of the gap in either case.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum SlowConsumers {
+    /// The client stays connected, and is notified of a gap when it reads again. This is the
+    /// default.
+    #[default]
+    Gap,
+    /// The connection is closed with [`CloseCode::SlowConsumer`](crate::proto::CloseCode::SlowConsumer).
+    /// The client is notified of the gap once it has come back.
+    Close,
+}
+
+/// An acknowledgement: a push is stored and need not be sent again.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StoredPush {
+    /// The client's key for the push.
+    pub key: PushKey,
+    /// How safely it is stored.
+    pub level: Level,
+    /// The number of nodes that have stored it, as far as this one has heard. This node is included.
+    pub nodes: usize,
+}

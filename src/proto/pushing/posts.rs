@@ -1,0 +1,171 @@
+//! Posts: pushes and confirmations that clients send in requests of their own, to any node.
+//!
+//! ```text
+//!            a post       POST: another node owns it
+//!   client --------> node ------------------------------> its owner: takes what it can, in order
+//!          <--------      <------------------------------
+//!           the answer    POSTED: all that it took is stored
+//! ```
+//!
+//! The pushes and confirmations of a client belong to the attachment that the client reads from, where their
+//! order is kept. So a node that receives a post does not claim the session. It forwards the post to the
+//! owner, which treats it as if all of it had come on the client's connection. If the owner dies, loses the
+//! session, or has no attachment for it at the moment, the client posts again. Pushes that were accepted
+//! before are recognized by their keys.
+
+use std::collections::BTreeMap;
+
+use super::post::{Post, PostKey, Posted};
+use crate::{
+    id::NodeId,
+    proto::{Lane, StoredPush, replication::peers::Peers, wire::Encoded},
+};
+
+/// The sender of a post, which must receive the answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Poster {
+    /// A client of this node.
+    Client(PostKey),
+    /// A peer, and its number for the post.
+    Peer(NodeId, u64),
+}
+
+/// A post with pushes that are not stored yet.
+#[derive(Debug)]
+struct OpenPost {
+    poster: Poster,
+    stored: Vec<StoredPush>,
+    /// The number of pushes that are not stored yet, plus one while the post is being accepted.
+    left: usize,
+}
+
+/// The posts that are not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct Posts {
+    made: u64,
+    taken: BTreeMap<PostKey, OpenPost>,
+    posted: Vec<(PostKey, Posted)>,
+}
+
+impl Posts {
+    pub(crate) fn make_key(&mut self) -> PostKey {
+        self.made += 1;
+        PostKey(self.made)
+    }
+
+    /// Returns the results of this node's clients' posts that have not been fetched.
+    pub(crate) fn outputs(&mut self) -> &mut Vec<(PostKey, Posted)> {
+        &mut self.posted
+    }
+
+    /// Tells a client of this node to post again.
+    pub(crate) fn put_off(&mut self, key: PostKey) {
+        self.posted.push((key, Posted::Later));
+    }
+
+    /// Forwards a client's post to the owner of its session, if that can be done now.
+    pub(crate) fn forward(&mut self, key: PostKey, owner: NodeId, post: &Post, peers: &mut Peers) {
+        match peers.get_mut(owner).filter(|peer| peer.linked && peer.handed_on.has_room()) {
+            Some(peer) => {
+                peer.handed_on.insert(key, Encoded::post(key.0, post));
+                peers.wake(Lane::Journal, Some(owner));
+            }
+            None => self.put_off(key),
+        }
+    }
+
+    /// Handles a peer's answer to a post that was forwarded to it.
+    pub(crate) fn handle_posted(
+        &mut self,
+        peer: NodeId,
+        number: u64,
+        posted: Posted,
+        peers: &mut Peers,
+    ) {
+        let key = PostKey(number);
+        if peers.get_mut(peer).is_some_and(|peer| peer.handed_on.remove(key)) {
+            self.posted.push((key, posted));
+        }
+    }
+
+    /// Opens a post whose pushes are about to be accepted. It is answered after one more call of
+    /// [`finish_one`](Self::finish_one) than of [`begin_one`](Self::begin_one).
+    pub(crate) fn open(&mut self, poster: Poster) -> PostKey {
+        let key = self.make_key();
+        self.taken.insert(key, OpenPost { poster, stored: Vec::new(), left: 1 });
+        key
+    }
+
+    /// Notes that an open post waits for one more push.
+    pub(crate) fn begin_one(&mut self, key: PostKey) {
+        if let Some(taken) = self.taken.get_mut(&key) {
+            taken.left += 1;
+        }
+    }
+
+    /// Notes that an open post waits for one thing less, and answers it after the last.
+    pub(crate) fn finish_one(
+        &mut self,
+        key: PostKey,
+        stored: Option<StoredPush>,
+        peers: &mut Peers,
+    ) {
+        let Some(taken) = self.taken.get_mut(&key) else { return };
+        taken.stored.extend(stored);
+        taken.left -= 1;
+        if taken.left == 0
+            && let Some(OpenPost { poster, stored, .. }) = self.taken.remove(&key)
+        {
+            self.answer(poster, Posted::Stored(stored), peers);
+        }
+    }
+
+    /// Answers an open post of which nothing could be accepted.
+    pub(crate) fn refuse(&mut self, key: PostKey, peers: &mut Peers) {
+        if let Some(taken) = self.taken.remove(&key) {
+            self.answer(taken.poster, Posted::Later, peers);
+        }
+    }
+
+    pub(crate) fn answer(&mut self, poster: Poster, posted: Posted, peers: &mut Peers) {
+        match poster {
+            Poster::Client(key) => self.posted.push((key, posted)),
+            Poster::Peer(node, number) => {
+                if let Some(peer) = peers.get_mut(node).filter(|peer| peer.linked) {
+                    peer.posted.push_back(Encoded::posted(number, &posted));
+                    peers.wake(Lane::Journal, Some(node));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{PushKey, SessionId},
+        proto::{Level, TailLimits, testing::node},
+    };
+
+    #[test]
+    fn a_post_is_answered_once_it_is_accepted_and_all_its_pushes_are_stored() {
+        let (mut posts, mut peers) = (Posts::default(), Peers::new(node(1), TailLimits::default()));
+        let stored = StoredPush { key: PushKey::Named("a".into()), level: Level::Local, nodes: 1 };
+        let asked = posts.make_key();
+        let open = posts.open(Poster::Client(asked));
+        posts.begin_one(open);
+        posts.finish_one(open, Some(stored.clone()), &mut peers);
+        assert_eq!(posts.outputs(), &[]);
+        posts.finish_one(open, None, &mut peers);
+        assert_eq!(posts.outputs(), &[(asked, Posted::Stored(vec![stored]))]);
+    }
+
+    #[test]
+    fn a_post_for_an_owner_without_a_link_must_be_repeated() {
+        let (mut posts, mut peers) = (Posts::default(), Peers::new(node(1), TailLimits::default()));
+        let key = posts.make_key();
+        posts.forward(key, node(2), &Post::done(SessionId::from_bits(1)), &mut peers);
+        assert_eq!(posts.outputs(), &[(key, Posted::Later)]);
+    }
+}

@@ -1,0 +1,281 @@
+//! Pushes: messages from clients that must be handled even if nodes die.
+//!
+//! A push is accepted by an operation that contains all of it. The client receives an acknowledgement once
+//! that operation is stored as [`Durability`] asks. The push is open until the handler has returned. The node
+//! that owns the session calls the handler. If that node dies before the handler has returned, the next owner
+//! calls its own handler.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use super::durability::StoredPush;
+use crate::{
+    id::{MessageId, NodeId, PushKey, Seq, SessionId},
+    message::Message,
+    proto::{
+        AttachmentKey, CloseReason, Durability, Level, PostKey,
+        readers::attachments::Attachments,
+        replication::{disk::Disk, peers::Peers},
+    },
+};
+
+/// A client's answer to a question of the application.
+type Answer = (SessionId, PushKey, Message);
+
+/// How long to wait for lost peers when too few are left for the configured durability. This is longer than
+/// it takes to detect a death. After that, the remaining nodes are enough.
+const SHORT_FOR: Duration = Duration::from_secs(2);
+
+/// A push that will be acknowledged once everything before `next` in this node's journal is stored.
+#[derive(Debug)]
+pub(crate) struct Unstored {
+    pub(crate) next: Seq,
+    /// For a repeated push, which another node may have accepted first: how many records of all journals had
+    /// been queued for the disk when it was repeated.
+    pub(crate) recorded: Option<u64>,
+    pub(crate) attachment: AttachmentKey,
+    /// The post that carried the push, and whose answer acknowledges it.
+    pub(crate) post: Option<PostKey>,
+    pub(crate) key: PushKey,
+}
+
+/// The pushes on their way between clients and handlers.
+#[derive(Debug, Default)]
+pub(crate) struct Pushes {
+    /// The pushes that wait to be stored, in the order of this node's journal.
+    unstored: VecDeque<Unstored>,
+    /// The deadline for lost peers to return, while too few are left for the configured durability.
+    short_until: Option<Instant>,
+    /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
+    waiting: BTreeMap<SessionId, AttachmentKey>,
+    /// The sessions whose next push waits for missing earlier pushes, each with the deadline of that wait.
+    patient: BTreeSet<(Instant, SessionId)>,
+    /// Answers of clients to questions of the application, which may have been asked on this node.
+    answers: Vec<Answer>,
+    /// The sessions whose clients will answer no more questions.
+    ended: Vec<SessionId>,
+    /// The sessions to be closed once all their pushes are handled.
+    closing: BTreeMap<SessionId, CloseReason>,
+}
+
+impl Unstored {
+    /// Returns how safely a push that the node `own` has accepted is stored by now.
+    pub(crate) fn acknowledgement(self, own: NodeId, peers: &Peers, disk: &Disk) -> StoredPush {
+        let last = MessageId::new(own, Seq::new(self.next.get().saturating_sub(1)));
+        let nodes = 1 + peers.storing(last).count();
+        let is_on_disk =
+            disk.durable().is_some_and(|durable| durable >= self.next) && self.is_recorded(disk);
+        let level = match nodes {
+            _ if is_on_disk => Level::Disk,
+            1 => Level::Local,
+            _ => Level::Replicated,
+        };
+        StoredPush { key: self.key, level, nodes }
+    }
+
+    fn is_recorded(&self, disk: &Disk) -> bool {
+        self.recorded.is_none_or(|recorded| disk.has_stored(recorded))
+    }
+}
+
+impl Pushes {
+    /// Adds a push that is accepted and not yet acknowledged.
+    pub(crate) fn add(&mut self, push: Unstored) {
+        self.unstored.push_back(push);
+    }
+
+    pub(crate) fn has_unstored(&self) -> bool {
+        !self.unstored.is_empty()
+    }
+
+    /// Takes all pushes that wait to be stored, because they never will be.
+    pub(crate) fn take_unstored(&mut self) -> VecDeque<Unstored> {
+        std::mem::take(&mut self.unstored)
+    }
+
+    /// Returns up to where this node's journal, which ends at `own`, has the `durability`, or the best one available.
+    pub(crate) fn stored_as_asked(
+        &mut self,
+        own: Seq,
+        durability: Durability,
+        peers: &Peers,
+        disk: &Disk,
+        now: Instant,
+    ) -> Seq {
+        self.short_until.take_if(|until| *until <= now);
+        let stored = match durability.peers().min(peers.liveness.live().len()) {
+            _ if self.short_until.is_some() => Seq::FIRST,
+            0 => own,
+            reachable => peers.stored_on(reachable),
+        };
+        match durability {
+            // After a disk failure, the acknowledgement says that the push is not on the disk.
+            Durability::Disk => stored.min(disk.durable().unwrap_or(own)),
+            Durability::Local | Durability::Replicated(_) | Durability::Strict(_) => stored,
+        }
+    }
+
+    /// Takes the oldest push if it has the `durability`, which this node's journal has up to `stored`.
+    pub(crate) fn pop_stored(
+        &mut self,
+        stored: Seq,
+        durability: Durability,
+        disk: &Disk,
+    ) -> Option<Unstored> {
+        let waits_for_disk = durability == Durability::Disk && disk.durable().is_some();
+        self.unstored
+            .pop_front_if(|push| push.next <= stored && (!waits_for_disk || push.is_recorded(disk)))
+    }
+
+    /// Notes whether there are enough live peers for the durability. `may_return` is true if a lost one may come back.
+    pub(crate) fn handle_peers(&mut self, are_enough: bool, may_return: bool, now: Instant) {
+        if are_enough {
+            self.short_until = None;
+        } else if may_return {
+            self.short_until = Some(now + SHORT_FOR);
+        }
+    }
+
+    /// Returns when to stop waiting, either for peers that should store pushes or for earlier pushes that are
+    /// missing.
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        let short = self.short_until.filter(|_| self.has_unstored());
+        let patient = self.patient.first().map(|&(due, _)| due);
+        short.into_iter().chain(patient).min()
+    }
+
+    /// Notes that a client may push again only when its handler has finished a push.
+    pub(crate) fn wait_for_room(&mut self, session: SessionId, attachment: AttachmentKey) {
+        self.waiting.insert(session, attachment);
+    }
+
+    /// Wakes the client of a session, if it waits for room.
+    pub(crate) fn handle_room(&mut self, session: SessionId, attachments: &mut Attachments) {
+        if let Some(key) = self.waiting.remove(&session) {
+            attachments.wake_pusher(key);
+        }
+    }
+
+    /// Wakes all clients that wait for room and have it.
+    pub(crate) fn wake_with_room(
+        &mut self,
+        has_room: impl Fn(SessionId) -> bool,
+        attachments: &mut Attachments,
+    ) {
+        for (_, key) in self.waiting.extract_if(.., |&session, _| has_room(session)) {
+            attachments.wake_pusher(key);
+        }
+    }
+
+    /// Notes that a session's next push waits until `due` for earlier pushes that are missing.
+    pub(crate) fn wait_for_earlier(&mut self, session: SessionId, due: Instant) {
+        self.patient.insert((due, session));
+    }
+
+    /// Wakes a session that waits for missing earlier pushes, because one of them may just have been accepted.
+    pub(crate) fn wake_if_patient(&mut self, session: SessionId, attachments: &mut Attachments) {
+        if !self.patient.is_empty()
+            && let Some(due) =
+                attachments.of(session).and_then(|attachment| attachment.patient_until)
+            && self.patient.remove(&(due, session))
+        {
+            attachments.wake_session(session);
+        }
+    }
+
+    /// Wakes the sessions whose wait for earlier pushes expires by `due`. `None` wakes all that wait.
+    pub(crate) fn wake_patient(&mut self, due: Option<Instant>, attachments: &mut Attachments) {
+        while let Some(&(until, session)) = self.patient.first()
+            && due.is_none_or(|due| until <= due)
+        {
+            self.patient.pop_first();
+            attachments.wake_session(session);
+        }
+    }
+
+    /// Plans to close a session once all its pushes are handled.
+    pub(crate) fn close_later(&mut self, session: SessionId, reason: CloseReason) {
+        // Avoid a deadlock: the close awaits the handler, which may await this client's answer.
+        if self.closing.insert(session, reason).is_none() {
+            self.note_ended(session);
+        }
+    }
+
+    /// Returns why a session will be closed once its pushes are handled, if it will.
+    pub(crate) fn close_reason(&self, session: SessionId) -> Option<CloseReason> {
+        self.closing.get(&session).copied()
+    }
+
+    /// Returns all planned closes.
+    pub(crate) fn closing(&self) -> BTreeMap<SessionId, CloseReason> {
+        self.closing.clone()
+    }
+
+    pub(crate) fn cancel_close(&mut self, session: SessionId) {
+        self.closing.remove(&session);
+    }
+
+    /// Cancels the planned end of an abandoned session, as another node waits for its client now. If the
+    /// client said that it is done, the session still ends.
+    pub(crate) fn forget_giving_up(&mut self, session: SessionId) {
+        if let Some(CloseReason::Abandoned(_)) = self.close_reason(session) {
+            self.cancel_close(session);
+        }
+    }
+
+    pub(crate) fn note_answer(&mut self, session: SessionId, key: PushKey, message: Message) {
+        self.answers.push((session, key, message));
+    }
+
+    /// Notes that the client of a session will answer no more questions.
+    pub(crate) fn note_ended(&mut self, session: SessionId) {
+        self.ended.push(session);
+    }
+
+    /// Returns the queues of answers, and of sessions that give no more.
+    pub(crate) fn outputs(&mut self) -> (&mut Vec<Answer>, &mut Vec<SessionId>) {
+        (&mut self.answers, &mut self.ended)
+    }
+}
+
+/// How long a reconnected client's pushes wait for its earlier pushes that this node has not received. The client
+/// does not resend the earlier ones, as another node has acknowledged them. Their operations may be in transit,
+/// or on the disk of a node that is about to start. After this time, later pushes may overtake them.
+pub(crate) const PATIENT_FOR: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{
+        Detachment, TailLimits,
+        testing::{node, start},
+    };
+
+    #[test]
+    fn a_node_that_lost_its_peers_waits_a_moment_before_it_acknowledges_alone() {
+        let (mut pushes, now) = (Pushes::default(), start());
+        let (peers, own) = (Peers::new(node(1), TailLimits::default()), Seq::new(7));
+        pushes.handle_peers(false, true, now);
+        let stored = |now| {
+            pushes.stored_as_asked(own, Durability::Replicated(1), &peers, &Disk::default(), now)
+        };
+        assert_eq!([now, now + SHORT_FOR].map(stored), [Seq::FIRST, own]);
+    }
+
+    #[test]
+    fn a_session_that_moves_is_still_closed_if_its_client_is_done() {
+        let mut pushes = Pushes::default();
+        let sessions @ [done, abandoned] = [1, 2].map(SessionId::from_bits);
+        pushes.close_later(done, CloseReason::Client);
+        pushes.close_later(abandoned, CloseReason::Abandoned(Detachment::Lost));
+        for session in sessions {
+            pushes.forget_giving_up(session);
+        }
+        assert_eq!(
+            sessions.map(|session| pushes.close_reason(session)),
+            [Some(CloseReason::Client), None]
+        );
+    }
+}

@@ -1,0 +1,286 @@
+//! Watches, which report when a message is settled, stored by other nodes, or on this node's disk. A watch is
+//! checked again only when something changes that concerns it.
+//!
+//! # Invariants
+//!
+//! 1. A message that is watched until it is settled has a *laggard*: a session that has not acknowledged it
+//!    yet. The watch is checked again only when that session changes, or when the message is withdrawn or
+//!    ends.
+//! 2. A message that is watched until nodes have stored it is missing on a live node. The watch is checked
+//!    again only when a peer reports to have stored that very message, or when nodes come or go.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    id::{MessageId, NodeId, Seq, SessionId},
+    proto::{
+        DropCause, Ending, Position, Recipients, Replica, TopicKey,
+        replication::{disk::Disk, peers::Peers},
+    },
+};
+
+/// The ending of a message that was withdrawn from everybody.
+const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
+
+/// The lowest id of all sessions.
+const FIRST_SESSION: SessionId = SessionId::from_bits(0);
+
+/// The key of a watch, on one node.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct WatchKey {
+    id: MessageId,
+    number: u64,
+}
+
+/// The result of a watch.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The message is stored on as many nodes as was asked for, or on all live ones.
+    Stored {
+        /// The number of other live nodes that have it.
+        nodes: usize,
+        /// True if fewer nodes than asked for have it, because there are no more.
+        short: bool,
+    },
+    /// The message is on this node's disk.
+    OnDisk,
+    /// The message will not reach this node's disk: the node has no working disk, or another node published
+    /// the message.
+    NotOnDisk,
+    /// Every recipient has the message or is gone, or the message was dropped. The ending is `None` if the
+    /// message ended so long ago that this node does not remember how.
+    Settled(Option<Ending>),
+}
+
+/// The messages for which callers wait until they are stored or settled.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Watches {
+    made: u64,
+    settling: BTreeMap<WatchKey, Settling>,
+    laggards: BTreeSet<(SessionId, WatchKey)>,
+    /// The number of nodes that must have stored each message.
+    storing: BTreeMap<WatchKey, usize>,
+    /// The messages of this node that are on their way to its disk.
+    awaiting_disk: BTreeSet<WatchKey>,
+    verdicts: Vec<(WatchKey, Verdict)>,
+    /// How often a laggard was searched for.
+    #[cfg(test)]
+    pub(in crate::proto) looks: usize,
+}
+
+/// A message that is watched until it is settled.
+#[derive(Debug)]
+struct Settling {
+    topic: TopicKey,
+    to: Recipients,
+    laggard: SessionId,
+}
+
+impl Watches {
+    /// Watches a message until it is settled.
+    pub(in crate::proto) fn watch_settled(
+        &mut self,
+        id: MessageId,
+        replica: &mut Replica,
+    ) -> WatchKey {
+        let key = self.make(id);
+        let ended = replica.topics().ledger.line(id).map(|line| line.ending);
+        let ended = if replica.is_withdrawn(id) { Some(Some(WITHDRAWN)) } else { ended };
+        match (ended, replica.find_message(id)) {
+            (Some(None), Some((topic, to))) => {
+                replica.topics_mut().ledger.watched.insert(id);
+                let settling = Settling { topic, to, laggard: FIRST_SESSION };
+                self.settling.insert(key, settling);
+                self.look_for_laggard(key, replica);
+            }
+            (ended, _) => self.verdicts.push((key, Verdict::Settled(ended.flatten()))),
+        }
+        key
+    }
+
+    /// Watches a message until this many peers have stored it.
+    pub(in crate::proto) fn watch_stored(
+        &mut self,
+        id: MessageId,
+        nodes: usize,
+        peers: &Peers,
+    ) -> WatchKey {
+        let key = self.make(id);
+        self.storing.insert(key, nodes);
+        self.look_for_nodes(key, peers);
+        key
+    }
+
+    /// Returns whether a watch still waits for peers.
+    pub(in crate::proto) fn awaits_nodes(&self, key: WatchKey) -> bool {
+        self.storing.contains_key(&key)
+    }
+
+    /// Watches a message until it is on the disk. `disk` is `None` for a message of another node.
+    pub(in crate::proto) fn watch_durable(
+        &mut self,
+        id: MessageId,
+        disk: Option<&Disk>,
+    ) -> WatchKey {
+        let key = self.make(id);
+        match disk {
+            Some(disk) => {
+                self.awaiting_disk.insert(key);
+                self.handle_disk(disk);
+            }
+            None => self.verdicts.push((key, Verdict::NotOnDisk)),
+        }
+        key
+    }
+
+    /// Returns the results that have not been fetched.
+    pub(in crate::proto) fn outputs(&mut self) -> &mut Vec<(WatchKey, Verdict)> {
+        &mut self.verdicts
+    }
+
+    pub(in crate::proto) fn unwatch(&mut self, key: WatchKey, replica: &mut Replica) {
+        self.storing.remove(&key);
+        self.awaiting_disk.remove(&key);
+        self.end_settling(key, replica);
+        self.verdicts.retain(|(over, _)| *over != key);
+    }
+
+    /// Checks the watches whose laggard is `session`, after its position or its topics have changed.
+    pub(in crate::proto) fn handle_session(&mut self, session: SessionId, replica: &mut Replica) {
+        if self.laggards.is_empty() {
+            return;
+        }
+        let from = WatchKey { id: MessageId::new(NodeId::from_bits(0), Seq::FIRST), number: 0 };
+        let waiting = self.laggards.range((session, from)..);
+        let waiting = waiting.take_while(|(laggard, _)| *laggard == session);
+        let keys: Vec<_> = waiting.map(|&(_, key)| key).collect();
+        keys.into_iter().for_each(|key| self.look_for_laggard(key, replica));
+    }
+
+    /// Checks the watches of the messages that a peer has stored between `before` and `have`.
+    pub(in crate::proto) fn handle_stored(
+        &mut self,
+        before: &Position,
+        have: &Position,
+        peers: &Peers,
+    ) {
+        if self.storing.is_empty() {
+            return;
+        }
+        for (origin, next) in have.iter().filter(|&(origin, next)| next > before.get(origin)) {
+            let at = |seq| WatchKey { id: MessageId::new(origin, seq), number: 0 };
+            let news = self.storing.range(at(before.get(origin))..at(next));
+            let keys: Vec<_> = news.map(|(&key, _)| key).collect();
+            keys.into_iter().for_each(|key| self.look_for_nodes(key, peers));
+        }
+    }
+
+    /// Checks the watches that wait for nodes, after a node has become reachable or unreachable.
+    pub(in crate::proto) fn handle_nodes(&mut self, peers: &Peers) {
+        let keys: Vec<_> = self.storing.keys().copied().collect();
+        keys.into_iter().for_each(|key| self.look_for_nodes(key, peers));
+    }
+
+    /// Checks the watches that wait for the disk, after it has stored more or has failed.
+    pub(in crate::proto) fn handle_disk(&mut self, disk: &Disk) {
+        while let Some(&key) = self.awaiting_disk.first() {
+            let verdict = match disk.has(key.id.seq) {
+                true => Verdict::OnDisk,
+                false if disk.durable().is_some() => return, // The later ones are not there either.
+                false => Verdict::NotOnDisk,
+            };
+            self.awaiting_disk.remove(&key);
+            self.verdicts.push((key, verdict));
+        }
+    }
+
+    /// Finishes the watches of messages that have ended.
+    pub(in crate::proto) fn handle_ended(&mut self, replica: &mut Replica) {
+        for (id, how) in replica.topics_mut().ledger.take_watched_ends() {
+            for key in self.settling_of(id).collect::<Vec<_>>() {
+                self.settle_watch(key, how, replica);
+            }
+        }
+    }
+
+    /// Updates the watches of a message that was withdrawn from some sessions, or from all.
+    pub(in crate::proto) fn handle_withdrawn(&mut self, id: MessageId, replica: &mut Replica) {
+        let Some((_, to)) = replica.find_message(id) else { return };
+        for key in self.settling_of(id).collect::<Vec<_>>() {
+            if replica.is_withdrawn(id) {
+                self.settle_watch(key, WITHDRAWN, replica);
+            } else if let Some(settling) = self.settling.get_mut(&key) {
+                settling.to = to.clone();
+                self.look_for_laggard(key, replica);
+            }
+        }
+    }
+
+    /// Searches for a session that lacks a message, beginning with the last one that did.
+    fn look_for_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
+        let Some(Settling { topic, to, laggard }) = self.settling.get(&key) else {
+            return;
+        };
+        let topic = *topic;
+        let before = *laggard;
+        // The search wraps around, as sessions with lower ids may have joined since the last search.
+        let first_from = |from| replica.lacking(topic, to, key.id, from).next();
+        let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
+        #[cfg(test)]
+        {
+            self.looks += 1;
+        }
+        self.laggards.remove(&(before, key));
+        match (next, self.settling.get_mut(&key)) {
+            (Some(session), Some(settling)) => {
+                settling.laggard = session;
+                self.laggards.insert((session, key));
+            }
+            _ => self.settle_watch(key, Ending::Acknowledged, replica),
+        }
+    }
+
+    fn look_for_nodes(&mut self, key: WatchKey, peers: &Peers) {
+        let Some(&asked) = self.storing.get(&key) else {
+            return;
+        };
+        let nodes = peers.storing(key.id).count();
+        if nodes >= asked || nodes == peers.liveness.live().len() {
+            self.storing.remove(&key);
+            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < asked }));
+        }
+    }
+
+    fn settle_watch(&mut self, key: WatchKey, how: Ending, replica: &mut Replica) {
+        self.end_settling(key, replica);
+        self.verdicts.push((key, Verdict::Settled(Some(how))));
+    }
+
+    fn end_settling(&mut self, key: WatchKey, replica: &mut Replica) {
+        if let Some(settling) = self.settling.remove(&key) {
+            self.laggards.remove(&(settling.laggard, key));
+            if self.settling_of(key.id).next().is_none() {
+                replica.topics_mut().ledger.watched.remove(&key.id);
+            }
+        }
+    }
+
+    /// Returns whether a watch waits until a message of `topic` before `position` is settled.
+    pub(in crate::proto) fn wait_for(&self, topic: TopicKey, position: &Position) -> bool {
+        self.settling
+            .iter()
+            .any(|(key, settling)| settling.topic == topic && position.covers(key.id))
+    }
+
+    /// Returns the watches that wait until a message is settled.
+    fn settling_of(&self, id: MessageId) -> impl Iterator<Item = WatchKey> {
+        let keys = WatchKey { id, number: 0 }..=WatchKey { id, number: u64::MAX };
+        self.settling.range(keys).map(|(&key, _)| key)
+    }
+
+    fn make(&mut self, id: MessageId) -> WatchKey {
+        self.made += 1;
+        WatchKey { id, number: self.made }
+    }
+}

@@ -1,0 +1,456 @@
+//! Attachments: the live connections of sessions. An attachment tracks which messages were handed
+//! to its transport, and which of them its client has confirmed.
+//!
+//! For each topic of its session, an attachment has a reader. It consists of a cursor into this
+//! node's log, and the position up to which messages were handed to the transport. Live delivery,
+//! catching up and a slow consumer are the same reader at different speeds.
+//!
+//! A message that was handed out is not acknowledged yet. The transport requests a mark, has its client
+//! confirm the mark in whatever way it can, and then acknowledges it. At most one mark is outstanding.
+
+use std::{sync::Arc, time::Instant};
+
+use super::{
+    batch::{Batch, Budget, Gap, Mark},
+    live_topic::LentReader,
+    log_reader::{LogReader, Meaning},
+};
+use crate::{
+    id::{Epoch, MessageId, SessionId, TopicName},
+    proto::{
+        AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog,
+        TopicState,
+        log::{fleeting::ClientQueue, topics::Retired},
+    },
+};
+
+/// After how many batches from one topic, with no mark or other topic between them, a reader is lent. A loan
+/// costs more than it saves if it is shorter.
+const BUSY_AFTER: u8 = 3;
+
+/// One attachment's progress in one topic.
+#[derive(Debug)]
+struct Reader {
+    topic: TopicKey,
+    log: LogReader,
+    until: Option<Position>,
+    /// True if the client has reported its own position in this topic, so no other node knows that position
+    /// better.
+    is_told: bool,
+    /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
+    is_lent: bool,
+}
+
+/// One attachment.
+#[derive(Debug)]
+pub(in crate::proto) struct Attachment {
+    pub(in crate::proto) session: SessionId,
+    /// The epoch in which this node claimed the session for this attachment.
+    pub(in crate::proto) epoch: Epoch,
+    readers: Vec<Reader>,
+    /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
+    first: usize,
+    /// The positions that `last_mark` confirms, while that mark is outstanding.
+    marked: Option<Vec<(TopicKey, Position)>>,
+    last_mark: Mark,
+    /// How many messages the outstanding mark covers, and how many were handed out after it.
+    marked_messages: u64,
+    unmarked_messages: u64,
+    /// True if a message or a gap was handed out since the last mark.
+    unmarked: bool,
+    /// The value of `unmarked` before the last batch was handed out.
+    was_unmarked: bool,
+    /// True if readers have skipped messages for other sessions since the last mark.
+    skipped: bool,
+    /// The topic that was read last, and for how many batches in a row since the last mark.
+    streak: (TopicKey, u8),
+    /// True if the transport waits to be woken.
+    pub(in crate::proto) waiting: bool,
+    pub(in crate::proto) fleeting: ClientQueue,
+    /// The stored pushes that are still to be acknowledged to the client.
+    pub(in crate::proto) acknowledged: Vec<StoredPush>,
+    /// How many of the client's pushes must be acknowledged once they are stored.
+    pub(in crate::proto) unstored: usize,
+    /// True if the client's return to any node implicitly confirms the outstanding mark.
+    pub(in crate::proto) implied: bool,
+    /// True if the client polls and has no connection now. It may poll another node next.
+    pub(in crate::proto) away: bool,
+    /// How the client left the session's previous owner, once that node has reported it.
+    pub(in crate::proto) parting: Option<Parting>,
+    /// The id that the client's posts must carry to confirm this attachment's marks. Set only if the client
+    /// confirms marks in separate posts.
+    pub(in crate::proto) series: Option<u64>,
+    /// The position at which the session begins to read a topic that it has not joined yet, as its
+    /// client requested.
+    pub(in crate::proto) resumes: Option<Box<(TopicName, Position)>>,
+    /// The gap after that position, if no position can show it because its origins are retired.
+    pub(in crate::proto) missed: Option<Box<Gap>>,
+    /// Until when the pushes of a reconnected client wait for missing earlier pushes.
+    pub(in crate::proto) patient_until: Option<Instant>,
+}
+
+/// How a client left the previous owner of its session.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Parting {
+    /// As far as that node knew, the client had received everything in flight.
+    Whole,
+    /// The client had lost its connection.
+    Lost,
+}
+
+impl Attachment {
+    pub(in crate::proto) fn new(session: SessionId, epoch: Epoch) -> Self {
+        Self {
+            session,
+            epoch,
+            readers: Vec::new(),
+            first: 0,
+            marked: None,
+            last_mark: Mark::default(),
+            marked_messages: 0,
+            unmarked_messages: 0,
+            unmarked: false,
+            was_unmarked: false,
+            skipped: false,
+            streak: (TopicKey(0), 0),
+            waiting: false,
+            fleeting: ClientQueue::default(),
+            acknowledged: Vec::new(),
+            unstored: 0,
+            implied: false,
+            away: false,
+            parting: None,
+            series: None,
+            resumes: None,
+            missed: None,
+            patient_until: None,
+        }
+    }
+
+    /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic
+    /// has a reader already, updates it from `member`.
+    pub(in crate::proto) fn follow(&mut self, topic: TopicKey, member: &Membership) {
+        match self.readers.iter_mut().find(|reader| reader.topic == topic) {
+            Some(reader) => {
+                if reader.until != member.until {
+                    // The session may have joined the topic again. Rewind the cursor, as the session then needs
+                    // messages that were skipped after its leave.
+                    (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
+                }
+                reader.log.given.merge(&member.acknowledged);
+            }
+            None => {
+                self.readers.reserve_exact(1); // Most clients read one topic, and `push` reserves four.
+                self.readers.push(Reader {
+                    topic,
+                    log: LogReader::new(member.acknowledged.clone()),
+                    until: member.until.clone(),
+                    is_told: false,
+                    is_lent: false,
+                });
+            }
+        }
+    }
+
+    /// Updates the positions of all readers after origins were retired.
+    pub(in crate::proto) fn retire(&mut self, retired: &Retired<'_>) {
+        for reader in &mut self.readers {
+            retired.update(reader.topic, &mut reader.log.given);
+            if let Some(until) = &mut reader.until {
+                retired.update(reader.topic, until);
+            }
+        }
+    }
+
+    /// Stops reading `topic`.
+    pub(in crate::proto) fn unfollow(&mut self, topic: TopicKey) {
+        self.readers.retain(|reader| reader.topic != topic);
+        if let Some(marked) = &mut self.marked {
+            marked.retain(|(key, _)| *key != topic); // Another topic may get this key.
+        }
+    }
+
+    /// Records that the client has reported how far it has read `topic`.
+    pub(in crate::proto) fn set_told(&mut self, topic: TopicKey) {
+        let readers = self.readers.iter_mut().filter(|reader| reader.topic == topic);
+        readers.for_each(|reader| reader.is_told = true);
+    }
+
+    /// Returns whether the client has reported how far it has read any topic.
+    pub(in crate::proto) fn has_told(&self) -> bool {
+        self.readers.iter().any(|reader| reader.is_told)
+    }
+
+    pub(in crate::proto) fn topics(&self) -> impl Iterator<Item = TopicKey> {
+        self.readers.iter().map(|reader| reader.topic)
+    }
+
+    /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
+    pub(in crate::proto) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
+        let reads = |topic| self.readers.iter().any(|it| it.topic == topic && it.until.is_none());
+        topic.is_none_or(reads) && entry.to().include(self.session)
+    }
+
+    /// Returns whether a topic's log has dropped messages that this attachment had not reached yet.
+    pub(in crate::proto) fn is_overtaken<'a>(
+        &self,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+    ) -> bool {
+        self.readers.iter().any(|reader| reader.is_overtaken(topic(reader.topic)))
+    }
+
+    /// Returns the topics that have unread messages.
+    pub(in crate::proto) fn unread<'a>(
+        &self,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+    ) -> impl Iterator<Item = TopicKey> {
+        let has_more = move |it: &&Reader| topic(it.topic).log.read(it.log.cursor).is_some();
+        self.readers.iter().filter(has_more).map(|it| it.topic)
+    }
+
+    /// Returns whether unread messages were lost.
+    pub(in crate::proto) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
+        self.readers.iter().any(|it| !it.log.given.includes(topic(it.topic).log.lost()))
+    }
+
+    /// Adds the next messages to `batch`, up to `budget`. If `only_told` is set, reads only the
+    /// topics in which the client has reported its position.
+    pub(in crate::proto) fn read<'a>(
+        &mut self,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+        budget: Budget,
+        only_told: bool,
+        batch: &mut Batch,
+    ) {
+        let mut left = budget;
+        let count = self.readers.len();
+        let is_joined =
+            |gap: &mut Box<Gap>| self.readers.iter().any(|it| topic(it.topic).name == gap.topic);
+        batch.gaps.extend(self.missed.take_if(is_joined).map(|gap| *gap));
+        for at in (0..count).map(|step| (self.first + step) % count) {
+            let reader = &mut self.readers[at];
+            if only_told && !reader.is_told {
+                continue;
+            }
+            debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
+            let before = batch.entries.len();
+            self.skipped |= reader.read(self.session, topic(reader.topic), &mut left, batch);
+            if batch.entries.len() > before {
+                let streak = if self.streak.0 == reader.topic { self.streak.1 } else { 0 };
+                self.streak = (reader.topic, streak.saturating_add(1));
+            }
+            if !left.has_room() {
+                self.first = at + 1;
+                break;
+            }
+        }
+        self.was_unmarked = self.unmarked;
+        self.unmarked_messages += batch.entries.len() as u64;
+        self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
+        if !self.fleeting.is_empty() {
+            batch.fleeting.extend(self.fleeting.take(&mut left).map(|it| it.entry));
+        }
+        batch.more |= !left.has_room();
+    }
+
+    /// Creates a mark that covers all messages handed out so far. Returns `None` if a mark is
+    /// outstanding or there is nothing new.
+    pub(in crate::proto) fn mark(&mut self) -> Option<Mark> {
+        if self.marked.is_some() || !self.unmarked {
+            return None;
+        }
+        self.last_mark = Mark::new(self.last_mark.get() + 1);
+        self.marked = Some(self.sent());
+        self.marked_messages = std::mem::take(&mut self.unmarked_messages);
+        (self.unmarked, self.skipped) = (false, false);
+        self.streak.1 = 0;
+        Some(self.last_mark)
+    }
+
+    /// Returns the topic from which the last batches came, if there were enough of them for a loan.
+    pub(in crate::proto) fn busy_topic(&self) -> Option<TopicKey> {
+        (self.streak.1 >= BUSY_AFTER).then_some(self.streak.0)
+    }
+
+    pub(in crate::proto) fn is_lent(&self) -> bool {
+        self.readers.iter().any(|reader| reader.is_lent)
+    }
+
+    /// Returns the reader of `topic` as a live topic keeps it, and what it was given. Returns `None` unless the
+    /// attachment waits for news, stays in the topic, and has read all of `log`.
+    pub(in crate::proto) fn to_lend(
+        &self,
+        key: AttachmentKey,
+        topic: TopicKey,
+        log: &TopicLog,
+    ) -> Option<(LentReader, &Position)> {
+        let reader = self.readers.iter().find(|reader| reader.topic == topic)?;
+        let has_all = reader.log.cursor == log.end() && reader.log.given.includes(log.lost());
+        let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
+        let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
+        let is_fit = self.waiting && has_all && reader.until.is_none() && !self.is_lent();
+        is_fit.then_some((lent, &reader.log.given))
+    }
+
+    /// Records that the reader of `topic` was lent.
+    pub(in crate::proto) fn lend(&mut self, topic: TopicKey) {
+        self.readers.iter_mut().for_each(|reader| reader.is_lent = reader.topic == topic);
+    }
+
+    /// Lets a lent reader go on from where it was lent.
+    pub(in crate::proto) fn forget_loan(&mut self) {
+        self.readers.iter_mut().for_each(|reader| reader.is_lent = false);
+    }
+
+    /// Ends the loan of a reader, which has read these messages meanwhile.
+    pub(in crate::proto) fn take_back(
+        &mut self,
+        lent: &LentReader,
+        read: impl ExactSizeIterator<Item = MessageId>,
+    ) {
+        self.unmarked |= read.len() > 0;
+        self.unmarked_messages += read.len() as u64;
+        // The session may have left the topic since the driver last looked.
+        let Some(reader) = self.readers.iter_mut().find(|reader| reader.is_lent) else { return };
+        read.for_each(|id| _ = reader.log.given.advance(id.origin, id.seq.next()));
+        // If a leave or a join has rewound the cursor, it stays there.
+        if reader.log.cursor == lent.from {
+            reader.log.cursor = lent.next;
+        }
+        reader.is_lent = false;
+        if !self.waiting {
+            self.streak.1 = 0; // Other news has ended the loan, and would soon end the next one.
+        }
+    }
+
+    /// Returns the last mark that was created.
+    pub(in crate::proto) fn last_mark(&self) -> Mark {
+        self.last_mark
+    }
+
+    /// Returns the position in `topic` that the outstanding mark confirms.
+    pub(in crate::proto) fn marked(&self, topic: TopicKey) -> Option<&Position> {
+        let positions = self.marked.as_ref()?;
+        positions.iter().find(|(key, _)| *key == topic).map(|(_, position)| position)
+    }
+
+    /// Returns the position in `topic` up to which messages were handed to the transport.
+    pub(in crate::proto) fn given(&self, topic: TopicKey) -> Option<&Position> {
+        self.readers.iter().find(|reader| reader.topic == topic).map(|reader| &reader.log.given)
+    }
+
+    /// Confirms `mark` if it is outstanding. Returns the number of messages it covers, and its positions.
+    pub(in crate::proto) fn confirm(
+        &mut self,
+        mark: Mark,
+    ) -> Option<(u64, Vec<(TopicKey, Position)>)> {
+        let positions = self.marked.take_if(|_| mark == self.last_mark)?;
+        Some((self.marked_messages, positions))
+    }
+
+    /// Returns the positions that can be acknowledged without a mark: the client has confirmed
+    /// everything handed out, and the messages skipped since were for other sessions. The list is
+    /// empty if something is still unconfirmed.
+    pub(in crate::proto) fn skip(&mut self) -> Vec<(TopicKey, Position)> {
+        if self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
+            self.sent()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Treats the last batch as skipped, because none of it turned out to be for the client. Returns the
+    /// positions that can now be acknowledged without a mark.
+    pub(in crate::proto) fn forgo(&mut self) -> Vec<(TopicKey, Position)> {
+        (self.unmarked, self.skipped) = (self.was_unmarked, true);
+        self.skip()
+    }
+
+    fn sent(&self) -> Vec<(TopicKey, Position)> {
+        self.readers.iter().map(|reader| (reader.topic, reader.log.given.clone())).collect()
+    }
+}
+
+impl Reader {
+    /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
+    /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
+    fn is_overtaken(&self, topic: &TopicState) -> bool {
+        let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
+        is_begun
+            && self.log.cursor < topic.log.start()
+            && !self.log.given.includes(topic.log.lost())
+    }
+
+    /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
+    /// session.
+    fn read(
+        &mut self,
+        session: SessionId,
+        topic: &TopicState,
+        left: &mut Budget,
+        batch: &mut Batch,
+    ) -> bool {
+        let mut skipped = false;
+        let given = batch.entries.len();
+        if self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost()) {
+            return skipped;
+        }
+        if !self.log.given.includes(topic.log.lost()) {
+            batch.is_late |= self.is_overtaken(topic);
+            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(topic.log.lost())));
+        }
+        while left.has_room()
+            && let Some(mut next) = self.log.peek(&topic.log)
+        {
+            let entry = next.entry;
+            if let Some(until) = &self.until {
+                if !until.covers(entry.place()) {
+                    self.log.leave_out(&next); // The session may join again and then need this message.
+                    continue;
+                }
+                if next.meaning == Meaning::Message
+                    && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
+                {
+                    next.meaning = Meaning::Gap;
+                }
+            }
+            if next.meaning == Meaning::Gap && batch.entries.len() > given {
+                batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
+                break;
+            }
+            if let Some(gap) = self.log.take(&next, &topic.name) {
+                batch.gaps.push(gap);
+            } else if next.meaning == Meaning::Message && entry.to().include(session) {
+                left.spend(entry);
+                batch.entries.push(Arc::clone(entry));
+            } else {
+                skipped = true;
+            }
+        }
+        skipped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{NodeId, Seq},
+        proto::Stamp,
+    };
+
+    #[test]
+    fn an_old_mark_confirms_nothing_in_a_new_topic_with_a_reused_key() {
+        let stamp = Stamp::new(Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
+        let member = Membership::new(stamp, Position::new());
+        let mut attachment = Attachment::new(SessionId::from_bits(1), Epoch::default());
+        attachment.follow(TopicKey(0), &member);
+        attachment.follow(TopicKey(1), &member);
+        attachment.unmarked = true;
+        let mark = attachment.mark().unwrap();
+        attachment.unfollow(TopicKey(0));
+        attachment.follow(TopicKey(0), &member);
+        assert_eq!(attachment.confirm(mark), Some((0, vec![(TopicKey(1), Position::new())])));
+    }
+}

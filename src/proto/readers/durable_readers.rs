@@ -1,0 +1,136 @@
+//! The exclusive subscriptions of the whole cluster, as readers for which every node keeps messages.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    id::TopicName,
+    proto::{
+        Position, Selection, TopicState, membership::liveness::hash, replica::Origins,
+        replication::records::SUBSCRIPTION,
+    },
+};
+
+/// The topic of the subscriptions that only choose a node for a job. Nothing is published there.
+const JOBS: &str = "(job)";
+
+/// The rest of a longer name is replaced by its hash.
+const MAX_NAME_BYTES: usize = 1_024;
+
+/// The positions in the records of exclusive subscriptions, by the names of the records.
+#[derive(Debug, Default)]
+pub(crate) struct DurableReaders {
+    positions: BTreeMap<Arc<str>, Position>,
+    of_topics: BTreeMap<TopicName, BTreeSet<Arc<str>>>,
+    of_patterns: BTreeMap<Arc<str>, Selection>,
+}
+
+impl DurableReaders {
+    /// How many names a cluster remembers.
+    pub(crate) const MAX: usize = 10_000;
+
+    /// Returns the name of the record of a subscription. No topic's name contains a line feed.
+    pub(crate) fn record_of(topics: &Selection, name: &str) -> Arc<str> {
+        let cut = (MAX_NAME_BYTES..name.len()).find(|&at| name.is_char_boundary(at));
+        let (start, rest) = name.split_at(cut.unwrap_or(name.len()));
+        let name =
+            if rest.is_empty() { name.to_owned() } else { format!("{start}~{:016x}", hash(rest)) };
+        match topics {
+            Selection::Topic(topic) => format!("{SUBSCRIPTION}{topic}\n{name}").into(),
+            Selection::Pattern(pattern) => format!("{SUBSCRIPTION}\n{pattern}\n{name}").into(),
+        }
+    }
+
+    /// Returns the topics of a job.
+    pub(crate) fn jobs() -> Selection {
+        Selection::Topic(TopicName::parse(JOBS).expect("a valid name"))
+    }
+
+    /// Returns whether a record is that of a job.
+    pub(crate) fn is_job(record: &str) -> bool {
+        selection_of(record) == Some(Self::jobs())
+    }
+
+    /// Sets up to where a subscription has handled its messages, or removes it.
+    pub(crate) fn set(&mut self, record: &Arc<str>, handled: Option<Position>) {
+        let Some(handled) = handled else { return self.remove(record) };
+        if self.positions.insert(Arc::clone(record), handled).is_some() {
+            return;
+        }
+        match selection_of(record) {
+            Some(Selection::Topic(topic)) => {
+                self.of_topics.entry(topic).or_default().insert(Arc::clone(record));
+            }
+            Some(pattern) => drop(self.of_patterns.insert(Arc::clone(record), pattern)),
+            None => {}
+        }
+    }
+
+    /// Lowers `settled`, the position up to which other readers have a topic, to what all these have handled.
+    pub(crate) fn hold(
+        &self,
+        topic: &TopicState,
+        origins: &Origins,
+        mut settled: Option<Position>,
+    ) -> Option<Position> {
+        for mut handled in self.of(&topic.name).cloned() {
+            topic.log.translate(&mut handled, origins);
+            settled.get_or_insert_with(|| handled.clone()).meet(&handled);
+        }
+        settled
+    }
+
+    /// Returns the positions of the subscriptions to a topic.
+    fn of(&self, topic: &TopicName) -> impl Iterator<Item = &Position> {
+        let patterns = self.of_patterns.iter().filter(|(_, topics)| topics.includes(topic));
+        let records = self.of_topics.get(topic).into_iter().flatten();
+        records.chain(patterns.map(|(record, _)| record)).map(|record| &self.positions[record])
+    }
+
+    /// Returns the names of all records.
+    pub(crate) fn records(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
+        self.positions.keys()
+    }
+
+    fn remove(&mut self, record: &Arc<str>) {
+        self.positions.remove(record);
+        self.of_patterns.remove(record);
+        if let Some(Selection::Topic(topic)) = selection_of(record)
+            && let Some(records) = self.of_topics.get_mut(&topic)
+        {
+            records.remove(record);
+            if records.is_empty() {
+                self.of_topics.remove(&topic);
+            }
+        }
+    }
+}
+
+fn selection_of(record: &str) -> Option<Selection> {
+    match record.strip_prefix(SUBSCRIPTION)?.split_once('\n')? {
+        ("", rest) => rest.split_once('\n')?.0.parse().ok().map(Selection::Pattern),
+        (topic, _) => TopicName::parse(topic).ok().map(Selection::Topic),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_has_the_readers_of_its_name_and_of_matching_patterns() {
+        let topic = TopicName::parse("/a/b").unwrap();
+        let patterns = ["/a/*", "/c/*"].map(|pattern| Selection::Pattern(pattern.parse().unwrap()));
+        let selections = patterns.into_iter().chain([Selection::Topic(topic.clone())]);
+        let records: Vec<_> =
+            selections.map(|topics| DurableReaders::record_of(&topics, "x\ny")).collect();
+        let mut readers = DurableReaders::default();
+        for (handled, expected) in [(Some(Position::new()), 2), (None, 0)] {
+            records.iter().for_each(|record| readers.set(record, handled.clone()));
+            assert_eq!(readers.of(&topic).count(), expected);
+        }
+        assert!(readers.of_topics.is_empty() && readers.of_patterns.is_empty());
+    }
+}

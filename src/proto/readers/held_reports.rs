@@ -1,0 +1,142 @@
+//! The progress reports of a peer that refer to operations which have not arrived yet.
+//!
+//! Reports overtake journals all the time. Each is listed under the operation that it waits for, so an operation
+//! costs the same however many reports wait.
+//!
+//! # Invariants
+//!
+//! 1. Each topic in `topics` is in `waiting` once, under an operation that its first report needs.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+
+use crate::{
+    id::{MessageId, NodeId, TopicName},
+    proto::{Replica, progress::Report},
+};
+
+/// For how many topics reports are held. At the limit a further one is dropped, as the peer repeats it.
+const MAX_HELD_TOPICS: usize = 10_000;
+
+/// The held reports of one peer.
+#[derive(Debug, Default)]
+pub(crate) struct HeldReports {
+    /// The first and the latest report on each topic. With only the latest, a node that is always a little behind
+    /// would never apply any.
+    topics: BTreeMap<TopicName, (Report, Option<Report>)>,
+    waiting: BTreeMap<NodeId, BTreeSet<(MessageId, TopicName)>>,
+}
+
+impl HeldReports {
+    /// Holds a report that needs the operation `missing`.
+    pub(crate) fn hold(&mut self, report: Report, missing: MessageId) {
+        let has_room = self.topics.len() < MAX_HELD_TOPICS;
+        match self.topics.entry(report.topic.clone()) {
+            Entry::Occupied(held) => {
+                let (first, latest) = held.into_mut();
+                // Of two reports with the same `as_of`, the one that arrived last is the newer one.
+                let newest = &latest.as_ref().unwrap_or(first).as_of;
+                if report.as_of == *newest || !newest.includes(&report.as_of) {
+                    *latest = Some(report);
+                }
+            }
+            Entry::Vacant(none) if has_room => {
+                let waiting = self.waiting.entry(missing.origin).or_default();
+                waiting.insert((missing, report.topic.clone()));
+                none.insert((report, None));
+            }
+            Entry::Vacant(_) => {}
+        }
+    }
+
+    /// Takes a report whose operations have all arrived. With `origin`, only its journal has grown since the last call
+    /// that returned `None`.
+    pub(crate) fn pop(&mut self, origin: Option<NodeId>, replica: &Replica) -> Option<Report> {
+        loop {
+            let topic = self.pop_topic(origin, replica)?;
+            let (first, latest) = self.topics.remove(&topic)?;
+            let mut ready = None;
+            for report in [Some(first), latest].into_iter().flatten() {
+                match replica.missing(&report.as_of) {
+                    Some(missing) => self.hold(report, missing),
+                    None => ready = Some(report),
+                }
+            }
+            if ready.is_some() {
+                return ready;
+            }
+        }
+    }
+
+    /// Returns for how many topics reports are held.
+    pub(crate) fn len(&self) -> usize {
+        self.topics.len()
+    }
+
+    fn pop_topic(&mut self, origin: Option<NodeId>, replica: &Replica) -> Option<TopicName> {
+        let has_arrived =
+            |id: MessageId| replica.known().covers(id) || replica.is_retired(id.origin);
+        let is_ready = |waiting: &BTreeSet<(MessageId, TopicName)>| {
+            waiting.first().is_some_and(|&(id, _)| has_arrived(id))
+        };
+        let (&origin, waiting) = match origin {
+            Some(origin) => self.waiting.range_mut(origin..=origin).find(|(_, all)| is_ready(all)),
+            None => self.waiting.iter_mut().find(|(_, all)| is_ready(all)),
+        }?;
+        let (_, topic) = waiting.pop_first()?;
+        if waiting.is_empty() {
+            self.waiting.remove(&origin);
+        }
+        Some(topic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::{
+        id::Seq,
+        proto::{LogLimits, Op, Position},
+    };
+
+    const NODES: [NodeId; 2] = [NodeId::from_bits(1), NodeId::from_bits(2)];
+
+    fn hold(held: &mut HeldReports, replica: &Replica, as_of: [u64; 2]) {
+        let as_of: Position = NODES.into_iter().zip(as_of.map(Seq::new)).collect();
+        let missing = replica.missing(&as_of).unwrap();
+        let topic = TopicName::parse("/a").unwrap();
+        held.hold(Report { as_of, topic, common: Position::new(), behind: Vec::new() }, missing);
+    }
+
+    /// Applies the next operation of a node, and returns the `as_of` of the report that this releases.
+    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn arrive(held: &mut HeldReports, replica: &mut Replica, node: usize) -> Option<[u64; 2]> {
+        let id = MessageId::new(NODES[node], replica.applied().get(NODES[node]));
+        replica.apply(id, Op::Unknown, Instant::now());
+        let report = held.pop(Some(id.origin), replica)?;
+        Some(NODES.map(|node| report.as_of.get(node).get()))
+    }
+
+    #[test]
+    fn a_report_waits_for_the_operations_of_all_origins() {
+        let mut replica = Replica::new(NodeId::from_bits(9), LogLimits::default());
+        let mut held = HeldReports::default();
+        hold(&mut held, &replica, [2, 1]);
+        let released = [0, 0, 1].map(|node| arrive(&mut held, &mut replica, node));
+        assert_eq!(released, [None, None, Some([2, 1])]);
+        assert_eq!((held.len(), held.waiting.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_node_that_stays_behind_still_applies_reports() {
+        let mut replica = Replica::new(NodeId::from_bits(9), LogLimits::default());
+        let mut held = HeldReports::default();
+        let mut released = 0;
+        for next in 3..100 {
+            hold(&mut held, &replica, [next, 0]);
+            released += usize::from(arrive(&mut held, &mut replica, 0).is_some());
+        }
+        assert!(released > 30, "{released}");
+    }
+}

@@ -1,0 +1,361 @@
+//! Subscriptions: readers of topics that belong to the application on this node, not to a session.
+//!
+//! A subscription reads the same logs as sessions do, at its own speed. It reads in rounds. A round has the
+//! messages that this node had when the round began, topic by topic. Once a round is over, the subscription
+//! has everything before `goal`, in all its topics. So one [`Position`] describes how far it has read, however
+//! many topics it has.
+//!
+//! # Invariants
+//!
+//! 1. Everything before `given` was given, or is not for subscribers.
+//! 2. A topic in `grown` or `round` has, or had, messages that were not given yet. A topic in neither has none.
+
+mod subscription;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::durable_readers::DurableReaders;
+use crate::{
+    id::TopicName,
+    proto::{
+        Budget, Entry, Gap, Position, Replica, Time, TopicKey, Topics,
+        log::{pattern::Selection, topics::Retired},
+    },
+};
+use subscription::{Exclusivity, Subscription};
+
+/// A subscription's key on one node. It is never used again.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct SubscriptionKey(u64);
+
+/// Where a subscription begins.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum StartAt {
+    /// With the next message.
+    #[default]
+    Now,
+    /// With the oldest message that this node still keeps.
+    Oldest,
+    /// With the first message after this position, which an earlier subscription has reported.
+    Position(Position),
+}
+
+/// An item that a subscription yields: a message or a gap.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Reading {
+    /// A message.
+    Message {
+        /// The message.
+        entry: Arc<Entry>,
+        /// The position after the message.
+        position: Position,
+    },
+    /// Some messages of a topic are gone.
+    Gap {
+        /// The gap.
+        gap: Gap,
+        /// The position after the gap.
+        position: Position,
+    },
+    /// Some messages were lost before they came to a topic: see [`Entry::is_gap`].
+    Missed {
+        /// The gap.
+        gap: Gap,
+        /// The position after the gap.
+        position: Position,
+    },
+}
+
+impl Reading {
+    /// Sets the item's position to `read`, which covers everything that the subscription has read.
+    fn move_to(&mut self, read: &Position) {
+        let (Self::Message { position, .. }
+        | Self::Gap { position, .. }
+        | Self::Missed { position, .. }) = self;
+        position.clone_from(read);
+    }
+}
+
+/// The subscriptions of a node.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Subscriptions {
+    made: u64,
+    all: BTreeMap<SubscriptionKey, Subscription>,
+    /// The subscriptions to one topic, by its name.
+    named: BTreeMap<TopicName, BTreeSet<SubscriptionKey>>,
+    /// The subscriptions to patterns.
+    patterns: BTreeSet<SubscriptionKey>,
+    /// The exclusive subscriptions of all nodes.
+    pub(in crate::proto) durable: DurableReaders,
+    /// True once this node has had a link.
+    has_joined: bool,
+    pub(in crate::proto) wakes: Vec<SubscriptionKey>,
+}
+
+impl Subscriptions {
+    pub(in crate::proto) fn insert(
+        &mut self,
+        selection: Selection,
+        start: &StartAt,
+        replica: &Replica,
+        since: Option<Time>,
+    ) -> (SubscriptionKey, Position) {
+        self.made += 1;
+        let key = SubscriptionKey(self.made);
+        match &selection {
+            Selection::Topic(name) => self.named.entry(name.clone()).or_default().insert(key),
+            Selection::Pattern(_) => self.patterns.insert(key),
+        };
+        let made = Subscription::new(selection, start, replica, since);
+        let position = made.given.clone();
+        self.all.insert(key, made);
+        (key, position)
+    }
+
+    pub(in crate::proto) fn remove(&mut self, key: SubscriptionKey) {
+        let removed = self.all.remove(&key);
+        self.patterns.remove(&key);
+        if let Some(Selection::Topic(name)) = removed.map(|removed| removed.topics)
+            && let Some(named) = self.named.get_mut(&name)
+        {
+            named.remove(&key);
+            if named.is_empty() {
+                self.named.remove(&name);
+            }
+        }
+    }
+
+    /// Returns a subscription's next items, up to `budget`, or `None` if there is no such
+    /// subscription. If the list is empty, the subscriber is woken once there are more.
+    pub(in crate::proto) fn read(
+        &mut self,
+        key: SubscriptionKey,
+        replica: &Replica,
+        budget: Budget,
+    ) -> Option<Vec<Reading>> {
+        Some(self.all.get_mut(&key)?.read(replica, budget))
+    }
+
+    /// Marks a subscriber as waiting and returns no items, even if some could be read.
+    pub(in crate::proto) fn hold_back(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
+        self.all.get_mut(&key)?.is_waiting = true;
+        Some(Vec::new())
+    }
+
+    /// Makes a new subscription exclusive. It waits for its turn.
+    pub(in crate::proto) fn make_exclusive(&mut self, key: SubscriptionKey) {
+        if let Some(it) = self.all.get_mut(&key) {
+            let handled = it.given.clone();
+            it.exclusive =
+                Some(Exclusivity { handled, is_ours: false, is_first: true, has_read: false });
+        }
+    }
+
+    /// Makes an exclusive subscription wait, because another one reads. It will resume at another position.
+    pub(in crate::proto) fn wait(&mut self, key: SubscriptionKey) {
+        self.wake(key); // A reader must learn that its turn is over.
+        if let Some(it) = self.all.get_mut(&key)
+            && let Some(exclusive) = &mut it.exclusive
+        {
+            (exclusive.is_ours, exclusive.is_first) = (false, false);
+            // It may have begun before it knew the record, and have skipped what the other one has not read.
+            exclusive.has_read &= !it.is_from_now;
+            it.gaps.clear();
+            it.missing.clear();
+        }
+    }
+
+    /// Activates an exclusive subscription at `from`, but not before what it has confirmed itself.
+    pub(in crate::proto) fn resume(
+        &mut self,
+        key: SubscriptionKey,
+        mut from: Position,
+        replica: &Replica,
+    ) {
+        let Some(it) = self.all.get_mut(&key) else { return };
+        let Some(before) = it.exclusive.take() else { return };
+        if before.has_read {
+            from.merge(&before.handled);
+        }
+        if !before.is_first || before.handled != from {
+            let is_waiting = it.is_waiting;
+            *it = Subscription::new(it.topics.clone(), &StartAt::Position(from), replica, None);
+            it.is_waiting = is_waiting;
+        }
+        let handled = it.given.clone();
+        it.exclusive =
+            Some(Exclusivity { handled, is_ours: true, is_first: false, has_read: true });
+        self.wake(key);
+    }
+
+    /// Returns the handled position of an exclusive subscription, if it is the active reader.
+    pub(in crate::proto) fn reading_from(&self, key: SubscriptionKey) -> Option<&Position> {
+        let exclusive = self.all.get(&key)?.exclusive.as_ref()?;
+        exclusive.is_ours.then_some(&exclusive.handled)
+    }
+
+    /// Returns the handled position of an exclusive subscription, whether it is the active reader or not.
+    pub(in crate::proto) fn handled(&self, key: SubscriptionKey) -> Option<&Position> {
+        Some(&self.all.get(&key)?.exclusive.as_ref()?.handled)
+    }
+
+    /// Stops delivering to an exclusive subscription. Returns `None` if it is not the active reader.
+    pub(in crate::proto) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
+        let it = self.all.get_mut(&key)?;
+        let exclusive = it.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
+        exclusive.handled.clone_from(&it.given);
+        it.is_waiting = true;
+        Some(Vec::new())
+    }
+
+    /// Returns whether a subscriber waits for more, which implies that it has handled everything.
+    pub(in crate::proto) fn is_waiting(&self, key: SubscriptionKey) -> bool {
+        self.all.get(&key).is_some_and(|it| it.is_waiting)
+    }
+
+    /// Wakes the subscribers of a topic that has new messages, or has lost some.
+    pub(in crate::proto) fn handle_change(&mut self, key: TopicKey, topics: &Topics) {
+        if self.all.is_empty() {
+            return;
+        }
+        let Some(topic) = topics.try_get(key) else { return };
+        for subscription in self.of(key, &topic.name) {
+            if let Some(it) = self.all.get_mut(&subscription) {
+                it.grown.insert(key);
+            }
+            self.wake(subscription);
+        }
+    }
+
+    /// Notifies subscriptions that other nodes have dropped messages of a topic that is not open here.
+    pub(in crate::proto) fn handle_missing(&mut self, topic: &TopicName, before: &Position) {
+        for (key, it) in &mut self.all {
+            let is_waiting = it.exclusive.as_ref().is_some_and(|it| !it.is_ours && !it.is_first);
+            if it.topics.includes(topic) && !is_waiting {
+                it.missing.push((topic.clone(), before.clone()));
+                if std::mem::take(&mut it.is_waiting) {
+                    self.wakes.push(*key);
+                }
+            }
+        }
+    }
+
+    /// If a topic is idle, notifies its subscriptions that it is about to be closed.
+    pub(in crate::proto) fn close_if_idle(&mut self, key: TopicKey, topics: &Topics) {
+        let Some(topic) = topics.try_get(key).filter(|topic| topic.is_idle()) else { return };
+        for subscription in self.of(key, &topic.name) {
+            let it = self.all.get_mut(&subscription);
+            if it.is_some_and(|it| it.handle_closed(key, topic)) {
+                self.wake(subscription);
+            }
+        }
+    }
+
+    /// Notes what a peer has, in case this node has just joined its cluster.
+    pub(in crate::proto) fn handle_link(&mut self, have: &Position, replica: &Replica) {
+        let own = replica.origins().own();
+        let is_first_link = !std::mem::replace(&mut self.has_joined, true);
+        if is_first_link && replica.known().iter().all(|(origin, _)| origin == own) {
+            let mut earlier = have.clone();
+            earlier.forget(own);
+            for subscription in self.all.values_mut() {
+                subscription.handle_joined(&earlier);
+            }
+        }
+    }
+
+    /// Wakes all subscribers after a snapshot was restored. `before` is this node's earlier position.
+    pub(in crate::proto) fn handle_restored(&mut self, before: &Position, replica: &Replica) {
+        // The first snapshot of a cluster brings the past of its topics.
+        if before.iter().all(|(origin, _)| origin == replica.origins().own()) {
+            for subscription in self.all.values_mut() {
+                subscription.handle_joined(
+                    &replica.topics().end_of_all(&subscription.topics, &Position::new()),
+                );
+            }
+        }
+        self.wake_all();
+    }
+
+    /// Returns the position up to which every recipient and every subscription of this node has the messages of a
+    /// topic. Returns `None` if there is neither.
+    pub(in crate::proto) fn read_by_all(
+        &self,
+        topic: TopicKey,
+        replica: &Replica,
+    ) -> Option<Position> {
+        self.hold(topic, &replica.topics().get(topic).name, replica.settled(topic))
+    }
+
+    /// Does the same as [`read_by_all`](Self::read_by_all), but includes the exclusive subscriptions of all nodes.
+    pub(in crate::proto) fn had_by_all(
+        &self,
+        topic: TopicKey,
+        replica: &Replica,
+    ) -> Option<Position> {
+        self.durable.hold(
+            replica.topics().get(topic),
+            replica.origins(),
+            self.read_by_all(topic, replica),
+        )
+    }
+
+    /// Wakes all subscribers that wait.
+    pub(in crate::proto) fn wake_all(&mut self) {
+        let keys: Vec<_> = self.all.keys().copied().collect();
+        keys.into_iter().for_each(|key| self.wake(key));
+    }
+
+    /// Lowers `settled`, the position up to which all sessions have a topic's messages, to what all
+    /// subscriptions have read.
+    pub(in crate::proto) fn hold(
+        &self,
+        key: TopicKey,
+        name: &TopicName,
+        mut settled: Option<Position>,
+    ) -> Option<Position> {
+        for it in self.of(key, name).iter().filter_map(|it| self.all.get(it)) {
+            if let Some(held) = it.holds(key) {
+                settled.get_or_insert_with(|| held.clone()).meet(held);
+            }
+        }
+        settled
+    }
+
+    /// Updates all positions after origins were retired.
+    pub(in crate::proto) fn retire(&mut self, retired: &Retired<'_>, topics: &Topics) {
+        self.all.values_mut().for_each(|it| it.retire(retired, topics));
+    }
+
+    pub(in crate::proto) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns the subscriptions that read a topic.
+    fn of(&self, key: TopicKey, name: &TopicName) -> Vec<SubscriptionKey> {
+        if self.all.is_empty() {
+            return Vec::new();
+        }
+        let reads = |subscription: &&SubscriptionKey| {
+            let it = self.all.get(subscription);
+            it.is_some_and(|it| it.cursors.contains_key(&key) || it.topics.includes(name))
+        };
+        let named = self.named.get(name).into_iter().flatten();
+        named.chain(self.patterns.iter().filter(reads)).copied().collect()
+    }
+
+    fn wake(&mut self, key: SubscriptionKey) {
+        let reads = |it: &&mut Subscription| {
+            it.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_ours)
+        };
+        let it = self.all.get_mut(&key).filter(reads);
+        if it.is_some_and(|it| std::mem::take(&mut it.is_waiting)) {
+            self.wakes.push(key);
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! One subscription: how far it has read, and its rounds.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use super::{Reading, StartAt};
+use crate::{
+    id::{Cause, TopicName},
+    proto::{
+        Budget, Cursor, Entry, Gap, Position, Replica, Time, TopicKey, TopicState, Topics,
+        log::{pattern::Selection, topics::Retired},
+        position::PAST,
+        readers::log_reader::{LogReader, Meaning},
+    },
+};
+
+/// A topic that a subscription reads in the current round.
+#[derive(Debug)]
+struct RoundReader {
+    log: LogReader,
+    /// Where the round ends.
+    end: Cursor,
+}
+
+/// One subscription.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    pub(super) topics: Selection,
+    pub(super) given: Position,
+    goal: Position,
+    round: BTreeMap<TopicKey, RoundReader>,
+    /// The topics that have grown since the round began.
+    pub(super) grown: BTreeSet<TopicKey>,
+    /// For each topic that exists, the place up to which it was read.
+    pub(super) cursors: BTreeMap<TopicKey, Cursor>,
+    /// The gaps to report before anything else.
+    pub(super) gaps: VecDeque<Gap>,
+    /// The topics of which other nodes have dropped messages, up to a position. Some of these
+    /// messages may be older than this subscription.
+    pub(super) missing: Vec<(TopicName, Position)>,
+    causes: RecentCauses,
+    /// True if the subscription began with `StartAt::Now`.
+    pub(super) is_from_now: bool,
+    /// When it began, if the time of day is known.
+    since: Option<Time>,
+    /// What the cluster had when this node joined it. `given` covers that, but messages after `since` are due.
+    joined_at: Position,
+    /// True if the subscriber waits to be woken.
+    pub(super) is_waiting: bool,
+    /// Set if only one node of the cluster reads at a time.
+    pub(super) exclusive: Option<Exclusivity>,
+}
+
+/// The state of an exclusive subscription.
+#[derive(Debug)]
+pub(super) struct Exclusivity {
+    /// The position up to which the application has handled all messages, on any node.
+    pub(super) handled: Position,
+    /// True if this subscription is the active reader.
+    pub(super) is_ours: bool,
+    /// True until the cluster has a record of it. Until then, the subscription is still at its start position.
+    pub(super) is_first: bool,
+    /// True if this subscription has been the reader, so that `handled` is what it has confirmed itself.
+    pub(super) has_read: bool,
+}
+
+impl Subscription {
+    pub(super) fn new(
+        selection: Selection,
+        start: &StartAt,
+        replica: &Replica,
+        since: Option<Time>,
+    ) -> Self {
+        let topics = replica.topics();
+        let end = topics.end_of_all(&selection, replica.applied());
+        let mut this = Self {
+            topics: selection,
+            given: end.clone(),
+            goal: end,
+            round: BTreeMap::new(),
+            grown: BTreeSet::new(),
+            cursors: BTreeMap::new(),
+            gaps: VecDeque::new(),
+            missing: Vec::new(),
+            causes: RecentCauses::default(),
+            is_from_now: *start == StartAt::Now,
+            since,
+            joined_at: Position::new(),
+            is_waiting: false,
+            exclusive: None,
+        };
+        match start {
+            StartAt::Now => {
+                let open = topics.selected(&this.topics).into_iter();
+                this.cursors = open.map(|(key, topic)| (key, topic.log.end())).collect();
+            }
+            StartAt::Oldest => this.begin_at(&Position::new(), replica),
+            StartAt::Position(from) => {
+                this.find_gaps(from, replica);
+                this.begin_at(from, replica);
+            }
+        }
+        this
+    }
+
+    /// Queues a gap for each topic that has dropped messages after `from`.
+    fn find_gaps(&mut self, from: &Position, replica: &Replica) {
+        for (topic, gone) in replica.topics().gone_of(&self.topics) {
+            let mut to = from.clone();
+            replica.translate_in(topic, &mut to);
+            if to.merge(&gone.passed())
+                || gone.is_missed_in_past(from, |origin| replica.retired_as(origin))
+            {
+                self.gaps.push_back(Gap { topic: topic.clone(), from: from.clone(), to });
+            }
+        }
+    }
+
+    /// Begins the first round, with the kept messages after `from`.
+    fn begin_at(&mut self, from: &Position, replica: &Replica) {
+        self.given.clone_from(from);
+        for (key, topic) in replica.topics().selected(&self.topics) {
+            let mut given = from.clone();
+            replica.translate(key, &mut given);
+            given.merge(&topic.log.gone.passed());
+            if let Selection::Topic(_) = self.topics {
+                self.given = given.clone();
+            }
+            self.round
+                .insert(key, RoundReader { log: LogReader::new(given), end: topic.log.end() });
+        }
+    }
+
+    /// Skips what a cluster had before this node joined it, if the subscription began with `StartAt::Now`.
+    pub(super) fn handle_joined(&mut self, earlier: &Position) {
+        if self.is_from_now {
+            self.joined_at.merge(earlier);
+            self.given.merge(earlier);
+            self.goal.merge(earlier);
+            if let Some(exclusive) = &mut self.exclusive {
+                exclusive.handled.merge(earlier);
+            }
+        }
+    }
+
+    /// Returns whether a message was published after the subscription began, and before this node joined.
+    fn is_from_before_joining(&self, entry: &Entry) -> bool {
+        self.joined_at.covers(entry.id) && self.since.is_some_and(|since| entry.time >= since)
+    }
+
+    pub(super) fn read(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
+        if let Some(Exclusivity { handled, is_ours, .. }) = &mut self.exclusive {
+            if !*is_ours {
+                self.is_waiting = true;
+                return Vec::new();
+            }
+            // Asking for the next message confirms the previous one. So nothing is read in advance.
+            handled.clone_from(&self.given);
+            left.messages = left.messages.min(1);
+        }
+        let read = self.read_on(replica, left);
+        if read.is_empty()
+            && let Some(exclusive) = &mut self.exclusive
+        {
+            exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
+        }
+        read
+    }
+
+    fn read_on(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
+        let (topics, applied) = (replica.topics(), replica.applied());
+        for (topic, mut before) in std::mem::take(&mut self.missing) {
+            before.forget(PAST); // Those were gone long before.
+            let from = self.given.clone();
+            let mut to = self.given.clone();
+            if to.merge(&before) {
+                if let Selection::Topic(_) = self.topics {
+                    self.given = to.clone();
+                }
+                self.gaps.push_back(Gap { topic, from, to });
+            }
+        }
+        let position = self.given.clone();
+        let gaps = self.gaps.drain(..);
+        let mut read: Vec<_> =
+            gaps.map(|gap| Reading::Gap { gap, position: position.clone() }).collect();
+        while left.has_room() {
+            let Some((key, reader)) = self.round.pop_first() else {
+                self.given.merge(&self.goal);
+                replica.strip(&mut self.given);
+                if self.grown.is_empty() {
+                    self.is_waiting = read.is_empty();
+                    read.iter_mut().last().into_iter().for_each(|last| last.move_to(&self.given));
+                    break;
+                }
+                self.begin_round(topics, applied);
+                continue;
+            };
+            if let Some(topic) = topics.try_get(key) {
+                self.read_topic(key, reader, topic, &mut left, &mut read);
+            }
+        }
+        read
+    }
+
+    fn begin_round(&mut self, topics: &Topics, applied: &Position) {
+        self.goal.merge(applied);
+        for key in std::mem::take(&mut self.grown) {
+            if let Some(topic) = topics.try_get(key) {
+                let cursor = self.cursors.get(&key).copied().unwrap_or_default();
+                let end = topic.log.end();
+                let given = self.given.clone();
+                self.goal.advance(PAST, topic.log.past_end());
+                self.round.insert(key, RoundReader { log: LogReader { cursor, given }, end });
+            }
+        }
+    }
+
+    fn read_topic(
+        &mut self,
+        key: TopicKey,
+        mut reader: RoundReader,
+        topic: &TopicState,
+        left: &mut Budget,
+        read: &mut Vec<Reading>,
+    ) {
+        // The subscription's position advances only in the round's last topic, once all others have been
+        // read.
+        let is_last = self.round.is_empty();
+        if topic.log.gone.lacks_after(&reader.log.given) {
+            let gap = reader.log.jump(&topic.name, |given| topic.log.gone.skip_missing(given));
+            if let Selection::Topic(_) = self.topics {
+                topic.log.gone.skip_missing(&mut self.given);
+            }
+            read.push(Reading::Gap { gap, position: self.given.clone() });
+        }
+        while left.has_room()
+            && reader.log.cursor < reader.end
+            && let Some(mut next) = reader.log.peek(&topic.log)
+        {
+            let entry = next.entry;
+            if next.meaning == Meaning::Known && self.is_from_before_joining(entry) {
+                next.meaning = Meaning::of_new(entry);
+            }
+            if is_last {
+                self.given.pass(entry.place());
+            }
+            if let Some(gap) = reader.log.take(&next, &topic.name) {
+                left.messages -= 1;
+                read.push(Reading::Missed { gap, position: self.given.clone() });
+                continue;
+            }
+            let is_due = next.meaning == Meaning::Message && entry.to().include_application();
+            // Publish keys need no check here: the node has already deduplicated those messages.
+            let cause = entry.cause().filter(|cause| cause.published_key().is_none());
+            if is_due && self.causes.remember(cause) {
+                left.spend(entry);
+                let position = self.given.clone();
+                read.push(Reading::Message { entry: Arc::clone(entry), position });
+            }
+        }
+        let is_over =
+            reader.log.cursor >= reader.end || topic.log.read(reader.log.cursor).is_none();
+        if is_over {
+            self.cursors.insert(key, reader.log.cursor.max(reader.end));
+        } else {
+            self.round.insert(key, reader);
+        }
+    }
+
+    /// Returns the position from which a topic must keep its messages for this subscription.
+    /// Returns `None` if the subscription needs none.
+    pub(super) fn holds(&self, topic: TopicKey) -> Option<&Position> {
+        match &self.exclusive {
+            // The record of the subscription holds its messages.
+            Some(exclusive) if !exclusive.is_ours && !exclusive.is_first => None,
+            Some(exclusive) => Some(&exclusive.handled),
+            None => self.lacks(topic),
+        }
+    }
+
+    /// Like `holds`, but ignores messages that were read and are still being handled.
+    fn lacks(&self, topic: TopicKey) -> Option<&Position> {
+        let is_grown = self.grown.contains(&topic);
+        let reader = self.round.get(&topic).map(|reader| &reader.log.given);
+        reader.or_else(|| is_grown.then_some(&self.goal))
+    }
+
+    /// Drops the state for a topic that is being closed. Returns whether there is a gap to report.
+    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) -> bool {
+        let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
+        self.round.remove(&key);
+        self.grown.remove(&key);
+        self.cursors.remove(&key);
+        let is_news = from.is_some();
+        self.gaps.extend(from.map(|from| {
+            let mut to = from.clone();
+            topic.log.gone.skip_missing(&mut to);
+            Gap { topic: topic.name.clone(), from, to }
+        }));
+        is_news
+    }
+
+    /// Updates the positions after origins were retired.
+    pub(super) fn retire(&mut self, retired: &Retired<'_>, topics: &Topics) {
+        if self
+            .exclusive
+            .as_ref()
+            .is_some_and(|exclusive| !exclusive.is_ours && !exclusive.is_first)
+        {
+            return; // It may lack their messages. Its position is translated when its turn comes.
+        }
+        for (&key, reader) in &mut self.round {
+            retired.update(key, &mut reader.log.given);
+        }
+        let own =
+            retired.reached.iter().filter(|&(&key, _)| self.topics.includes(&topics.get(key).name));
+        let reached = own.map(|(_, &reached)| reached).max().unwrap_or_default();
+        retired.strip(&mut self.goal);
+        self.goal.advance(PAST, reached);
+        // In the middle of a round, another topic may still have earlier messages.
+        let is_whole = self.round.is_empty() || matches!(self.topics, Selection::Topic(_));
+        let handled = self.exclusive.as_mut().map(|exclusive| &mut exclusive.handled);
+        for position in handled.into_iter().chain([&mut self.given]).filter(|_| is_whole) {
+            retired.strip(position);
+            position.advance(PAST, reached);
+        }
+        self.joined_at = Position::new();
+    }
+}
+
+/// The causes of the last messages that a subscription has read. Two messages with one cause are the same
+/// message.
+#[derive(Debug, Default)]
+struct RecentCauses {
+    known: BTreeSet<Cause>,
+    order: VecDeque<Cause>,
+}
+
+impl RecentCauses {
+    /// How many causes are remembered. At the limit, the first one is forgotten.
+    const MAX: usize = 1_024;
+
+    /// Remembers a cause. Returns false if it was known. `None` always counts as new.
+    fn remember(&mut self, cause: Option<&Cause>) -> bool {
+        let Some(cause) = cause else { return true };
+        let is_news = self.known.insert(cause.clone());
+        if is_news {
+            self.order.push_back(cause.clone());
+        }
+        if self.order.len() > Self::MAX
+            && let Some(first) = self.order.pop_front()
+        {
+            self.known.remove(&first);
+        }
+        is_news
+    }
+}

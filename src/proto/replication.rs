@@ -1,0 +1,11 @@
+//! Copies of a node's journal and of its replica, for its peers and for its disk.
+
+pub(super) mod batching;
+pub(super) mod dependencies;
+pub(super) mod disk;
+pub(super) mod journal;
+pub(super) mod peer;
+pub(super) mod peers;
+pub(super) mod recorder;
+pub(super) mod records;
+pub(super) mod snapshot;

@@ -1,0 +1,121 @@
+//! Decides what waits for the next batch to peers, instead of waking them now.
+//!
+//! A peer's main cost for a message is the wake-up. So a busy node sends a message at once only to the peers that
+//! need it now. Everything else waits for the next *beat*: other peers' messages, progress reports and
+//! confirmations. All of that then shares one datagram for each peer.
+
+use std::time::{Duration, Instant};
+
+use crate::id::Seq;
+
+/// The time between two beats.
+const BEAT: Duration = Duration::from_millis(50);
+
+/// A node is busy if it makes operations more often than this. Below that, batches would save little.
+const BUSY_EVERY: Duration = Duration::from_millis(10);
+
+/// How far a node must be ahead of that pace. A short burst is sent at once.
+const BUSY_AHEAD: Duration = Duration::from_secs(1);
+
+/// How many bytes may wait for a beat. A batch of this size is worth a wake-up.
+const MAX_WAITING_BYTES: usize = 32 << 10;
+
+/// The beats of a node, and what waits for the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Batching {
+    /// The time from which beats are counted.
+    origin: Option<Instant>,
+    /// When the operations so far would have been made at the pace of [`BUSY_EVERY`].
+    paced_until: Option<Instant>,
+    /// When the operations that wait are due, and their size in bytes.
+    waiting: Option<(Instant, usize)>,
+    /// The earliest time for the next progress reports.
+    reports_at: Option<Instant>,
+    /// The end of the last operation that set a record. Confirmations name it, so that peers wait for it.
+    pub(crate) urgent: Seq,
+}
+
+impl Batching {
+    /// Returns whether a new operation waits for the next beat, for the peers that do not need it now.
+    pub(crate) fn hold(&mut self, bytes: usize, now: Instant) -> bool {
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
+        self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
+        let (due, before) = self.waiting.unwrap_or_else(|| (self.beat_after(now), 0));
+        let is_busy = paced_until > now + BUSY_AHEAD;
+        let is_held = is_busy && before + bytes < MAX_WAITING_BYTES;
+        self.waiting = is_held.then_some((due, before + bytes));
+        is_held
+    }
+
+    /// Notes that the operations that waited are being sent.
+    pub(crate) fn release(&mut self) {
+        self.waiting = None;
+    }
+
+    /// Returns whether progress reports may be made now. If so, the next ones wait for the next beat.
+    pub(crate) fn take_reports(&mut self, now: Instant) -> bool {
+        let is_due = self.reports_at.is_none_or(|due| due <= now);
+        if is_due {
+            self.reports_at = Some(self.beat_after(now));
+        }
+        is_due
+    }
+
+    /// Returns the first beat after `time`.
+    pub(crate) fn beat_after(&mut self, time: Instant) -> Instant {
+        let origin = *self.origin.get_or_insert(time);
+        let into = time.saturating_duration_since(origin).as_nanos() % BEAT.as_nanos();
+        time.max(origin) + BEAT - Duration::from_nanos(into as u64)
+    }
+
+    /// Returns when the operations that wait are due, if there are any.
+    pub(crate) fn operations_at(&self) -> Option<Instant> {
+        self.waiting.map(|(due, _)| due)
+    }
+
+    /// Returns the earliest time for the next progress reports.
+    pub(crate) fn reports_at(&self) -> Option<Instant> {
+        self.reports_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn only_a_busy_node_holds_operations_back() {
+        for (per_second, is_busy) in [(10, false), (100, false), (500, true)] {
+            let (mut batching, start) = (Batching::default(), start());
+            let times = (0..per_second).map(|at| start + Duration::from_secs(1) * at / per_second);
+            let held: Vec<_> = times.map(|now| batching.hold(1, now)).collect();
+            assert_eq!([held[9], held[held.len() - 1]], [false, is_busy], "{per_second}");
+            assert!(!batching.hold(1, start + Duration::from_secs(3)), "it is quiet again");
+            assert_eq!(batching.operations_at(), None);
+        }
+    }
+
+    #[test]
+    fn a_large_batch_does_not_wait_for_its_beat() {
+        let (mut batching, now) = (Batching::default(), start());
+        let held: Vec<_> = (0..108).map(|_| batching.hold(10 << 10, now)).collect();
+        assert_eq!(held[100..], [true, true, true, false, true, true, true, false]);
+    }
+
+    #[test]
+    fn operations_and_reports_are_due_at_the_same_beat() {
+        let (mut batching, start) = (Batching::default(), start());
+        assert!(batching.take_reports(start));
+        let later = start + BEAT * 3 + BEAT / 3;
+        assert!(batching.take_reports(later));
+        assert!(!batching.take_reports(later));
+        while !batching.hold(1, later + BEAT / 3) {}
+        assert_eq!(batching.operations_at(), Some(start + BEAT * 4));
+        assert_eq!(batching.reports_at(), Some(start + BEAT * 4));
+    }
+}

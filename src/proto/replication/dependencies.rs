@@ -1,0 +1,233 @@
+//! The order between journals. An [`Op::Follows`] says that the next operations of its node depend on an operation of
+//! another one. They are postponed until that is applied, or is given up.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use super::peers::Peers;
+use crate::{
+    id::{MessageId, NodeId, Seq},
+    proto::{Op, Position, Replica, wire::Encoded},
+};
+
+/// How long to wait for a dead node's operation that others depend on. After that, it counts as lost.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+
+/// The most operations of one origin that are postponed until their dependencies arrive. At the limit a
+/// further one is dropped, and its sender sends it again.
+const MAX_PUT_OFF: usize = 4_096;
+
+/// The most operations of one node that can be in doubt. Further ones take effect at once.
+const MAX_DOUBTED: usize = 4_096;
+
+/// The operations of one node that are in doubt. They record that a handler has returned, but depend on an
+/// operation that this node gave up waiting for.
+///
+/// If a node dies before a handler has returned, the next owner's handler receives the push again. It does
+/// not publish again what the dead node had published. Instead, its node records that it
+/// [follows](Op::Follows) that message, and then that the handler has [returned](Op::Handled). If other nodes
+/// had to give up waiting for that message, it is lost, and the push would be lost with it. So after an
+/// operation that was given up, a handler's return does not count. The push stays open, and the handler of
+/// the session's owner receives it again. Clients remove what is published twice by its cause.
+///
+/// The missing operation may still come, from a node that was out of reach. Then everything after it counts.
+/// Everything also counts if the node in doubt turns out to be alive and to lack the missing operation
+/// itself. Such a node only passed on what another node had told it to wait for, and its handlers did not
+/// rely on an operation that it never had.
+#[derive(Debug, Default)]
+struct Doubt {
+    /// The operations that the doubted node depends on and that this node gave up waiting for.
+    missing: Position,
+    /// The doubted node's `Handled` operations since then.
+    handled: Vec<(MessageId, Op)>,
+}
+
+/// The operations of one origin that wait, in their order.
+pub(crate) type PutOff = VecDeque<(MessageId, Op, Encoded)>;
+
+/// What this node's journal depends on, and the operations of others whose dependencies are missing.
+#[derive(Debug, Default)]
+pub(crate) struct Dependencies {
+    /// For each origin, the latest dependency that this node's journal has recorded.
+    followed: BTreeMap<NodeId, Seq>,
+    put_off: BTreeMap<NodeId, PutOff>,
+    doubts: BTreeMap<NodeId, Doubt>,
+}
+
+impl Dependencies {
+    /// Returns the operation that orders this node's next ones after those of `origin` before `next`, unless
+    /// its journal has one already.
+    pub(crate) fn follow(&mut self, origin: NodeId, next: Seq) -> Option<Op> {
+        let followed = self.followed.entry(origin).or_default();
+        if *followed >= next {
+            return None;
+        }
+        *followed = next;
+        Some(Op::Follows { after: MessageId::new(origin, Seq::new(next.get() - 1)) })
+    }
+
+    /// Returns whether an operation must wait for a dependency. Dead nodes are forgotten after `dead_kept`.
+    pub(crate) fn must_wait(
+        &self,
+        id: MessageId,
+        op: &Op,
+        replica: &Replica,
+        peers: &Peers,
+        dead_kept: Duration,
+        now: Instant,
+    ) -> bool {
+        if self.put_off.get(&id.origin).is_some_and(|waiting| !waiting.is_empty()) {
+            return true;
+        }
+        let &Op::Follows { after } = op else { return false };
+        if id.seq != replica.applied().get(id.origin) || replica.applied().covers(after) {
+            return false;
+        }
+        let is_dead_for = |time| peers.liveness.is_dead_for(after.origin, time, now);
+        let is_coming = peers.live().any(|peer| peer.linked && peer.have.covers(after));
+        // By then, every node that had the operation has forgotten it together with its origin.
+        let is_forgotten = is_dead_for(dead_kept.max(GIVE_UP_AFTER));
+        let is_lost = is_dead_for(GIVE_UP_AFTER) && !is_coming;
+        !(replica.is_retired(after.origin) || is_forgotten || is_lost)
+    }
+
+    /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
+    pub(crate) fn put_off(&mut self, id: MessageId, op: Op, encoded: Encoded) {
+        let waiting = self.put_off.entry(id.origin).or_default();
+        let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
+        if is_next && waiting.len() < MAX_PUT_OFF {
+            waiting.push_back((id, op, encoded));
+        }
+    }
+
+    /// Returns whether operations of an origin are postponed.
+    pub(crate) fn puts_off(&self, origin: NodeId) -> bool {
+        self.put_off.contains_key(&origin)
+    }
+
+    /// Returns whether operations of any origin are postponed.
+    pub(crate) fn puts_off_any(&self) -> bool {
+        !self.put_off.is_empty()
+    }
+
+    /// Returns the origins of all dependencies of postponed operations, not only of the first in each queue. So
+    /// the timeouts for these origins run concurrently.
+    pub(crate) fn waited_for(&self) -> impl Iterator<Item = NodeId> {
+        self.put_off.values().flatten().filter_map(|(_, op, _)| match op {
+            Op::Follows { after } => Some(after.origin),
+            _ => None,
+        })
+    }
+
+    /// Returns the origins whose operations are postponed.
+    pub(crate) fn origins(&self) -> Vec<NodeId> {
+        self.put_off.keys().copied().collect()
+    }
+
+    /// Takes the postponed operations of an origin, to try them again.
+    pub(crate) fn take(&mut self, origin: NodeId) -> PutOff {
+        self.put_off.remove(&origin).unwrap_or_default()
+    }
+
+    /// Takes back the operations that must still wait.
+    pub(crate) fn put_back(&mut self, origin: NodeId, waiting: PutOff) {
+        if !waiting.is_empty() {
+            self.put_off.insert(origin, waiting);
+        }
+    }
+
+    /// Drops what is kept for an origin that is dead and forgotten.
+    pub(crate) fn forget(&mut self, origin: NodeId) {
+        self.followed.remove(&origin);
+        self.put_off.remove(&origin);
+    }
+
+    /// Returns the operations that were applied and have no effect for now.
+    pub(crate) fn doubted(&self) -> impl Iterator<Item = MessageId> {
+        self.doubts.values().flat_map(|doubt| doubt.handled.iter().map(|&(id, _)| id))
+    }
+
+    /// Returns what to apply for the next operation of an origin. This is [`Op::Unknown`] if the operation is
+    /// in doubt.
+    pub(crate) fn believe(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
+        if let Op::Follows { after } = op {
+            let mut followed = Position::new();
+            followed.advance(after.origin, after.seq.next());
+            if !replica.knows(&followed) {
+                self.doubts.entry(id.origin).or_default().missing.merge(&followed);
+            }
+        }
+        match (op, self.doubts.get_mut(&id.origin)) {
+            (op @ Op::Handled { .. }, Some(doubt)) if doubt.handled.len() < MAX_DOUBTED => {
+                doubt.handled.push((id, op));
+                Op::Unknown
+            }
+            (op, _) => op,
+        }
+    }
+
+    /// Ends the doubts about missing operations that have come after all, or that will never come and have
+    /// been forgotten. In the latter case, the owners of the sessions have called their handlers again by
+    /// then.
+    pub(crate) fn check_doubts(&mut self, replica: &mut Replica, now: Instant) {
+        self.end_doubts(|_, doubt, replica| replica.knows(&doubt.missing), replica, now);
+    }
+
+    /// Applies the suspended operations of live nodes that also lack the operations which this node gave up
+    /// waiting for.
+    pub(crate) fn trust_the_living(&mut self, replica: &mut Replica, peers: &Peers, now: Instant) {
+        let lacks = |node, doubt: &Doubt, _: &Replica| {
+            let peer = peers.get(node).filter(|peer| peer.linked && peers.liveness.is_live(node));
+            let mut missing = doubt.missing.iter();
+            peer.is_some_and(|peer| missing.all(|(origin, next)| peer.have.get(origin) < next))
+        };
+        self.end_doubts(lacks, replica, now);
+    }
+
+    fn end_doubts(
+        &mut self,
+        is_over: impl Fn(NodeId, &Doubt, &Replica) -> bool,
+        replica: &mut Replica,
+        now: Instant,
+    ) {
+        if self.doubts.is_empty() {
+            return;
+        }
+        let over: Vec<_> =
+            self.doubts.extract_if(.., |&node, doubt| is_over(node, doubt, replica)).collect();
+        for (id, op) in over.into_iter().flat_map(|(_, doubt)| doubt.handled) {
+            replica.fold(id, op, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{
+        LogLimits, TailLimits,
+        testing::{id, node, start},
+    };
+
+    #[test]
+    fn an_operation_waits_until_the_node_that_it_follows_has_been_dead_for_long() {
+        let (dependencies, now) = (Dependencies::default(), start());
+        let replica = Replica::new(node(1), LogLimits::default());
+        let mut peers = Peers::new(node(1), TailLimits::default());
+        peers.handle_live(node(3));
+        peers.liveness.handle_dead(node(3), now);
+        let op = Op::Follows { after: id(3, 0) };
+        let waits =
+            |now| dependencies.must_wait(id(2, 0), &op, &replica, &peers, Duration::MAX, now);
+        assert_eq!([now, now + GIVE_UP_AFTER].map(waits), [true, false]);
+    }
+
+    #[test]
+    fn a_dependency_is_recorded_once() {
+        let mut dependencies = Dependencies::default();
+        let is_recorded = |next| dependencies.follow(node(2), Seq::new(next)).is_some();
+        assert_eq!([0, 5, 5, 4, 6].map(is_recorded), [false, true, false, false, true]);
+    }
+}

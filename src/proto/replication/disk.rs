@@ -1,0 +1,168 @@
+//! A node's disk, which it may lack, and which may fail: what waits for it, and what is safe there.
+
+use std::time::Instant;
+
+use super::{recorder::Recorder, snapshot::Snapshot};
+use crate::{
+    id::Seq,
+    proto::{Position, Recorded, Replica, TopicKey, Work, progress::Report, wire::Encoded},
+};
+
+/// The disk of a node. The default is no disk, which drops all records.
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    recorder: Option<Recorder>,
+    /// How far this node's own journal is stored. `None` without a working disk.
+    durable: Option<Seq>,
+    checkpoints_made: u64,
+}
+
+impl Disk {
+    /// Creates a disk on which nothing is durable yet.
+    pub(crate) fn new() -> Self {
+        Self { recorder: Some(Recorder::new()), durable: Some(Seq::FIRST), checkpoints_made: 0 }
+    }
+
+    /// Returns whether the node has a disk, working or not.
+    pub(crate) fn is_there(&self) -> bool {
+        self.recorder.is_some()
+    }
+
+    /// Returns how far this node's own journal is stored, if the disk works.
+    pub(crate) fn durable(&self) -> Option<Seq> {
+        self.durable
+    }
+
+    /// Returns whether the disk has this operation of the node's own journal.
+    pub(crate) fn has(&self, seq: Seq) -> bool {
+        self.durable.is_some_and(|durable| seq < durable)
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.recorder.as_ref().is_some_and(Recorder::has_work)
+    }
+
+    /// Returns whether nothing waits for the disk or is on its way there.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.recorder.as_ref().is_none_or(Recorder::is_idle)
+    }
+
+    /// Takes what must be stored next. `journal` is the end of this node's journal.
+    pub(crate) fn poll_work(
+        &mut self,
+        replica: &Replica,
+        journal: Seq,
+        now: Option<Instant>,
+    ) -> Option<Work> {
+        self.recorder.as_mut()?.poll(journal, || {
+            self.checkpoints_made += 1;
+            Snapshot::new(replica, self.checkpoints_made, &Position::new(), now)
+        })
+    }
+
+    /// Notes that records are stored. This never marks a failed disk as working again.
+    pub(crate) fn handle_stored(&mut self, up_to: Recorded) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.handle_stored(up_to);
+            self.durable = self.durable.map(|before| recorder.durable().journal.max(before));
+        }
+    }
+
+    /// Notes that a checkpoint of this many bytes is stored. A disk that had failed works again then.
+    pub(crate) fn handle_checkpointed(&mut self, bytes: u64) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.handle_checkpointed(bytes);
+            self.durable = self.durable.max(Some(recorder.durable().journal));
+        }
+    }
+
+    pub(crate) fn handle_failed(&mut self) {
+        self.durable = None;
+        if let Some(recorder) = &mut self.recorder {
+            recorder.suspend();
+        }
+    }
+
+    /// Tries a failed disk again, beginning with a checkpoint.
+    pub(crate) fn retry(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.resume();
+        }
+    }
+
+    /// Returns how many records have been queued for the disk so far.
+    pub(crate) fn recorded(&self) -> u64 {
+        self.recorder.as_ref().map_or(0, Recorder::count)
+    }
+
+    /// Returns whether the disk has stored the first `recorded` records, of all journals. The number comes from
+    /// an earlier call of [`recorded`](Self::recorded).
+    pub(crate) fn has_stored(&self, recorded: u64) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| recorder.durable().count >= recorded)
+    }
+
+    /// Queues an applied operation for the disk.
+    pub(crate) fn record(&mut self, op: &Encoded) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.push(op.clone());
+        }
+    }
+
+    /// Requests a new checkpoint, as this node has learned something that no operation contains.
+    pub(crate) fn record_all(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.interrupt();
+        }
+    }
+
+    /// Notes that sessions have acknowledged more of a topic, which is stored later.
+    pub(crate) fn note_progress(&mut self, topic: TopicKey) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.note_progress(topic);
+        }
+    }
+
+    /// Queues the read positions of all nodes' sessions for the disk, if that is due.
+    pub(crate) fn record_progress(
+        &mut self,
+        replica: &Replica,
+        is_last: bool,
+        at_most: usize,
+        now: Instant,
+    ) {
+        let Some(recorder) = &mut self.recorder else {
+            return;
+        };
+        for key in recorder.poll_progress(is_last, at_most, now) {
+            if let Some(topic) = replica.topics().try_get(key) {
+                let known = replica.known().clone();
+                let all = topic.members.iter().map(|(&id, member)| (id, &member.acknowledged));
+                if let Some(report) = Report::of(known, topic.name.clone(), all) {
+                    recorder.push(Encoded::report(&report));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{LogLimits, testing::node};
+
+    #[test]
+    fn a_failed_disk_works_again_only_once_it_has_a_new_checkpoint() {
+        let (mut disk, replica) = (Disk::new(), Replica::new(node(1), LogLimits::default()));
+        let work = disk.poll_work(&replica, Seq::new(3), None).unwrap();
+        disk.handle_checkpointed(1);
+        assert!(disk.has(Seq::new(2)) && !disk.has(Seq::new(3)));
+        disk.handle_failed();
+        disk.handle_stored(work.up_to);
+        assert!(disk.durable().is_none() && !disk.has_work());
+        disk.retry();
+        assert!(disk.poll_work(&replica, Seq::new(5), None).unwrap().checkpoint.is_some());
+        assert_eq!(disk.durable(), None);
+        disk.handle_checkpointed(1);
+        assert_eq!(disk.durable(), Some(Seq::new(5)));
+    }
+}

@@ -1,0 +1,164 @@
+//! The state of a peer: what it has stored, what this node must send it, and the posts forwarded to it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Instant,
+};
+
+use super::snapshot::{Arriving, Snapshot};
+use crate::{
+    id::{NodeId, Seq},
+    proto::{
+        Position, PostKey, TopicKey, log::fleeting::PeerQueue, readers::held_reports::HeldReports,
+        wire::Encoded,
+    },
+};
+
+/// The streams of a link in each direction, by priority. Order is kept within each stream only.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Lane {
+    /// Requests. They are small.
+    Control,
+    /// Reports of what is stored, and of how far sessions have read.
+    Progress,
+    /// Operations, and posts that will become operations.
+    Journal,
+    /// Snapshots. They may be large.
+    Snapshot,
+}
+
+impl Lane {
+    /// All lanes, the most urgent first.
+    pub const ALL: [Self; 4] = [Self::Control, Self::Progress, Self::Journal, Self::Snapshot];
+}
+
+/// A snapshot in transit to a peer. Until it is applied or lost, its contents are not sent in any
+/// other way.
+#[derive(Debug)]
+pub(in crate::proto) struct Offer {
+    /// The peer's position once it has applied the snapshot.
+    pub(in crate::proto) view: Position,
+    /// When a part of it was sent last.
+    pub(in crate::proto) since: Instant,
+    /// How much of it was sent, in bytes.
+    pub(in crate::proto) bytes: u64,
+    /// How many earlier snapshots were sent completely without being applied by the peer.
+    pub(in crate::proto) refused: u32,
+}
+
+/// A peer.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Peer {
+    /// True if there is a link to the peer.
+    pub(in crate::proto) linked: bool,
+    /// When that link began.
+    pub(in crate::proto) linked_at: Option<Instant>,
+    /// True if its process is gone, although the link has not ended yet.
+    pub(in crate::proto) unreachable: bool,
+    /// The position up to which the peer has reported everything as stored.
+    pub(in crate::proto) have: Position,
+    /// When the peer last confirmed further operations of this node.
+    pub(in crate::proto) confirmed_at: Option<Instant>,
+    /// How much of this node's journal the peer was asked to confirm at once.
+    pub(in crate::proto) asked: Seq,
+    /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
+    /// and does not ask for confirmations either.
+    pub(in crate::proto) needs_all: Option<bool>,
+    /// What the peer was last told that this node needs.
+    pub(in crate::proto) told_needs: Option<bool>,
+    /// How much of this node's journal the peer had stored at the last retransmission check.
+    pub(in crate::proto) stored_before: Option<Seq>,
+    /// The journals that are sent to the peer, each with the next operation to send: this node's
+    /// own, and those that the peer has requested.
+    pub(in crate::proto) sending: BTreeMap<NodeId, Seq>,
+    /// The last snapshot offered to the peer.
+    pub(in crate::proto) offer: Option<Offer>,
+    pub(in crate::proto) control: VecDeque<Encoded>,
+    /// The unsent parts of that snapshot.
+    pub(in crate::proto) snapshot: Option<Snapshot>,
+    /// The results to send for posts that the peer has forwarded to this node.
+    pub(in crate::proto) posted: VecDeque<Encoded>,
+    pub(in crate::proto) handed_on: HandedOn,
+    pub(in crate::proto) fleeting: PeerQueue,
+    /// True if this node must send the peer its stored position at once.
+    pub(in crate::proto) have_due: bool,
+    /// True if this node must confirm at once how much of the peer's journal it has stored.
+    pub(in crate::proto) confirmation_due: bool,
+    /// The deadline for sending the peer this node's stored position.
+    pub(in crate::proto) have_at: Option<Instant>,
+    pub(in crate::proto) reports_due: BTreeSet<TopicKey>,
+    /// The topics for which the peer gets progress reports in batches: all of a new link, or repeated ones.
+    pub(in crate::proto) unreported: Vec<TopicKey>,
+    /// The latest unsent progress report for each topic.
+    pub(in crate::proto) reports: BTreeMap<TopicKey, Encoded>,
+    /// The peer's reports that are held back, because they refer to operations that this node lacks.
+    pub(in crate::proto) held_reports: HeldReports,
+    /// The newest snapshot from the peer, while its parts arrive.
+    pub(in crate::proto) arriving: Option<Arriving>,
+}
+
+impl Peer {
+    /// Returns whether progress reports are due for the peer.
+    pub(in crate::proto) fn awaits_reports(&self) -> bool {
+        !self.reports_due.is_empty() || !self.unreported.is_empty()
+    }
+
+    /// Forgets `origin`, which is dead: nothing of it is expected any more.
+    pub(in crate::proto) fn forget(&mut self, origin: NodeId) {
+        self.have.forget(origin);
+        self.sending.remove(&origin);
+    }
+}
+
+/// How many forwarded posts may await a peer's answer. At the limit, the client must post again later.
+const MAX_HANDED_ON: usize = 256;
+
+/// How many bytes of posts may wait to be sent to a peer. At the limit, the client must post again later.
+const MAX_HANDED_ON_BYTES: usize = 8 << 20;
+
+/// The posts that were forwarded to a peer and whose results are awaited.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct HandedOn {
+    /// The posts that the peer has not answered.
+    unanswered: BTreeSet<PostKey>,
+    /// The unanswered posts that are not sent yet, in the order in which they were made.
+    waiting: BTreeMap<PostKey, Encoded>,
+    /// The length of the waiting posts together, in bytes.
+    waiting_bytes: usize,
+}
+
+impl HandedOn {
+    /// Adds a post that is to be sent.
+    pub(in crate::proto) fn insert(&mut self, key: PostKey, frame: Encoded) {
+        self.unanswered.insert(key);
+        self.waiting_bytes += frame.len();
+        self.waiting.insert(key, frame);
+    }
+
+    /// Removes a post that is answered or no longer awaited. If it was not sent yet, it will not
+    /// be. Returns whether its result was awaited until now.
+    pub(in crate::proto) fn remove(&mut self, key: PostKey) -> bool {
+        if let Some(frame) = self.waiting.remove(&key) {
+            self.waiting_bytes -= frame.len();
+        }
+        self.unanswered.remove(&key)
+    }
+
+    /// Takes the post that is to be sent next.
+    pub(in crate::proto) fn pop(&mut self) -> Option<Encoded> {
+        let (_, frame) = self.waiting.pop_first()?;
+        self.waiting_bytes -= frame.len();
+        Some(frame)
+    }
+
+    /// Returns whether one more post may be forwarded.
+    pub(in crate::proto) fn has_room(&self) -> bool {
+        self.unanswered.len() < MAX_HANDED_ON && self.waiting_bytes < MAX_HANDED_ON_BYTES
+    }
+
+    /// Returns the posts that were not answered.
+    pub(in crate::proto) fn into_unanswered(self) -> impl Iterator<Item = PostKey> {
+        self.unanswered.into_iter()
+    }
+}

@@ -1,0 +1,422 @@
+//! A node's peers: which are alive and linked, what each has stored, and which lanes have something to send.
+
+mod journals;
+mod snapshots;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use super::{batching::Batching, journal::Tails, peer::Peer};
+use crate::{
+    id::{MessageId, NodeId, Seq},
+    proto::{
+        Lane, Position, PostKey, Replica, TailLimits, TopicKey, Topics,
+        membership::liveness::Liveness, progress::Report, wire::Encoded,
+    },
+};
+
+pub(in crate::proto) use snapshots::Source;
+
+/// The most control frames (requests and answers) queued for one peer. Each session that moves needs an
+/// answer, and after a partition all move at once. At the limit a new frame is dropped: a request is retried,
+/// and a takeover times out.
+const MAX_CONTROL: usize = 65_536;
+
+/// This node confirms stored operations with its next beat. Each peer beyond three adds this delay, so
+/// that the cost of confirmations does not grow quadratically
+/// with the cluster's size.
+const HAVE_WITHIN_EACH: Duration = Duration::from_millis(25);
+
+/// The other nodes, as one node knows them.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    own: NodeId,
+    pub(crate) liveness: Liveness,
+    /// The operations that are kept for peers.
+    pub(crate) tails: Tails,
+    /// Every live node has an entry.
+    all: BTreeMap<NodeId, Peer>,
+    batching: Batching,
+    /// How much of this node's journal a push or a receipt waits for peers to store.
+    awaited: Seq,
+    /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
+    pulls: BTreeMap<NodeId, (Instant, Seq)>,
+    snapshots_made: u64,
+    /// See [`Outputs::lanes`](crate::proto::Outputs::lanes).
+    lanes_due: BTreeSet<(Lane, Option<NodeId>)>,
+}
+
+impl Peers {
+    pub(crate) fn new(own: NodeId, tail: TailLimits) -> Self {
+        Self {
+            own,
+            liveness: Liveness::new(own),
+            tails: Tails::new(own, tail),
+            all: BTreeMap::new(),
+            batching: Batching::default(),
+            awaited: Seq::FIRST,
+            pulls: BTreeMap::new(),
+            snapshots_made: 0,
+            lanes_due: BTreeSet::new(),
+        }
+    }
+
+    /// Notes a new link to a peer that has stored `have`, and must get reports on `topics`.
+    pub(crate) fn handle_link_up(
+        &mut self,
+        node: NodeId,
+        have: Position,
+        topics: Vec<TopicKey>,
+        now: Instant,
+    ) {
+        let peer = self.all.entry(node).or_default();
+        peer.linked = true;
+        peer.linked_at = Some(now);
+        peer.have_due = true;
+        peer.unreported = topics;
+        peer.sending.insert(self.own, have.get(self.own));
+        peer.have = have;
+        self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
+    }
+
+    /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
+    pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
+        let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
+        let Peer { have, needs_all, handed_on, .. } = std::mem::take(peer);
+        peer.have = have;
+        peer.needs_all = needs_all;
+        handed_on.into_unanswered().collect()
+    }
+
+    pub(crate) fn handle_live(&mut self, node: NodeId) {
+        self.liveness.handle_live(node);
+        self.all.entry(node).or_default();
+    }
+
+    /// Notes what a peer has stored. Returns what it had before, unless its report is ignored.
+    pub(crate) fn handle_have(
+        &mut self,
+        node: NodeId,
+        have: &Position,
+        replica: &Replica,
+        now: Instant,
+    ) -> Option<Position> {
+        let peer = self.all.entry(node).or_default();
+        let mut merged = peer.have.clone();
+        merged.merge(have);
+        let mut before = None;
+        // Only a peer that reports fake origins can exceed `MAX_ORIGINS`.
+        if merged.iter().count() <= Position::MAX_ORIGINS {
+            if have.get(self.own) > peer.have.get(self.own) {
+                peer.confirmed_at = Some(now);
+            }
+            before = Some(std::mem::replace(&mut peer.have, merged));
+            peer.cancel_snapshot(replica);
+        }
+        // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
+        let is_batched = |origin| origin == self.own && self.batching.operations_at().is_some();
+        let is_unsent =
+            |(&origin, &next)| next < replica.applied().get(origin) && !is_batched(origin);
+        if peer.sending.iter().any(is_unsent) {
+            self.lanes_due.insert((Lane::Journal, Some(node)));
+        }
+        before
+    }
+
+    /// Drops what is kept for a node that has been retired.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.liveness.forget(node);
+        self.tails.forget(node);
+        self.all.remove(&node);
+        self.pulls.remove(&node);
+        for peer in self.all.values_mut() {
+            peer.forget(node);
+        }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Peer> {
+        self.all.get(&node)
+    }
+
+    pub(crate) fn get_mut(&mut self, node: NodeId) -> Option<&mut Peer> {
+        self.all.get_mut(&node)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        self.all.iter().map(|(&node, peer)| (node, peer))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (NodeId, &mut Peer)> {
+        self.all.iter_mut().map(|(&node, peer)| (node, peer))
+    }
+
+    /// Returns the peers that are alive, with or without a link.
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Peer> {
+        self.liveness.live().filter_map(|node| self.get(node))
+    }
+
+    pub(crate) fn linked(&self) -> Vec<NodeId> {
+        self.iter().filter(|(_, peer)| peer.linked).map(|(node, _)| node).collect()
+    }
+
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|peer| peer.linked)
+    }
+
+    /// Returns whether no other node is known at all.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.liveness.is_empty()
+    }
+
+    /// Returns whether a node is dead or forgotten.
+    pub(crate) fn is_gone(&self, node: NodeId, replica: &Replica) -> bool {
+        self.liveness.is_dead(node) || replica.is_retired(node)
+    }
+
+    /// Returns the live peers that have stored an operation.
+    pub(crate) fn storing(&self, id: MessageId) -> impl Iterator<Item = NodeId> {
+        self.liveness
+            .live()
+            .filter(move |&node| self.get(node).is_some_and(|peer| peer.have.covers(id)))
+    }
+
+    /// Returns up to where at least `copies` live peers have stored this node's journal.
+    pub(crate) fn stored_on(&self, copies: usize) -> Seq {
+        let mut ends: Vec<_> = self.live().map(|peer| peer.have.get(self.own)).collect();
+        ends.sort_unstable_by(|a, b| b.cmp(a));
+        ends.get(copies - 1).copied().unwrap_or(Seq::FIRST)
+    }
+
+    /// Returns whether all live nodes have an operation of this node, and this node has what they did before.
+    pub(crate) fn have_answered(&self, id: MessageId, applied: &Position) -> bool {
+        self.liveness.live().all(|node| {
+            let have = &self.all[&node].have;
+            have.covers(id) && applied.get(node) >= have.get(node)
+        })
+    }
+
+    /// Returns the position up to which every live node has stored everything.
+    pub(crate) fn stable(&self, applied: &Position) -> Position {
+        let mut stable = applied.clone();
+        for node in self.liveness.live() {
+            let own = stable.get(node);
+            stable.meet(&self.all[&node].have);
+            stable.advance(node, own); // A node has its own journal, though it seldom says so.
+        }
+        stable
+    }
+
+    /// Returns whether all live nodes have what this node has applied of `origin`.
+    pub(crate) fn all_have(&self, origin: NodeId, applied: &Position) -> bool {
+        let end = applied.get(origin);
+        // A peer that says nothing of the origin has retired it long ago, or will get a snapshot.
+        self.live()
+            .map(|peer| peer.have.get(origin))
+            .all(|stored| stored == end || stored.get() == 0)
+    }
+
+    /// See [`Core::heard_of`](crate::proto::Core::heard_of).
+    pub(crate) fn heard_of(&self, replica: &Replica) -> Position {
+        let mut heard_of = Position::new();
+        for peer in self.all.values().filter(|peer| peer.linked && !peer.unreachable) {
+            heard_of.merge(&peer.have);
+        }
+        replica.strip(&mut heard_of);
+        heard_of
+    }
+
+    /// See [`Core::is_caught_up`](crate::proto::Core::is_caught_up).
+    pub(crate) fn is_caught_up(&self, applied: &Position) -> bool {
+        let has_all = |peer: &Peer| peer.linked && applied.includes(&peer.have);
+        self.live().all(has_all)
+    }
+
+    /// See [`Core::has_handed_over`](crate::proto::Core::has_handed_over).
+    pub(crate) fn has_handed_over(&self, view: &Position, replica: &Replica) -> bool {
+        let own = replica.applied().get(self.own);
+        let mut view = view.clone();
+        replica.strip(&mut view);
+        let has_all = |peer: &Peer| peer.have.get(self.own) >= own && peer.have.includes(&view);
+        self.all.values().all(|peer| !peer.linked || has_all(peer))
+    }
+
+    /// Returns whether peers ignore this node's operations, because they remember too many nodes.
+    pub(crate) fn ignore_us(&self) -> bool {
+        let is_full = |have: &Position| have.iter().count() > Position::MAX_OTHERS;
+        let ignores = |peer: &Peer| {
+            peer.linked && is_full(&peer.have) && peer.have.get(self.own) == Seq::FIRST
+        };
+        self.all.values().any(ignores)
+    }
+
+    /// Notes that a lane may have frames for one peer, or for all.
+    pub(crate) fn wake(&mut self, lane: Lane, node: Option<NodeId>) {
+        self.lanes_due.insert((lane, node));
+    }
+
+    /// Returns the lanes that were woken.
+    pub(crate) fn outputs(&mut self) -> &mut BTreeSet<(Lane, Option<NodeId>)> {
+        &mut self.lanes_due
+    }
+
+    /// Queues a request or an answer for a peer.
+    pub(crate) fn push_control(&mut self, peer: NodeId, frame: Encoded) {
+        if let Some(state) = self.all.get_mut(&peer)
+            && state.control.len() < MAX_CONTROL
+        {
+            state.control.push_back(frame);
+            self.lanes_due.insert((Lane::Control, Some(peer)));
+        }
+    }
+
+    /// Schedules telling all peers at once what this node has stored.
+    pub(crate) fn confirm_now(&mut self) {
+        for peer in self.all.values_mut().filter(|peer| peer.linked) {
+            peer.have_due = true;
+        }
+        self.wake(Lane::Progress, None);
+    }
+
+    /// Schedules telling all peers what this node has stored: in one cumulative confirmation soon, or at once.
+    pub(crate) fn confirm(&mut self, is_urgent: bool, now: Instant) {
+        let linked = self.all.values().filter(|peer| peer.linked).count();
+        let further = u32::try_from(linked.saturating_sub(3)).unwrap_or(u32::MAX);
+        for (&node, peer) in self.all.iter_mut().filter(|(_, peer)| peer.linked) {
+            peer.have_due |= is_urgent;
+            if peer.have_due || peer.have_at.is_none() {
+                self.lanes_due.insert((Lane::Progress, Some(node)));
+                let soon = self.batching.beat_after(now + HAVE_WITHIN_EACH.saturating_mul(further));
+                peer.have_at.get_or_insert(soon);
+            }
+        }
+    }
+
+    /// Schedules a report on how far this node's sessions have read `topic`.
+    pub(crate) fn report(&mut self, topic: TopicKey) {
+        for (&node, peer) in self.all.iter_mut().filter(|(_, peer)| peer.linked) {
+            if peer.reports_due.is_empty() {
+                self.lanes_due.insert((Lane::Progress, Some(node))); // Otherwise already scheduled.
+            }
+            peer.reports_due.insert(topic);
+        }
+    }
+
+    /// Builds progress reports for all peers, if the peer `asking` is due to get some. All peers get the same
+    /// reports. New links get those on about `at_most` members.
+    pub(crate) fn make_reports(
+        &mut self,
+        asking: NodeId,
+        topics: &Topics,
+        at_most: usize,
+        mut report_on: impl FnMut(TopicKey) -> Option<Report>,
+        now: Instant,
+    ) {
+        let has_any = self.all.get(&asking).is_some_and(|peer| peer.awaits_reports());
+        if !has_any || !self.batching.take_reports(now) {
+            return;
+        }
+        // A new link gets reports on all topics, in batches: a million members at once would take seconds.
+        for peer in self.all.values_mut() {
+            let mut members = 0;
+            while members < at_most
+                && let Some(topic) = peer.unreported.pop()
+            {
+                members += 1 + topics.try_get(topic).map_or(0, |topic| topic.members.len());
+                peer.reports_due.insert(topic);
+            }
+        }
+        let mut made = BTreeMap::new();
+        let due = self.all.values().flat_map(|peer| &peer.reports_due);
+        for topic in due.copied().collect::<Vec<_>>() {
+            let make = || report_on(topic).map(|report| Encoded::report(&report));
+            made.entry(topic).or_insert_with(make);
+        }
+        for (&node, peer) in &mut self.all {
+            let due = std::mem::take(&mut peer.reports_due).into_iter();
+            peer.reports.extend(due.filter_map(|topic| Some((topic, made[&topic].clone()?))));
+            if node != asking && !peer.reports.is_empty() {
+                self.lanes_due.insert((Lane::Progress, Some(node)));
+            }
+        }
+    }
+
+    /// Returns when the lane of progress must be polled for a peer, if anything waits.
+    pub(crate) fn progress_due(&self, peer: NodeId, may_report: bool) -> Option<Instant> {
+        let state = self.all.get(&peer).filter(|peer| peer.linked)?;
+        let are_due = may_report && state.awaits_reports();
+        let reports = self.batching.reports_at().filter(|_| are_due);
+        [reports, state.have_at, self.batching.operations_at()].into_iter().flatten().min()
+    }
+
+    /// Takes the confirmation and the reports that are due for a peer.
+    pub(crate) fn transmit_progress(
+        &mut self,
+        peer: NodeId,
+        replica: &Replica,
+        now: Instant,
+    ) -> Vec<Encoded> {
+        let Some(state) = self.all.get_mut(&peer) else {
+            return Vec::new();
+        };
+        let mut frames = Vec::new();
+        let is_late = state.have_at.is_some_and(|due| due <= now);
+        let is_confirmed = std::mem::take(&mut state.confirmation_due);
+        let is_due = std::mem::take(&mut state.have_due);
+        if is_due || is_late {
+            state.have_at = None;
+            // A peer that has not retired an origin yet must learn that this node has all of it.
+            let is_whole = is_due && state.needs_all.is_some();
+            frames.push(Encoded::have(if is_whole { replica.known() } else { replica.applied() }));
+        } else if is_confirmed {
+            let stored = (peer, replica.applied().get(peer));
+            frames.push(Encoded::have(
+                &[stored, (self.own, self.batching.urgent)].into_iter().collect(),
+            ));
+        }
+        frames.extend(std::mem::take(&mut state.reports).into_values());
+        frames
+    }
+
+    /// Schedules sending again what peers may have missed, with reports on the `unsettled` topics.
+    pub(crate) fn repeat(&mut self, unsettled: &[TopicKey], applied: &Position) {
+        for peer in self.all.values_mut().filter(|peer| peer.linked) {
+            peer.have_due = true;
+            if peer.unreported.is_empty() {
+                peer.unreported.extend(unsettled);
+            }
+            // The peer has not stored what it was sent for a whole interval: it was lost, so send it again.
+            let stored = peer.have.get(self.own);
+            if peer.stored_before.replace(stored) == Some(stored)
+                && stored < applied.get(self.own)
+                && let Some(next) = peer.sending.get_mut(&self.own)
+            {
+                *next = stored;
+            }
+        }
+        self.lanes_due.extend(Lane::ALL.map(|lane| (lane, None)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::testing::{id, node, start};
+
+    #[test]
+    fn only_live_peers_count_as_copies_and_hold_messages_back() {
+        let (mut peers, now) = (Peers::new(node(1), TailLimits::default()), start());
+        let at = |seq| Position::from_iter([(node(1), Seq::new(seq))]);
+        for (peer, stored) in [(2, 3), (3, 7), (4, 5)] {
+            peers.handle_link_up(node(peer), at(stored), Vec::new(), now);
+            peers.handle_live(node(peer));
+        }
+        assert_eq!([1, 2, 3, 4].map(|copies| peers.stored_on(copies).get()), [7, 5, 3, 0]);
+        assert_eq!(peers.stable(&at(9)), at(3));
+        peers.liveness.handle_dead(node(2), now);
+        peers.liveness.handle_dead(node(3), now);
+        assert_eq!(peers.stable(&at(9)), at(5));
+        assert_eq!(peers.storing(id(1, 4)).collect::<Vec<_>>(), [node(4)]);
+    }
+}

@@ -1,0 +1,269 @@
+//! Sends journals to peers, and asks peers for the operations that are missing here.
+//!
+//! A busy node sends a message at once only to the peers whose clients or subscriptions read it, and to those that
+//! make it durable. The others get it [in a batch](crate::proto::replication::batching). A peer confirms at once only what it
+//! is asked to confirm.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use super::{Peers, Source, snapshots::up_to};
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{Budget, Lane, Op, Position, Replica, replication::peer::Peer, wire::Encoded},
+};
+
+/// The most sessions that are scanned to find the nodes that read a topic. With more, all nodes count.
+const MAX_LOOKED_AT: usize = 16;
+
+/// How long a peer that lags behind may confirm nothing, and still slow this node's clients. After that it is left
+/// behind, and will need a snapshot.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// How long to wait for requested operations before they are requested again.
+const PULL_AGAIN: Duration = Duration::from_millis(500);
+
+impl Peers {
+    /// Schedules sending a new operation of this node to the peers that need it at once, and to at least `copies`.
+    pub(in crate::proto) fn announce(
+        &mut self,
+        id: MessageId,
+        op: &Op,
+        bytes: usize,
+        copies: usize,
+        replica: &Replica,
+        now: Instant,
+    ) {
+        if matches!(op, Op::RecordSet { .. }) {
+            self.batching.urgent = id.seq.next();
+        }
+        let linked = self.all.values().filter(|peer| peer.linked).count();
+        if linked == 0 {
+            return;
+        }
+        let is_first = self.batching.operations_at().is_none();
+        if linked <= copies.max(1) || !op.may_wait() || !self.batching.hold(bytes, now) {
+            return self.send_batch();
+        }
+        let mut urgent = BTreeSet::new();
+        if let Op::Published { topic, .. } = op {
+            urgent = self.readers_of(topic, MAX_LOOKED_AT, replica);
+            let subscribers = self.all.iter().filter(|(_, peer)| peer.needs_all == Some(true));
+            urgent.extend(subscribers.map(|(&node, _)| node));
+            urgent.retain(|&node| self.is_linked(node));
+        }
+        if urgent.len() == linked {
+            return self.send_batch();
+        }
+        if is_first {
+            self.lanes_due.insert((Lane::Progress, None)); // Its timer sends the batch.
+        }
+        self.send_to(urgent, copies.max(1));
+    }
+
+    /// Returns the nodes whose clients may read a topic, or all nodes if it has over `at_most` sessions.
+    pub(in crate::proto) fn readers_of(
+        &self,
+        topic: &TopicName,
+        at_most: usize,
+        replica: &Replica,
+    ) -> BTreeSet<NodeId> {
+        let owner = |session| replica.owner(session);
+        if let Some(session) = topic.private_session() {
+            return owner(session).into_iter().collect();
+        }
+        let Some(topic) = replica.topics().by_name(topic) else { return BTreeSet::new() };
+        if topic.members.len() > at_most {
+            return self.linked().into_iter().collect();
+        }
+        topic.members.keys().copied().filter_map(owner).collect()
+    }
+
+    /// Asks `copies` peers to confirm this node's journal at once, because a push or a receipt waits for that.
+    pub(in crate::proto) fn await_copies(&mut self, copies: usize, applied: &Position) {
+        if copies > 0 {
+            self.awaited = applied.get(self.own);
+            self.send_to(BTreeSet::new(), copies);
+        }
+    }
+
+    /// Schedules sending the operations that wait for the next beat, if there are any.
+    pub(in crate::proto) fn hurry_batch(&mut self) {
+        if self.batching.operations_at().is_some() {
+            self.send_batch();
+        }
+    }
+
+    /// Schedules sending the operations that wait, if their beat has come.
+    pub(in crate::proto) fn send_due_batch(&mut self, now: Instant) {
+        if self.batching.operations_at().is_some_and(|due| due <= now) {
+            self.send_batch();
+        }
+    }
+
+    /// See [`Core::is_ahead`](crate::proto::Core::is_ahead).
+    pub(in crate::proto) fn is_ahead(&self, applied: &Position, now: Instant) -> bool {
+        let (end, max_lag) = (applied.get(self.own), self.max_lag());
+        self.all.values().any(|peer| {
+            let stored = peer.have.get(self.own);
+            let is_restoring =
+                peer.offer.as_ref().is_some_and(|offer| offer.view.get(self.own) > stored);
+            let is_moving = peer.confirmed_at.is_some_and(|then| now < then + STUCK_AFTER);
+            end.since(stored) > Some(max_lag) && is_moving && !is_restoring
+        })
+    }
+
+    /// Tells the peers whether this node needs every message at once, unless they know.
+    pub(in crate::proto) fn tell_needs(&mut self, all_messages: bool) {
+        let is_news = |peer: &mut Peer| peer.told_needs.replace(all_messages) != Some(all_messages);
+        for node in self.linked() {
+            if self.all.get_mut(&node).is_some_and(is_news) {
+                self.push_control(node, Encoded::needs(all_messages));
+            }
+        }
+    }
+
+    /// Schedules what the origin of an operation needs at once. `may_wait` is false if its sessions have changed.
+    pub(in crate::proto) fn answer_origin(&mut self, origin: NodeId, may_wait: bool) {
+        let Some(peer) = self.all.get_mut(&origin).filter(|peer| peer.linked) else { return };
+        if !may_wait || peer.needs_all.is_none() {
+            peer.confirmation_due = true;
+            self.lanes_due.insert((Lane::Progress, Some(origin)));
+        }
+        if !may_wait && self.batching.operations_at().is_some() {
+            self.lanes_due.insert((Lane::Journal, Some(origin))); // It may have a new reader.
+        }
+    }
+
+    /// Requests the operations that peers have and this node lacks: those of dead nodes, and those of nodes
+    /// whose own link does not deliver them. Returns whether this node lacks any.
+    pub(in crate::proto) fn pull_missing(&mut self, replica: &Replica, now: Instant) -> bool {
+        let mut asked = Vec::new();
+        for (&peer, state) in self.all.iter().filter(|(_, state)| state.linked) {
+            for (origin, next) in state.have.iter() {
+                let lacked = replica.applied().get(origin);
+                if next > lacked && origin != self.own && !replica.is_retired(origin) {
+                    asked.push((origin, lacked, peer));
+                }
+            }
+        }
+        let is_missing = !asked.is_empty();
+        for (origin, lacked, peer) in asked {
+            let (since, before) = *self.pulls.entry(origin).or_insert((now, lacked));
+            let is_direct = self.is_linked(origin);
+            let waited = now.saturating_duration_since(since) >= PULL_AGAIN;
+            if lacked > before {
+                self.pulls.insert(origin, (now, lacked)); // The missing operations are arriving.
+            } else if waited || (since == now && !is_direct) {
+                self.pulls.insert(origin, (now, lacked));
+                self.push_control(peer, Encoded::pull(origin, lacked));
+            }
+        }
+        is_missing
+    }
+
+    /// Notes that a peer asks for the operations of `origin`, from `from` on.
+    pub(in crate::proto) fn handle_pull(&mut self, peer: NodeId, origin: NodeId, from: Seq) {
+        if let Some(state) = self.all.get_mut(&peer) {
+            state.sending.insert(origin, from);
+            self.lanes_due.insert((Lane::Journal, Some(peer)));
+        }
+    }
+
+    /// Takes the next operations, posts and fleeting messages for a linked peer.
+    pub(in crate::proto) fn transmit_journal(
+        &mut self,
+        peer: NodeId,
+        limit_bytes: usize,
+        source: Source<'_>,
+        now: Instant,
+    ) -> Vec<Encoded> {
+        let Source { replica, has_schedules, .. } = source;
+        let sending = self.all[&peer].sending.clone();
+        let mut frames = Vec::new();
+        let mut bytes = 0;
+        for (origin, next) in sending {
+            let mut next = next.max(self.all[&peer].have.get(origin));
+            let end = replica.known().get(origin);
+            let tail = self.tails.get(origin);
+            // A new node needs a snapshot if origins have been forgotten: no journal contains their
+            // operations any more, but sessions and reports still refer to them. It also needs one for
+            // scheduled messages and histories, because a journal does not record their age.
+            let is_newcomer = next == Seq::FIRST
+                && (replica.has_retired()
+                    || (has_schedules || replica.topics().has_resting())
+                        && self.all[&peer].have.iter().all(|(origin, _)| origin == peer));
+            let is_missing = tail.and_then(|tail| tail.get(next)).is_none();
+            if next < end && (is_missing || is_newcomer) {
+                self.offer_snapshot(peer, MessageId::new(origin, next), source, now);
+                if replica.is_retired(origin) {
+                    // The peer's progress in it is not noted. It asks again if need be.
+                    self.all.get_mut(&peer).expect("the peer is linked").forget(origin);
+                }
+                continue;
+            }
+            while bytes < limit_bytes
+                && let Some(op) = tail.and_then(|tail| tail.get(next))
+            {
+                bytes += op.len();
+                frames.push(op.clone());
+                next = next.next();
+            }
+            let sending = &mut self.all.get_mut(&peer).expect("the peer is linked").sending;
+            if origin != self.own && next >= end {
+                sending.remove(&origin); // The requested operations are on their way.
+            } else {
+                sending.insert(origin, next);
+            }
+        }
+        let state = &self.all[&peer];
+        let sent =
+            state.sending.get(&self.own).filter(|&&sent| self.needs_confirmation(state, sent));
+        let asked = sent.copied();
+        let state = self.all.get_mut(&peer).expect("the peer is linked");
+        if let Some(asked) = asked {
+            state.asked = asked;
+            frames.push(Encoded::confirm());
+        }
+        // Posts have their own byte limit, so that posts and operations cannot starve each other.
+        frames.extend(up_to(limit_bytes, || {
+            state.posted.pop_front().or_else(|| state.handed_on.pop())
+        }));
+        if bytes < limit_bytes {
+            let mut left = Budget { messages: usize::MAX, bytes: limit_bytes };
+            frames
+                .extend(state.fleeting.take(&mut left).map(|message| Encoded::fleeting(&message)));
+        }
+        frames
+    }
+
+    /// Schedules sending all operations of this node to all peers.
+    fn send_batch(&mut self) {
+        self.batching.release();
+        self.lanes_due.insert((Lane::Journal, None));
+    }
+
+    /// Returns whether to ask a peer to confirm this node's journal before `sent`, which is on its way to it.
+    fn needs_confirmation(&self, peer: &Peer, sent: Seq) -> bool {
+        let known = peer.have.get(self.own).max(peer.asked);
+        known < self.awaited.min(sent) || sent.since(known) > Some(self.max_lag() / 4)
+    }
+
+    /// Schedules sending this node's operations to some peers, and to further ones until they are `copies`.
+    fn send_to(&mut self, mut peers: BTreeSet<NodeId>, copies: usize) {
+        // Copies go to this node's successors in id order, so that no single node gets everyone's copies.
+        for (&node, peer) in self.all.range(self.own..).chain(self.all.range(..self.own)) {
+            if peer.linked && peers.len() < copies {
+                peers.insert(node);
+            }
+        }
+        self.lanes_due.extend(peers.into_iter().map(|node| (Lane::Journal, Some(node))));
+    }
+
+    /// Returns by how many operations a peer may lag behind: a quarter of what the tail holds.
+    fn max_lag(&self) -> u64 {
+        self.tails.get(self.own).map_or(u64::MAX, |tail| tail.room() as u64 / 4)
+    }
+}

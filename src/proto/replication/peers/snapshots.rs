@@ -1,0 +1,224 @@
+//! Sends snapshots to peers, and gathers the parts of theirs.
+//!
+//! A peer that lacks operations which no journal has any more is sent a snapshot.
+//!
+//! A new node lacks the start of every journal, and one snapshot replaces them all. So only the node with the
+//! lowest id sends one at once: the donor. It is also the node that the new one asks for what it lacks. The
+//! others follow one by one if that takes too long, because the donor may not reach the new node.
+
+use std::time::{Duration, Instant};
+
+use super::Peers;
+use crate::{
+    id::{MessageId, NodeId, Seq},
+    proto::{
+        Lane, Position, Replica,
+        replication::{
+            peer::{Offer, Peer},
+            snapshot::{Arriving, Snapshot},
+        },
+        wire::{Encoded, SnapshotPart},
+    },
+};
+
+/// How long a snapshot may stay unacknowledged before it is sent again. This time doubles with each attempt,
+/// up to `MAX_DOUBLED` times, because a snapshot that is too large for a peer stays too large.
+const SNAPSHOT_AGAIN: Duration = Duration::from_secs(10);
+const MAX_DOUBLED: u32 = 4;
+
+/// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
+const TAKEN_OVER_PER_SECOND: u64 = 16 << 20;
+
+/// The donor's timeout: this base, plus `DONOR_PATIENCE_EACH` per session, plus time for the messages' bytes.
+const DONOR_PATIENCE: Duration = Duration::from_secs(2);
+const DONOR_PATIENCE_EACH: Duration = Duration::from_micros(50);
+
+/// How many operations a snapshot may be ahead of what their origin itself last reported. For an origin that
+/// is not linked, the sender is trusted.
+const MAX_AHEAD: u64 = 1 << 20;
+
+/// How long to wait for the rest of a snapshot after its last part came.
+const ARRIVING_FOR: Duration = Duration::from_secs(60);
+
+/// The state from which a node serves its peers.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proto) struct Source<'a> {
+    pub(in crate::proto) replica: &'a Replica,
+    /// True while the replica is incomplete.
+    pub(in crate::proto) is_restoring: bool,
+    /// True if messages wait to be published later.
+    pub(in crate::proto) has_schedules: bool,
+    /// A snapshot with at most this many sessions and messages is small.
+    pub(in crate::proto) at_once: usize,
+}
+
+impl Peers {
+    /// Queues a snapshot for a peer that lacks an operation, unless one that contains it is under way.
+    pub(super) fn offer_snapshot(
+        &mut self,
+        peer: NodeId,
+        lacked: MessageId,
+        source: Source<'_>,
+        now: Instant,
+    ) {
+        if source.is_restoring {
+            return; // This node's own state is incomplete.
+        }
+        if lacked.seq == Seq::FIRST && self.leaves_to_donor(peer, source, now) {
+            return;
+        }
+        let state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
+        let mut refused = 0;
+        if let Some(offer) = state.offer.as_ref().filter(|offer| offer.view.covers(lacked)) {
+            let waits = now.saturating_duration_since(offer.since) < offer.patience();
+            if state.snapshot.is_some() || waits {
+                return;
+            }
+            refused = offer.refused + 1;
+        }
+        self.snapshots_made += 1;
+        state.snapshot =
+            Some(Snapshot::new(source.replica, self.snapshots_made, &state.have, Some(now)));
+        let view = source.replica.known().clone();
+        state.offer = Some(Offer { view, since: now, bytes: 0, refused });
+        self.lanes_due.insert((Lane::Snapshot, Some(peer)));
+    }
+
+    /// Returns whether it is still the turn of another node to send a snapshot to the new node `peer`.
+    fn leaves_to_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
+        let sessions = source.replica.session_count();
+        let topics = source.replica.topics();
+        if sessions + topics.messages() <= source.at_once {
+            return false; // A small snapshot costs less than waiting does.
+        }
+        // A peer that has none of this node's operations is new itself, and cannot be the donor.
+        let can_donate = |other: &Peer| other.linked && other.have.get(self.own) > Seq::FIRST;
+        let earlier =
+            self.all.range(..self.own).filter(|&(&id, other)| id != peer && can_donate(other));
+        let patience = DONOR_PATIENCE
+            + DONOR_PATIENCE_EACH * u32::try_from(sessions).unwrap_or(u32::MAX)
+            + Duration::from_secs(topics.bytes() as u64 / TAKEN_OVER_PER_SECOND);
+        let own_turn = patience * earlier.count() as u32;
+        self.all[&peer].linked_at.is_some_and(|since| now < since + own_turn)
+    }
+
+    /// Adds a part to a peer's snapshot, and returns whether that is complete. All snapshots that are arriving
+    /// share `limit_bytes`. Refusing one costs little: the others hold most of its content, and the rest is sent again.
+    pub(in crate::proto) fn handle_part(
+        &mut self,
+        peer: NodeId,
+        number: u64,
+        index: u32,
+        part: SnapshotPart,
+        limit_bytes: usize,
+        now: Instant,
+    ) -> bool {
+        let others = self.iter().filter(|&(other, _)| other != peer);
+        let others = others.filter_map(|(_, state)| Some(state.arriving.as_ref()?.kept_bytes()));
+        let limit_bytes = limit_bytes.saturating_sub(others.sum());
+        let arriving = &mut self.all.entry(peer).or_default().arriving;
+        let is_first = arriving.as_ref().is_none_or(|older| older.number < number);
+        let snapshot = match arriving {
+            Some(snapshot) if !is_first => snapshot,
+            _ => arriving.insert(Arriving::new(number, now)),
+        };
+        if snapshot.number > number {
+            return false;
+        }
+        snapshot.take(index, part, limit_bytes, now);
+        snapshot.is_whole()
+    }
+
+    /// Takes a snapshot that has arrived completely, with its sender.
+    pub(in crate::proto) fn take_snapshot(&mut self) -> Option<(NodeId, Arriving)> {
+        self.iter_mut().find_map(|(node, peer)| {
+            Some((node, peer.arriving.take_if(|snapshot| snapshot.is_whole())?))
+        })
+    }
+
+    /// Drops incomplete snapshots whose next part has timed out.
+    pub(in crate::proto) fn drop_stale_parts(&mut self, now: Instant) {
+        for peer in self.all.values_mut() {
+            peer.arriving.take_if(|snapshot| {
+                let silent_for = now.saturating_duration_since(snapshot.since);
+                !snapshot.is_whole() && silent_for >= ARRIVING_FOR
+            });
+        }
+    }
+
+    /// Returns whether the position `view` from `peer` is plausible: no node can be ahead of an origin in
+    /// that origin's journal. If a false position were accepted, the real operations would later be ignored
+    /// as duplicates.
+    pub(in crate::proto) fn is_credible(
+        &self,
+        peer: NodeId,
+        view: &Position,
+        applied: &Position,
+    ) -> bool {
+        view.iter().all(|(origin, next)| {
+            if origin == self.own {
+                return next <= applied.get(origin);
+            }
+            let itself = self.all.get(&origin).filter(|itself| itself.linked && origin != peer);
+            let ahead = itself.and_then(|itself| next.since(itself.have.get(origin)));
+            ahead.is_none_or(|ahead| ahead <= MAX_AHEAD)
+        })
+    }
+
+    #[cfg(test)]
+    pub(in crate::proto) fn snapshots_made(&self) -> u64 {
+        self.snapshots_made
+    }
+}
+
+/// Returns the next frames, about `limit_bytes` of them.
+pub(super) fn up_to(limit_bytes: usize, mut next: impl FnMut() -> Option<Encoded>) -> Vec<Encoded> {
+    let mut frames = Vec::new();
+    let mut bytes = 0;
+    while bytes < limit_bytes
+        && let Some(frame) = next()
+    {
+        bytes += frame.len();
+        frames.push(frame);
+    }
+    frames
+}
+
+impl Offer {
+    /// Returns whether a peer at position `have` already has everything in the snapshot.
+    pub(in crate::proto) fn is_within(&self, have: &Position, replica: &Replica) -> bool {
+        self.view
+            .iter()
+            .all(|(origin, next)| have.get(origin) >= next || replica.is_retired(origin))
+    }
+
+    /// Returns how long to wait for the peer to restore a completely sent snapshot, before it is sent again.
+    fn patience(&self) -> Duration {
+        let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
+        SNAPSHOT_AGAIN * (1 << self.refused.min(MAX_DOUBLED)) + taken_over_in
+    }
+}
+
+impl Peer {
+    /// Returns the next parts of the peer's snapshot, about `limit_bytes` of them.
+    pub(in crate::proto) fn transmit_snapshot(
+        &mut self,
+        limit_bytes: usize,
+        now: Instant,
+    ) -> Vec<Encoded> {
+        let frames = up_to(limit_bytes, || self.snapshot.as_mut()?.next());
+        self.snapshot.take_if(|snapshot| snapshot.left() == 0);
+        if let Some(offer) = self.offer.as_mut().filter(|_| !frames.is_empty()) {
+            offer.since = now;
+            offer.bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
+        }
+        frames
+    }
+
+    /// Cancels the rest of a snapshot if the peer has reached the same position without it.
+    pub(in crate::proto) fn cancel_snapshot(&mut self, replica: &Replica) {
+        self.snapshot.take_if(|_| {
+            self.offer.as_ref().is_some_and(|offer| offer.is_within(&self.have, replica))
+        });
+    }
+}

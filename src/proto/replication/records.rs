@@ -1,0 +1,305 @@
+//! Records: small named values that are replicated to every node of the cluster.
+//!
+//! Each record has a version number, higher than any that the writing node knew, so it replaces
+//! every value that node had seen. Of two concurrent values, all nodes keep the same one. A node
+//! can also update a record instead of setting it. A concurrent set wins over updates.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Bound,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use crate::id::MessageId;
+
+/// The name prefix of the records that hold scheduled messages.
+pub(in crate::proto) const SCHEDULE: &str = "schedule ";
+
+/// The name prefix of the records of exclusive subscriptions.
+pub(in crate::proto) const SUBSCRIPTION: &str = "subscription ";
+
+/// A record, which may have been removed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "any values are right")]
+pub struct Record {
+    /// The version number of the value. The highest one wins.
+    pub number: u64,
+    /// The operation that set the value. If two values have the same number, the higher node id wins.
+    pub by: MessageId,
+    /// When it was set, by the clock of this node.
+    pub since: Instant,
+    /// The value, or `None` if the record was removed.
+    pub value: Option<Bytes>,
+}
+
+/// All records, by name.
+#[derive(Debug, Default)]
+pub struct Records {
+    known: BTreeMap<Arc<str>, Record>,
+    last_number: u64,
+    /// The total size of the scheduled messages, in bytes.
+    bytes: usize,
+    /// The records that an update removed because their scheduled message was published, and when.
+    finished: VecDeque<(Instant, Arc<str>)>,
+    /// The records that the application has cancelled.
+    cancelled: VecDeque<(Instant, Arc<str>)>,
+    /// When to check next for unused subscription records.
+    expire_at: Option<Instant>,
+}
+
+impl Records {
+    /// The limit for the total size of scheduled messages. At the limit, this node accepts no more.
+    const MAX_BYTES: usize = 64 << 20;
+
+    /// How much memory a record takes in addition to its name and value, in bytes.
+    const OVERHEAD_BYTES: usize = 256;
+
+    /// How many version numbers a set leaves free for updates. Up to this many updates of a record are certain to
+    /// lose against a concurrent set on another node.
+    const UPDATES: u64 = 0xffff;
+
+    /// How long the tombstone of a published scheduled message is kept, in case it arrived before the record that
+    /// it removes.
+    const FINISHED_FOR: Duration = Duration::from_secs(600);
+
+    /// How many tombstones of each kind are kept. At the limit, the oldest is dropped. Cancellations never
+    /// expire by time: during a partition, the other side may keep updating the record indefinitely.
+    const MAX_REMOVED: usize = 16_384;
+
+    /// How long the record of an exclusive subscription without a reader is kept. An active reader
+    /// updates the record more often than this.
+    const UNUSED_FOR: Duration = Duration::from_secs(30 * 86_400);
+
+    /// How often to check for unused subscription records.
+    const EXPIRE_EVERY: Duration = Duration::from_secs(3_600);
+
+    /// Merges what another node knows of a record. Returns whether that changed anything.
+    pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
+        self.last_number = self.last_number.max(record.number);
+        let order = |it: &Record| (it.number, it.by.origin);
+        if let Some(known) = self.known.get_mut(name)
+            && order(&record) <= order(known)
+        {
+            // A node hears of a record after it was set, so the earliest time is the most accurate.
+            let is_earlier = order(&record) == order(known) && record.since < known.since;
+            if is_earlier {
+                known.since = record.since;
+            }
+            return is_earlier;
+        }
+        let removed = record.value.is_none().then_some((record.since, Arc::clone(name)));
+        let is_cancelled = record.number & Self::UPDATES == 0; // Updates have the numbers in between.
+        self.bytes += cost(name, &record);
+        if let Some(before) = self.known.insert(Arc::clone(name), record) {
+            self.bytes -= cost(name, &before);
+        }
+        if let Some(removed) = removed {
+            let all = if is_cancelled { &mut self.cancelled } else { &mut self.finished };
+            all.push_back(removed);
+            if all.len() > Self::MAX_REMOVED
+                && let Some((since, name)) = all.pop_front()
+            {
+                self.forget_removal(since, &name);
+            }
+        }
+        true
+    }
+
+    /// Returns a record that was not removed, and its value.
+    pub fn get(&self, name: &str) -> Option<(&Record, &Bytes)> {
+        let record = self.known.get(name)?;
+        Some((record, record.value.as_ref()?))
+    }
+
+    /// Returns whether a record or its tombstone is known.
+    pub(in crate::proto) fn contains(&self, name: &str) -> bool {
+        self.known.contains_key(name)
+    }
+
+    /// Returns all records by name, including those that were removed.
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Record)> {
+        self.known.iter()
+    }
+
+    /// Returns the live records whose names have the prefix `kind`, each with its name without the
+    /// prefix. The list starts after the name `after`.
+    pub(in crate::proto) fn of_kind(
+        &self,
+        kind: &'static str,
+        after: &str,
+    ) -> impl Iterator<Item = (&str, &Record, &Bytes)> + use<'_> {
+        let first = format!("{kind}{after}");
+        let later = self.known.range::<str, _>((Bound::Excluded(&*first), Bound::Unbounded));
+        let of_kind = later.map_while(move |(name, it)| Some((name.strip_prefix(kind)?, it)));
+        of_kind.filter_map(|(name, it)| Some((name, it, it.value.as_ref()?)))
+    }
+
+    /// Returns the version number for a record that is set now. It skips `UPDATES` numbers, so that it also wins
+    /// over concurrent updates of earlier values.
+    pub(in crate::proto) fn next_number(&self) -> u64 {
+        (self.last_number.saturating_add(Self::UPDATES) | Self::UPDATES).saturating_add(1)
+    }
+
+    /// Returns the version number for an update of a record. An unknown record gets the lowest number, so that
+    /// the update loses against a concurrent set on another node.
+    pub(in crate::proto) fn next_update(&self, name: &str) -> u64 {
+        self.known.get(name).map_or(1, |it| it.number.saturating_add(1))
+    }
+
+    /// Returns whether there is room for another scheduled message of this size.
+    pub(in crate::proto) fn have_room(&self, bytes: usize) -> bool {
+        self.bytes + Self::OVERHEAD_BYTES + bytes <= Self::MAX_BYTES
+    }
+
+    /// Drops unused subscription records, and tombstones so old that their record can no longer arrive. Returns the
+    /// names of the former.
+    pub(in crate::proto) fn sweep(&mut self, now: Instant) -> Vec<Arc<str>> {
+        let mut expired = Vec::new();
+        let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
+        while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
+            self.forget_removal(since, &name);
+        }
+        if self.expire_at.is_none_or(|due| due <= now) {
+            self.expire_at = Some(now + Self::EXPIRE_EVERY);
+            let all = self.known.range::<str, _>((Bound::Included(SUBSCRIPTION), Bound::Unbounded));
+            let all = all.take_while(|(name, _)| name.starts_with(SUBSCRIPTION));
+            let is_unused =
+                |it: &Record| now.saturating_duration_since(it.since) >= Self::UNUSED_FOR;
+            let unused = all.filter(|(_, it)| is_unused(it)).map(|(name, _)| Arc::clone(name));
+            expired = unused.collect();
+            expired.iter().for_each(|name| self.forget(name));
+        }
+        expired
+    }
+
+    /// Drops a tombstone, unless the record was set again since.
+    fn forget_removal(&mut self, since: Instant, name: &Arc<str>) {
+        if self.known.get(name).is_some_and(|it| it.value.is_none() && it.since <= since) {
+            self.forget(name);
+        }
+    }
+
+    /// Removes the records that a peer's snapshot has not `named`, although the peer `knew` the
+    /// operations that set them. Returns their names.
+    pub(in crate::proto) fn drop_absent(
+        &mut self,
+        named: &BTreeSet<Arc<str>>,
+        knew: impl Fn(MessageId) -> bool,
+    ) -> Vec<Arc<str>> {
+        let gone = self.iter().filter(|(name, it)| !named.contains(*name) && knew(it.by));
+        let gone: Vec<_> = gone.map(|(name, _)| Arc::clone(name)).collect();
+        gone.iter().for_each(|name| self.forget(name));
+        gone
+    }
+
+    fn forget(&mut self, name: &Arc<str>) {
+        if let Some(record) = self.known.remove(name) {
+            self.bytes -= cost(name, &record);
+        }
+    }
+}
+
+/// Returns the size in bytes of a scheduled message's record, or 0 for any other record.
+fn cost(name: &str, record: &Record) -> usize {
+    let value = record.value.as_ref().filter(|_| name.starts_with(SCHEDULE));
+    value.map_or(0, |value| Records::OVERHEAD_BYTES + name.len() + value.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{NodeId, Seq};
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    fn record(number: u64, node: u64, value: Option<&'static str>, since: Instant) -> Record {
+        let by = MessageId::new(NodeId::from_bits(node), Seq::new(number));
+        Record { number, by, since, value: value.map(Bytes::from) }
+    }
+
+    #[test]
+    fn nodes_keep_the_same_record_in_whatever_order_they_hear_of_it() {
+        let (now, name) = (start(), Arc::from("schedule a"));
+        let set = [
+            record(1, 1, Some("1"), now),
+            record(2, 1, Some("2"), now),
+            record(2, 2, None, now),
+            record(3, 1, Some("3"), now),
+        ];
+        for first in 0..set.len() {
+            let mut records = Records::default();
+            for at in 0..set.len() {
+                records.merge(&name, set[(first + at) % set.len()].clone());
+            }
+            assert_eq!(records.get("schedule a").map(|(_, value)| &value[..]), Some(&b"3"[..]));
+            assert!(set.iter().all(|old| !records.merge(&name, old.clone())));
+            assert_eq!((records.next_update("schedule a"), records.next_number()), (4, 0x2_0000));
+            assert_eq!(records.bytes, Records::OVERHEAD_BYTES + 11);
+        }
+    }
+
+    #[test]
+    fn a_cancelled_schedule_is_remembered_until_the_tombstone_limit() {
+        let (now, name) = (start(), Arc::from("schedule a"));
+        let mut records = Records::default();
+        let cancelled = Records::UPDATES + 1;
+        records.merge(&name, record(cancelled, 1, None, now));
+        records.sweep(now + 9 * Records::FINISHED_FOR);
+        assert!(!records.merge(&name, record(99, 2, Some("an update from the other side"), now)));
+        for other in 0..Records::MAX_REMOVED {
+            records.merge(&other.to_string().into(), record(cancelled, 1, None, now));
+        }
+        assert!(!records.known.contains_key(&name));
+        assert_eq!((records.known.len(), records.bytes), (Records::MAX_REMOVED, 0));
+    }
+
+    #[test]
+    fn the_tombstone_of_a_published_schedule_is_kept_for_a_while() {
+        let (now, name) = (start(), Arc::from("schedule a"));
+        let mut records = Records::default();
+        records.merge(&name, record(2, 1, None, now));
+        assert!(!records.merge(&name, record(1, 2, Some("late"), now)));
+        assert!(records.get("schedule a").is_none());
+        records.sweep(now + Records::FINISHED_FOR);
+        assert_eq!((records.known.len(), records.finished.len(), records.bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn an_unused_subscription_expires_but_a_scheduled_message_does_not() {
+        let (now, mut records) = (start(), Records::default());
+        for name in ["schedule a", "subscription a"] {
+            records.merge(&name.into(), record(1, 1, Some("1"), now));
+        }
+        records.sweep(now + Records::UNUSED_FOR / 2);
+        assert_eq!(records.known.len(), 2);
+        records.sweep(now + Records::UNUSED_FOR);
+        assert!(records.get("schedule a").is_some() && records.get("subscription a").is_none());
+    }
+
+    #[test]
+    fn a_record_that_arrives_twice_keeps_the_greater_age() {
+        let (now, name) = (start(), Arc::from("a"));
+        let (second, mut records) = (Duration::from_secs(1), Records::default());
+        records.merge(&name, record(1, 1, Some("1"), now + second));
+        assert!(records.merge(&name, record(1, 1, Some("1"), now)));
+        assert!(!records.merge(&name, record(1, 1, Some("1"), now + second)));
+        assert_eq!(records.get("a").unwrap().0.since, now);
+    }
+
+    #[test]
+    fn a_record_is_removed_if_a_peer_knew_it_and_no_longer_has_it() {
+        let (now, [a, b]) = (start(), ["a", "b"].map(Arc::from));
+        let mut records = Records::default();
+        records.merge(&a, record(1, 1, Some("1"), now));
+        records.merge(&b, record(9, 1, Some("2"), now));
+        let gone = records.drop_absent(&BTreeSet::new(), |by| by.seq < Seq::new(5));
+        assert_eq!(gone, [a]);
+        assert!(records.get("b").is_some(), "it was set later");
+    }
+}

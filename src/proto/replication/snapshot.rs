@@ -1,0 +1,346 @@
+//! Snapshots: everything that a node knows. They are for the disk, and for a peer that is too far
+//! behind the tails of the journals.
+//!
+//! A snapshot holds:
+//!
+//! - every session of every owner: a session that is missing in it has ended;
+//! - the sessions that were closed recently;
+//! - the kept messages of every origin that the receiver lacks;
+//! - what topics have lost, what was taken back, and which topics are closed.
+//!
+//! A snapshot replaces the operations of all journals before its `view`, and the journals continue
+//! from there. The receiver applies all of it or nothing. If a node knew sessions without their
+//! messages, no journal could ever tell other nodes what it knows.
+//!
+//! # Cost with a million sessions
+//!
+//! A snapshot shows one instant. Making it visits each topic and message, but no session. It shares
+//! sessions, memberships and messages with the replica, which copies those that change in the
+//! meantime. Parts are encoded only when they are asked for. So neither a peer nor the disk keeps
+//! the node busy for long, and no encoded part has to be kept.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+    vec,
+};
+
+use crate::{
+    id::{MessageId, NodeId, Seq, SessionId, TopicName},
+    proto::{
+        Entry, Membership, Position, Replica,
+        replica::KnownSession,
+        tools::shared_map::Frozen,
+        wire::{Encoded, SnapshotPart},
+    },
+};
+
+/// The parts of a snapshot that are still to be encoded, in an order in which they may be applied.
+#[derive(Debug)]
+pub struct Snapshot {
+    number: u64,
+    /// The index of the next part.
+    index: u32,
+    /// The remaining parts of the current session, which come next.
+    next: VecDeque<SnapshotPart>,
+    sessions: Frozen<SessionId, Arc<KnownSession>>,
+    /// For each topic, by its key, the members whose sessions are still to come.
+    members: Vec<Option<Members>>,
+    closed: vec::IntoIter<SnapshotPart>,
+    logs: VecDeque<Log>,
+    /// How many messages are still to come.
+    messages: usize,
+    rest: vec::IntoIter<SnapshotPart>,
+}
+
+/// The members of a topic, by session.
+#[derive(Debug)]
+struct Members {
+    topic: TopicName,
+    members: Frozen<SessionId, Arc<Membership>>,
+}
+
+/// A topic's kept messages, and the position below which it has lost messages.
+#[derive(Debug)]
+struct Log {
+    topic: TopicName,
+    lost: Option<Position>,
+    entries: vec::IntoIter<(Duration, Arc<Entry>)>,
+}
+
+impl Snapshot {
+    /// Creates a snapshot for a node at position `have`. `number` must be larger than that of every
+    /// earlier snapshot of this node. Without `now`, no age grows.
+    pub(in crate::proto) fn new(
+        replica: &Replica,
+        number: u64,
+        have: &Position,
+        now: Option<Instant>,
+    ) -> Self {
+        let mut members = Vec::new();
+        let mut logs = Vec::new();
+        let mut messages = 0;
+        for (key, topic) in replica.topics().iter() {
+            if members.len() <= key.0 {
+                members.resize_with(key.0 + 1, || None);
+            }
+            let name = &topic.name;
+            members[key.0] = Some(Members { topic: name.clone(), members: topic.members.freeze() });
+            let lost = Some(topic.log.lost()).filter(|lost| **lost != Position::new()).cloned();
+            let lacking = topic.log.aged(now).filter(|(_, entry)| !have.covers(entry.id()));
+            let entries: Vec<_> = lacking.map(|(age, entry)| (age, Arc::clone(entry))).collect();
+            messages += entries.len();
+            if lost.is_some() || !entries.is_empty() {
+                logs.push(Log { topic: name.clone(), lost, entries: entries.into_iter() });
+            }
+        }
+        let closed = replica.closed_since(have);
+        let closed = closed.map(|(session, closed)| SnapshotPart::Closed { session, closed });
+        Self {
+            number,
+            index: 0,
+            next: VecDeque::new(),
+            sessions: replica.shared().freeze(),
+            members,
+            closed: closed.collect::<Vec<_>>().into_iter(),
+            logs: logs.into(),
+            messages,
+            rest: rest_of(replica, now).into_iter(),
+        }
+    }
+
+    /// Returns how many parts are still to come. The count may be too low: a session that was not
+    /// begun counts as one.
+    pub(in crate::proto) fn left(&self) -> usize {
+        let sessions = self.next.len() + self.sessions.len();
+        let logs = self.logs.len();
+        sessions + self.closed.len() + logs + self.messages + self.rest.len()
+    }
+
+    fn next_part(&mut self) -> Option<SnapshotPart> {
+        if self.next.is_empty()
+            && let Some((_, known)) = self.sessions.next()
+        {
+            self.begin_session(&known);
+        }
+        let part = self.next.pop_front().or_else(|| self.closed.next());
+        part.or_else(|| self.next_of_logs()).or_else(|| self.rest.next())
+    }
+
+    fn begin_session(&mut self, known: &KnownSession) {
+        let session = known.session.id;
+        let memberships = known.topics.iter().filter_map(|key| {
+            // Sessions and members are both sorted by session, and a session lists exactly the
+            // topics that list it.
+            let Members { topic, members } = self.members.get_mut(key.0)?.as_mut()?;
+            let (id, member) = members.next()?;
+            debug_assert_eq!(id, session, "a member of {topic}");
+            Some((topic.clone(), Arc::unwrap_or_clone(member)))
+        });
+        let state = known.state(memberships.collect());
+        self.next.push_back(SnapshotPart::Session(state));
+        let memory = known.inbox.memory();
+        if !memory.is_empty() {
+            self.next.push_back(SnapshotPart::Inbox { session, memory });
+        }
+        let open = known.inbox.open().cloned();
+        self.next.extend(open.map(|push| SnapshotPart::Push { session, push }));
+    }
+
+    fn next_of_logs(&mut self) -> Option<SnapshotPart> {
+        loop {
+            let log = self.logs.front_mut()?;
+            if let Some(before) = log.lost.take() {
+                return Some(SnapshotPart::Lost { topic: log.topic.clone(), before });
+            }
+            if let Some((age, mut entry)) = log.entries.next() {
+                Arc::make_mut(&mut entry).age = age;
+                self.messages -= 1;
+                return Some(SnapshotPart::Message { topic: log.topic.clone(), entry });
+            }
+            self.logs.pop_front();
+        }
+    }
+}
+
+impl Iterator for Snapshot {
+    type Item = Encoded;
+
+    fn next(&mut self) -> Option<Encoded> {
+        let part = self.next_part()?;
+        let encoded = Encoded::snapshot(self.number, self.index, &part);
+        self.index = self.index.checked_add(1).expect("a snapshot has fewer than 2^32 parts");
+        Some(encoded)
+    }
+}
+
+/// How many keys of published messages a part has at most.
+const KEYS_IN_PART: usize = 1_000;
+
+/// Returns the parts with the keys of published messages.
+fn keys_of(replica: &Replica) -> Vec<SnapshotPart> {
+    let mut parts: Vec<SnapshotPart> = Vec::new();
+    for (of, key, id) in replica.published_keys() {
+        match parts.last_mut() {
+            Some(SnapshotPart::Keys { topic, keys })
+                if topic == of && keys.len() < KEYS_IN_PART =>
+            {
+                keys.push((key.clone(), id));
+            }
+            _ => {
+                parts.push(SnapshotPart::Keys { topic: of.clone(), keys: vec![(key.clone(), id)] })
+            }
+        }
+    }
+    parts
+}
+
+/// Returns the parts that follow the messages.
+fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
+    let lost = replica.topics().forgotten_lost();
+    let lost =
+        lost.map(|(topic, lost)| SnapshotPart::Lost { topic: topic.clone(), before: lost.clone() });
+    let passed = replica.topics().passed();
+    let passed =
+        passed.map(|(topic, before)| SnapshotPart::Passed { topic: topic.clone(), before });
+    let last = replica.topics().last_dropped();
+    let last = last.map(|(topic, id)| SnapshotPart::LastDropped { topic: topic.clone(), id });
+    let withdrawn = replica.withdrawn().map(|(topic, id, from)| SnapshotPart::Withdrawn {
+        topic: topic.clone(),
+        id,
+        from: from.clone(),
+    });
+    let closures = replica.closures().iter();
+    let closures =
+        closures.map(|(topic, closure)| SnapshotPart::Closure { topic: topic.clone(), closure });
+    let records = replica.records().iter().map(|(name, record)| SnapshotPart::Record {
+        name: Arc::clone(name),
+        number: record.number,
+        by: record.by,
+        age: now.map_or(Duration::ZERO, |now| now.saturating_duration_since(record.since)),
+        value: record.value.clone(),
+    });
+    // This unnamed marker shows that the list of records is complete. Earlier versions send no records.
+    // Its value lists the origins.
+    let mark = SnapshotPart::Record {
+        name: "".into(),
+        number: 0,
+        by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
+        age: Duration::ZERO,
+        value: Some(replica.encode_origins()),
+    };
+    let end = SnapshotPart::End { view: replica.known().clone() };
+    lost.chain(passed)
+        .chain(last)
+        .chain(withdrawn)
+        .chain(closures)
+        .chain(keys_of(replica))
+        .chain(records)
+        .chain([mark, end])
+        .collect()
+}
+
+/// A snapshot that a peer is sending. Its parts may arrive in any order.
+#[derive(Debug)]
+pub(in crate::proto) struct Arriving {
+    /// The sender's number for the snapshot. Parts of two snapshots do not mix, even if both have
+    /// the same state.
+    pub(in crate::proto) number: u64,
+    pub(in crate::proto) parts: BTreeMap<u32, SnapshotPart>,
+    /// The index of the last part, and what the sender knew, once the last part is here.
+    pub(in crate::proto) end: Option<(u32, Position)>,
+    pub(in crate::proto) bytes: usize,
+    /// When the newest part arrived.
+    pub(in crate::proto) since: Instant,
+    /// True if the snapshot is too large. Nothing of it is kept then.
+    pub(in crate::proto) is_refused: bool,
+}
+
+impl Arriving {
+    pub(in crate::proto) fn new(number: u64, now: Instant) -> Self {
+        Self { number, parts: BTreeMap::new(), end: None, bytes: 0, since: now, is_refused: false }
+    }
+
+    /// Adds a part. If the snapshot is larger than `limit_bytes` in total, nothing of it is kept.
+    pub(in crate::proto) fn take(
+        &mut self,
+        index: u32,
+        part: SnapshotPart,
+        limit_bytes: usize,
+        now: Instant,
+    ) {
+        if self.is_refused {
+            return;
+        }
+        self.since = now;
+        if let SnapshotPart::End { view } = &part {
+            self.end = Some((index, view.clone()));
+        }
+        self.bytes = self.bytes.saturating_add(part.cost());
+        if self.bytes <= limit_bytes {
+            self.parts.insert(index, part);
+        } else {
+            (self.is_refused, self.parts) = (true, BTreeMap::new());
+        }
+    }
+
+    /// Returns how much memory the parts take, in bytes.
+    pub(in crate::proto) fn kept_bytes(&self) -> usize {
+        if self.is_refused { 0 } else { self.bytes }
+    }
+
+    /// Returns whether all parts are there.
+    pub(in crate::proto) fn is_whole(&self) -> bool {
+        self.end.as_ref().is_some_and(|(end, _)| self.parts.len() as u64 == u64::from(*end) + 1)
+    }
+
+    /// Returns what the sender knew, and the parts by their index.
+    pub(in crate::proto) fn into_parts(self) -> (Position, BTreeMap<u32, SnapshotPart>) {
+        let view = self.end.map_or_else(Position::new, |(_, view)| view);
+        (view, self.parts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::Recipients;
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn the_size_of_a_part_includes_the_sessions_and_origins_it_names() {
+        let withdrawn = |named: u128| SnapshotPart::Withdrawn {
+            topic: TopicName::parse("/a").unwrap(),
+            id: MessageId::new(NodeId::from_bits(1), Seq::FIRST),
+            from: Recipients::only((0..named).map(SessionId::from_bits)),
+        };
+        let lost = |origins: u64| SnapshotPart::Lost {
+            topic: TopicName::parse("/a").unwrap(),
+            before: (1..=origins).map(|it| (NodeId::from_bits(it), Seq::new(9))).collect(),
+        };
+        let takes = |part, limit| {
+            let mut arriving = Arriving::new(1, start());
+            arriving.take(0, part, limit, start());
+            arriving.parts.len() == 1
+        };
+        assert!(takes(withdrawn(1), 1_000) && takes(lost(1), 1_000));
+        assert!(!takes(withdrawn(100), 1_000) && !takes(lost(100), 1_000));
+        assert!(takes(withdrawn(100), 4_000) && takes(lost(100), 4_000));
+    }
+
+    #[test]
+    fn nothing_is_kept_of_a_snapshot_that_is_too_large() {
+        let end = |view| SnapshotPart::End { view };
+        let mut arriving = Arriving::new(1, start());
+        arriving.take(0, end(Position::new()), 1_000, start());
+        arriving.take(1, end(Position::new()), 1_000, start());
+        arriving.take(2, end(Position::new()), 10_000, start());
+        assert_eq!((arriving.parts.len(), arriving.is_refused), (0, true));
+        assert!(!arriving.is_whole());
+    }
+}

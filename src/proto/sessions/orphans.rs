@@ -1,0 +1,73 @@
+//! The pace at which a node adopts the sessions of dead nodes.
+//!
+//! A node that is taken for dead may only be slow, or cut off for a moment. It then claims back each session that
+//! was adopted, and these operations make it slower still. So only a few sessions are adopted at once. The others
+//! wait for [`DOUBT_FOR`], in which most of their clients reconnect anyway if the node is really dead.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use crate::id::{NodeId, SessionId};
+
+/// How long the death of a node that did not say goodbye is in doubt.
+const DOUBT_FOR: Duration = Duration::from_secs(5);
+
+/// The search for sessions to adopt, which goes through all sessions in slices.
+#[derive(Debug, Default)]
+pub(crate) struct Orphans {
+    /// When the next slice is due, and the session after which it begins.
+    search: Option<(Instant, Option<SessionId>)>,
+    /// For each death in doubt: until when, and how many more sessions may be adopted before that.
+    doubts: BTreeMap<NodeId, (Instant, usize)>,
+}
+
+impl Orphans {
+    /// Notes a death that may be false. Only `few` sessions of that node are adopted for now.
+    pub(crate) fn doubt(&mut self, node: NodeId, few: usize, now: Instant) {
+        self.doubts.retain(|_, (until, _)| now < *until);
+        self.doubts.insert(node, (now + DOUBT_FOR, few));
+    }
+
+    /// Returns whether a session of the dead `owner` may be adopted now, and counts it if so.
+    pub(crate) fn admit(&mut self, owner: NodeId, now: Instant) -> bool {
+        match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
+            Some((_, 0)) => return false,
+            Some((_, left)) => *left -= 1,
+            None => {}
+        }
+        true
+    }
+
+    /// Schedules the next slice of the search: the one after a session, or the first.
+    pub(crate) fn search(&mut self, after: Option<SessionId>, due: Instant) {
+        self.search = Some((due, after));
+    }
+
+    /// Takes the next slice if it is due, and returns the session after which it begins.
+    pub(crate) fn take_due(&mut self, now: Instant) -> Option<Option<SessionId>> {
+        self.search.take_if(|(due, _)| *due <= now).map(|(_, after)| after)
+    }
+
+    /// Returns when the next slice is due, if a search is under way.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.search.map(|(due, _)| due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn only_a_few_sessions_are_adopted_while_a_death_is_in_doubt() {
+        let (mut orphans, now) = (Orphans::default(), Instant::now());
+        let [doubted, left] = [1, 2].map(NodeId::from_bits);
+        orphans.doubt(doubted, 2, now);
+        assert_eq!([(); 3].map(|()| orphans.admit(doubted, now)), [true, true, false]);
+        assert!(orphans.admit(left, now));
+        assert!(orphans.admit(doubted, now + DOUBT_FOR));
+    }
+}

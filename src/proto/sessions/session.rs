@@ -1,0 +1,488 @@
+//! Sessions as every node of the cluster knows them: their states, their owners, and why they end.
+//!
+//! ```text
+//!              claim (epoch 1)                  detach
+//!   unknown ------------------> Attached ---------------------> Detached
+//!                                |  ^  ^                         |  |  |
+//!                                |  |  |   claim (epoch + 1)     |  |  |
+//!                                |  |  +-------------------------+  |  |
+//!                                |  |                               |  |
+//!                                |  +- claim (epoch + 1) elsewhere  |  |
+//!                                |                                  |  |
+//!                                |  owner died: one survivor claims |  |
+//!                                +-> it, detached (epoch + 1) ------+  |
+//!                                |                                     |
+//!                                |  close                              | close, or not back in time
+//!                                +-------------> closed <--------------+
+//! ```
+//!
+//! A session belongs to the node that claimed it last. Of two claims, the one with the higher [`Stamp`]
+//! wins on every node, in whatever order they arrive. A node that learns that it lost a session closes
+//! its attachment. A closed session never comes back: later operations on it are ignored.
+//!
+//! The serialized structs of this file are the wire and disk format. They cannot get further fields, because
+//! earlier versions refuse longer arrays. New data goes into a further array of the frame: see [`crate::proto::wire`].
+
+use std::{borrow::Cow, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::{BrowserId, Epoch, MessageId, NodeId, Principal, Seq, SessionId, TopicName},
+    proto::{Attributes, Position},
+};
+
+/// The logical time of a decision about a session. The later stamp wins on every node.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[non_exhaustive]
+pub struct Stamp {
+    /// The session's epoch in which it was decided.
+    pub epoch: Epoch,
+    /// The node that decided it.
+    pub node: NodeId,
+    /// The operation in that node's journal that contains the decision.
+    pub seq: Seq,
+}
+
+impl Stamp {
+    /// Creates the stamp of a decision of `node` in `epoch`, made by its operation `seq`.
+    pub const fn new(epoch: Epoch, node: NodeId, seq: Seq) -> Self {
+        Self { epoch, node, seq }
+    }
+
+    /// Returns whether a node that has seen `position` knows of this decision.
+    pub fn is_known_at(self, position: &Position) -> bool {
+        position.covers(MessageId::new(self.node, self.seq))
+    }
+}
+
+/// Whether a session's client is connected.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "u8", into = "u8")]
+#[non_exhaustive]
+pub enum Presence {
+    /// The session has an attachment on the node that owns it.
+    Attached,
+    /// The session has no attachment, for this reason. It is closed if its client does not come
+    /// back in time.
+    Detached(Detachment),
+}
+
+impl From<u8> for Presence {
+    fn from(code: u8) -> Self {
+        match code {
+            0 => Self::Attached,
+            why => Self::Detached(why.into()),
+        }
+    }
+}
+
+impl From<Presence> for u8 {
+    fn from(presence: Presence) -> Self {
+        match presence {
+            Presence::Attached => 0,
+            Presence::Detached(why) => why.into(),
+        }
+    }
+}
+
+/// A session without its memberships, which are stored with the topics.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SessionRecord {
+    /// The session's id.
+    pub id: SessionId,
+    /// The owner, and when it claimed the session.
+    pub claim: Stamp,
+    /// Whether its client is connected.
+    pub presence: Presence,
+    /// True if the handler's `ready` has returned for the session.
+    pub ready: bool,
+    /// The path that its client requested. It determines the handler.
+    pub path: Arc<str>,
+    /// The identity to which the session belongs.
+    pub holder: Holder,
+}
+
+/// A session's membership in a topic, and how far it has read there.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Membership {
+    /// When the session last joined or left.
+    pub stamp: Stamp,
+    /// The last claim that included this membership. A node that knows the claim knows the
+    /// membership too, even if the operation that joined or left died with its node.
+    pub carried: Option<Stamp>,
+    /// The position at which the session stops reading, if it has left.
+    pub until: Option<Position>,
+    /// The position up to which its client has the messages. It begins where the session joined.
+    pub acknowledged: Position,
+}
+
+impl Membership {
+    /// Creates a membership that begins at `from`.
+    pub fn new(stamp: Stamp, from: Position) -> Self {
+        Self { stamp, carried: None, until: None, acknowledged: from }
+    }
+
+    /// Returns whether a node that has seen `position` knows of this membership.
+    pub fn is_known_at(&self, position: &Position) -> bool {
+        let is_known = |stamp: Stamp| stamp.is_known_at(position);
+        is_known(self.stamp) || self.carried.is_some_and(is_known)
+    }
+
+    /// Returns whether a message was published before the session left, or the session has not left.
+    pub(in crate::proto) fn reaches(&self, id: MessageId) -> bool {
+        self.until.as_ref().is_none_or(|until| until.covers(id))
+    }
+
+    /// Returns whether the session must still get a message, provided that it is a recipient.
+    pub(in crate::proto) fn lacks(&self, id: MessageId) -> bool {
+        !self.acknowledged.covers(id) && self.reaches(id)
+    }
+
+    /// Merges what another node knows of the same membership.
+    pub fn merge(&mut self, other: Self) {
+        if other.stamp == self.stamp {
+            self.carried = self.carried.max(other.carried);
+        } else if other.stamp > self.stamp {
+            (self.stamp, self.carried, self.until) = (other.stamp, other.carried, other.until);
+        }
+        self.acknowledged.merge(&other.acknowledged);
+    }
+}
+
+/// Everything that is known of a session, as claims and snapshots carry it to other nodes.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SessionState {
+    /// The session's record, without its topics and attributes.
+    pub session: SessionRecord,
+    /// The topics that the session has joined or left.
+    pub memberships: Vec<(TopicName, Membership)>,
+    /// The topics from which it has departed after receiving everything, and when it left them.
+    pub departed: Vec<(TopicName, Stamp)>,
+    /// The session's attributes. Frames have them in an array of their own, which older versions skip.
+    #[serde(skip)]
+    pub attributes: Attributes,
+}
+
+impl SessionState {
+    /// The most topics that a session may join.
+    pub const MAX_TOPICS: usize = 128;
+
+    /// Returns how much memory the contents take, in bytes.
+    pub(in crate::proto) fn cost(&self) -> usize {
+        let joined = self.memberships.iter().map(|(topic, member)| {
+            let until = member.until.as_ref().map_or(0, Position::cost);
+            topic.as_str().len() + size_of_val(member) + member.acknowledged.cost() + until
+        });
+        let left = self.departed.iter().map(|it| it.0.as_str().len() + size_of_val(it));
+        let claims = self.session.holder.principal.as_ref().and_then(Principal::claims_json);
+        let own = self.session.path.len() + self.attributes.cost() + claims.map_or(0, str::len);
+        own + joined.chain(left).sum::<usize>()
+    }
+}
+
+/// The end of a session. Its id is never used again.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Closed {
+    /// The node that notifies the session's handler.
+    pub owner: NodeId,
+    /// The reason.
+    pub reason: CloseReason,
+    /// The operation that closed it.
+    pub by: MessageId,
+}
+
+/// Why a session ended.
+///
+/// The end of a connection need not end its session, and so has no reason here. For example, a
+/// newer connection of the same session replaces an older one. The older one is closed with
+/// [`CloseCode::Superseded`](crate::proto::CloseCode), and the session goes on.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "u8", into = "u8")]
+#[non_exhaustive]
+pub enum CloseReason {
+    /// The client was disconnected for this reason, and did not come back in time.
+    Abandoned(Detachment),
+    /// The application closed or refused the session, with `Session::close` or with an error from
+    /// its handler.
+    Application,
+    /// The client ended the session.
+    Client,
+    /// A reason that this version does not know.
+    Other,
+}
+
+impl From<u8> for CloseReason {
+    fn from(code: u8) -> Self {
+        match code {
+            2 => Self::Application,
+            3 => Self::Client,
+            17..=31 => Self::Abandoned((code - ABANDONED).into()),
+            _ => Self::Other,
+        }
+    }
+}
+
+impl From<CloseReason> for u8 {
+    fn from(reason: CloseReason) -> Self {
+        match reason {
+            CloseReason::Other => 0,
+            CloseReason::Application => 2,
+            CloseReason::Client => 3,
+            CloseReason::Abandoned(why) => ABANDONED + Self::from(why),
+        }
+    }
+}
+
+/// The wire code of `CloseReason::Abandoned` is this offset plus the code of its [`Detachment`].
+const ABANDONED: u8 = 16;
+
+/// Why a session's client is disconnected. If it does not come back in time, this is also why its
+/// session ends: see [`CloseReason::Abandoned`](crate::proto::CloseReason::Abandoned).
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "u8", into = "u8")]
+#[non_exhaustive]
+pub enum Detachment {
+    /// The client closed its connection without ending the session: the user left the page, or the
+    /// client is changing over to another connection.
+    Left,
+    /// The connection broke or ended without a close, the client was silent for too long, or it
+    /// stopped polling.
+    Lost,
+    /// The client's node died, or could not be reached for too long.
+    NodeDied,
+    /// The client's node shut down, and sent the client to another one.
+    NodeLeft,
+    /// The client was asked to connect again: see [`Session::resume`](crate::Session::resume).
+    Resumed,
+    /// The client read too slowly, and its connection was closed for that: see
+    /// [`SlowConsumers::Close`](crate::proto::SlowConsumers::Close).
+    Slow,
+    /// The client broke a rule, and its connection was closed for that.
+    Violation,
+    /// A reason that this version does not know.
+    Other,
+}
+
+impl From<u8> for Detachment {
+    fn from(code: u8) -> Self {
+        match code {
+            1 => Self::Left,
+            2 => Self::Lost,
+            3 => Self::NodeDied,
+            4 => Self::NodeLeft,
+            5 => Self::Violation,
+            6 => Self::Slow,
+            7 => Self::Resumed,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl From<Detachment> for u8 {
+    fn from(why: Detachment) -> Self {
+        match why {
+            Detachment::Left => 1,
+            Detachment::Lost => 2,
+            Detachment::NodeDied => 3,
+            Detachment::NodeLeft => 4,
+            Detachment::Violation => 5,
+            Detachment::Slow => 6,
+            Detachment::Resumed => 7,
+            Detachment::Other => 15,
+        }
+    }
+}
+
+/// The identity to which a session belongs. A client must present it in addition to the session's
+/// id. It comes from the request that began the session, never changes, and moves with the session
+/// to other nodes.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The client's user, if the application has named one.
+    pub principal: Option<Principal>,
+    /// The client's browser, if it has presented its cookie.
+    pub browser: Option<BrowserId>,
+}
+
+impl Holder {
+    /// Creates a holder from what a request presents.
+    pub const fn new(principal: Option<Principal>, browser: Option<BrowserId>) -> Self {
+        Self { principal, browser }
+    }
+
+    /// Returns whether a client that presents `shown` may use this holder's session.
+    ///
+    /// The principals must be equal, or both be missing: a user who signs in or out begins a new
+    /// session. The browser counts only if the session has one, because programs keep no cookies.
+    pub fn admits(&self, shown: &Self) -> bool {
+        let is_browser = self.browser.is_none() || self.browser == shown.browser;
+        self.principal == shown.principal && is_browser
+    }
+}
+
+/// The handover message that a session's previous owner sends to the node that has claimed it.
+/// After sending it, the previous owner does nothing more for the session.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Released {
+    /// The session.
+    pub session: SessionId,
+    /// The epoch of the new owner's claim.
+    pub epoch: Epoch,
+    /// The next operation of the sender's journal. Everything that the sender did for the session
+    /// lies before it. `None` if the sender itself still waited for operations of an earlier owner.
+    /// Then the receiver must wait for them too.
+    pub next: Option<Seq>,
+    /// How far the client had read in each topic, as exactly as the sender knew.
+    pub positions: Vec<(TopicName, Position)>,
+}
+
+impl Released {
+    /// Creates the message for the node that claimed `session` with `epoch`.
+    pub const fn new(
+        session: SessionId,
+        epoch: Epoch,
+        next: Option<Seq>,
+        positions: Vec<(TopicName, Position)>,
+    ) -> Self {
+        Self { session, epoch, next, positions }
+    }
+}
+
+/// The end of a session or connection, as its client sees it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Close {
+    /// The code, for programs.
+    pub code: CloseCode,
+    /// The reason, for people. At most 123 bytes of it are sent.
+    pub reason: Cow<'static, str>,
+    /// If set, only a single message failed and the session stays open. The text is the cause, for the log.
+    pub(crate) failure: Option<Arc<str>>,
+}
+
+impl Close {
+    /// Creates a close with a code, and a reason for people.
+    pub fn new(code: CloseCode, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { code, reason: reason.into(), failure: None }
+    }
+
+    /// Creates the failure of one message. If its sender waits for an answer, it gets the code and
+    /// the reason. The cause goes to the log, and the session goes on.
+    #[cfg(feature = "node")]
+    pub(crate) fn of_message(
+        code: CloseCode,
+        reason: impl Into<Cow<'static, str>>,
+        cause: &str,
+    ) -> Self {
+        Self { failure: Some(cause.into()), ..Self::new(code, reason) }
+    }
+
+    /// Creates a close that sends the client to another node, which clients reach at `url`.
+    pub fn go_to(url: &str) -> Self {
+        Self::new(CloseCode::GoingAway, format!("{GO_TO}{url}"))
+    }
+
+    /// Returns the URL to which a close with this code and reason sends the client, if it does.
+    pub fn destination(code: u16, reason: &str) -> Option<&str> {
+        (code == CloseCode::GoingAway.get()).then(|| reason.strip_prefix(GO_TO)).flatten()
+    }
+}
+
+/// The prefix of a close reason that redirects the client to another node. A URL follows.
+const GO_TO: &str = "go to ";
+
+/// The kind of a close. It determines whether the client should come back.
+///
+/// The numbers are WebSocket close codes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+#[repr(u16)]
+pub enum CloseCode {
+    /// The session is done. The client need not come back.
+    Normal = 1000,
+    /// The node is going away. The client should come back, to any node.
+    GoingAway = 1001,
+    /// The client's data violates the protocol. The client may reconnect and send valid data.
+    Protocol = 1002,
+    /// The client's data is marked as text but is not UTF-8. The client may reconnect and send valid data.
+    NotText = 1007,
+    /// The client's data breaks a rule of the application. The client may reconnect and send valid data.
+    Policy = 1008,
+    /// The client's data is too large. The client may reconnect and send less.
+    TooLarge = 1009,
+    /// Something went wrong on the node. The client should come back later.
+    Internal = 1011,
+    /// A limit of the node is reached. The client should come back later.
+    TryAgainLater = 1013,
+    /// The client is not allowed to access what it requested. It should not come back.
+    Forbidden = 4403,
+    /// The client read too slowly, and some messages are dropped by now. It should come back.
+    SlowConsumer = 4408,
+    /// A newer connection of the same session has replaced this one. This connection should not come back.
+    Superseded = 4409,
+}
+
+impl CloseCode {
+    /// The number that means "no code". It is never sent.
+    pub const NONE: u16 = 1005;
+
+    /// Returns the number on the wire.
+    pub const fn get(self) -> u16 {
+        self as u16
+    }
+
+    /// Returns the code with this number, if this version knows it.
+    pub(in crate::proto) fn from_number(number: u16) -> Option<Self> {
+        use CloseCode::*;
+        let of_websockets = [Normal, GoingAway, Protocol, NotText, Policy, TooLarge, Internal];
+        let further = [TryAgainLater, Forbidden, SlowConsumer, Superseded];
+        of_websockets.into_iter().chain(further).find(|code| code.get() == number)
+    }
+
+    /// Returns whether this number may be sent. The other numbers are reserved, or were never assigned.
+    pub const fn may_be_sent(code: u16) -> bool {
+        matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_close_and_detachment_reason_round_trips() {
+        for code in 0..=u8::MAX {
+            let reason = CloseReason::from(code);
+            assert_eq!(CloseReason::from(u8::from(reason)), reason, "{code}");
+            let presence = Presence::from(code);
+            assert_eq!(Presence::from(u8::from(presence)), presence, "{code}");
+            if let Presence::Detached(why) = presence {
+                let abandoned = CloseReason::Abandoned(why);
+                assert_eq!(CloseReason::from(u8::from(abandoned)), abandoned, "{code}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_holder_admits_only_its_own_principal_and_browser() {
+        let principals = [None, Some("alice"), Some("bob")];
+        let principals = principals.map(|it| it.map(|name| Principal::new(name).unwrap()));
+        let browsers = [None, Some(1), Some(2)].map(|it| it.map(BrowserId::from_bits));
+        let all = || principals.iter().flat_map(|it| browsers.map(|browser| (it.clone(), browser)));
+        for (principal, browser) in all() {
+            let holder = Holder::new(principal.clone(), browser);
+            for (shown, by) in all() {
+                let is_admitted = holder.admits(&Holder::new(shown.clone(), by));
+                let expected = shown == principal && (browser.is_none() || by == browser);
+                assert_eq!(is_admitted, expected, "{holder:?} {shown:?} {by:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! General data structures, which know nothing of the protocol.
+
+pub(super) mod deadlines;
+pub(super) mod shared_map;
+pub(super) mod work;

@@ -1,0 +1,393 @@
+//! Encodes messages for one client, and decodes what the client sends.
+//!
+//! A plain client gets messages as they are, and acknowledges them by answering pings. A client
+//! that speaks [`postman`](crate::proto::wire::postman) sends and receives only postman frames, as text. A stock
+//! Atmosphere client may speak postman too, with a plugin. It keeps Atmosphere's framing, handshake
+//! and heartbeats, and carries each postman frame as a message.
+
+use std::time::Duration;
+
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
+use bytes::Bytes;
+use ring::digest;
+
+use super::{envelope::Envelope, greeting};
+use crate::{
+    base::clock,
+    hub::connection::Transport,
+    id::{Answer, Cause, PushKey, SessionId, TopicName},
+    message::Message,
+    proto::{
+        Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position, StoredPush,
+        wire::postman::{FromClient, FromNode},
+    },
+    server::{
+        Feed, Framing, Greeting, Negotiation, feed::token_of, request::resume_point::FINAL_ID,
+        websocket::frame,
+    },
+};
+
+/// How often a client that supports it is asked to send a heartbeat.
+const CLIENT_HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A text that old clients may send once after the handshake. It has no meaning.
+pub(in crate::server) const LEGACY_ACK: &str = "...ACK...";
+
+/// How messages are encoded for one client.
+#[derive(Clone, Debug)]
+pub(in crate::server) struct Dialect {
+    envelope: Envelope,
+    framing: Framing,
+    /// True if the client speaks the Atmosphere protocol.
+    protocol: bool,
+    /// The topic whose position a postman client receives with each mark. `None` for a plain
+    /// client.
+    postman: Option<TopicName>,
+}
+
+/// A decoded message from a client.
+#[derive(Debug)]
+pub(in crate::server) enum Decoded {
+    /// A message for the handler.
+    Message(Message),
+    /// A message for the handler, with the client's key for it.
+    Push(PushKey, Message),
+    /// A message for the handler, which is dropped if the handler is busy.
+    Fleeting(Message),
+    /// The client's application has received everything before this mark.
+    Confirmed(Mark),
+    /// A sign that the client is there.
+    Heartbeat,
+}
+
+impl Dialect {
+    pub(in crate::server) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
+        let is_socket = negotiation.uses(Transport::WebSocket);
+        // Polls of a postman client are answered in the event stream format.
+        let (envelope, framing) = if negotiation.postman && !is_socket {
+            (Envelope::Event, Framing::Bare)
+        } else {
+            (Envelope::of(negotiation.purpose), negotiation.framing)
+        };
+        Self {
+            envelope,
+            framing,
+            protocol: negotiation.protocol,
+            postman: negotiation.postman.then(|| path.clone()),
+        }
+    }
+
+    /// Returns true if the client understands heartbeats that are text messages.
+    pub(in crate::server) fn has_heartbeats(&self) -> bool {
+        self.protocol
+    }
+
+    /// Returns true if the client speaks postman: it confirms marks by frames, and its pushes are answered.
+    pub(in crate::server) fn is_postman(&self) -> bool {
+        self.postman.is_some()
+    }
+
+    /// Returns the topic whose position is sent with each mark.
+    pub(in crate::server) fn mark_topic(&self) -> Option<&TopicName> {
+        self.postman.as_ref()
+    }
+
+    /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
+    pub(in crate::server) fn marks_within(&self) -> Duration {
+        match self.postman {
+            Some(_) => POSTMAN_MARK_WITHIN,
+            None => MARK_WITHIN,
+        }
+    }
+
+    /// Returns the `Hello` frame that a postman client gets right after the greeting. `holder` is
+    /// the client's authenticated identity.
+    pub(in crate::server) fn hello(&self, feed: &Feed, holder: &Holder) -> Option<Bytes> {
+        self.postman.as_ref()?;
+        let Attached { session, resumed, .. } = *feed.attached();
+        let series = feed.series.map(|series| format!("{series:016x}"));
+        let left = holder.principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
+        let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        let node = feed.hub().id();
+        let hello = FromNode::Hello { session, node, resumed, series, expires, answers: true };
+        Some(self.frame(&hello))
+    }
+
+    /// Passes the presence, gaps and messages of a batch to `write`, in the order in which they are sent.
+    pub(in crate::server) fn write(&self, batch: &Batch, mut write: impl FnMut(&Bytes)) {
+        if let Some(presence) = batch.presence.as_ref().and_then(|it| self.notice("presence", it)) {
+            write(&presence);
+        }
+        batch.fleeting.iter().for_each(|entry| write(self.message(entry)));
+        batch.gaps.iter().filter_map(|gap| self.gap(gap)).for_each(|gap| write(&gap));
+        batch.entries.iter().for_each(|entry| write(self.message(entry)));
+    }
+
+    /// Returns a message's encoded form, which is shared by all clients that use the same form.
+    pub(in crate::server) fn message<'a>(&self, entry: &'a Entry) -> &'a Bytes {
+        let form = match (self.envelope, &self.postman) {
+            (Envelope::Frame, None) => form::FRAME,
+            (Envelope::Frame, Some(_)) => form::POSTMAN_FRAME,
+            (Envelope::Event, None) => form::EVENT,
+            (Envelope::Event, Some(_)) => form::POSTMAN_EVENT,
+            (Envelope::Chunk, _) => form::CHUNK,
+        };
+        let is_framed = usize::from(self.framing == Framing::Length);
+        entry.form(2 * form + is_framed, |entry| self.encode(entry))
+    }
+
+    /// Returns the postman frame that asks to confirm everything that was written before.
+    pub(in crate::server) fn mark(&self, mark: Mark, position: Option<&Position>) -> Bytes {
+        self.frame(&FromNode::Mark { number: mark.get(), position: position.and_then(token_of) })
+    }
+
+    /// Encodes a gap notice, if the client's protocol can carry one.
+    fn gap(&self, gap: &Gap) -> Option<Bytes> {
+        let topic = gap.topic.clone();
+        let from = gap.from.token();
+        let to = gap.to.token();
+        self.notice("gap", &FromNode::Gap { topic, from, to }.encode())
+    }
+
+    /// Wraps a postman control frame, if the client can read it. An `EventSource` gets it as an
+    /// event of the type `kind`, so that only pages that listen for it receive it.
+    fn notice(&self, kind: &str, text: &str) -> Option<Bytes> {
+        if self.is_postman() {
+            return Some(self.envelope.wrap(self.framing, text));
+        }
+        let event =
+            (self.envelope == Envelope::Event).then(|| self.envelope.wrap(Framing::Bare, text))?;
+        Some(Bytes::from([format!("event:{kind}\r\n").as_bytes(), &event[..]].concat()))
+    }
+
+    /// Returns the confirmation that a message from the client is stored.
+    pub(in crate::server) fn acknowledged(&self, acknowledgement: StoredPush) -> Bytes {
+        let StoredPush { key, level, nodes, .. } = acknowledgement;
+        self.frame(&FromNode::Acknowledged { key, level, nodes })
+    }
+
+    /// Returns the notice that a message from the client is refused for good.
+    pub(in crate::server) fn refused(&self, key: PushKey, error: &str) -> Bytes {
+        self.frame(&FromNode::Refused { key, error: error.to_owned() })
+    }
+
+    /// Encodes the reason why the session ended, if the transport's own close cannot carry it. Only
+    /// two kinds of clients can read it: a postman client, and an `EventSource`, which reconnects
+    /// by itself unless its last event forbids it.
+    pub(in crate::server) fn closed(&self, close: &Close) -> Option<Bytes> {
+        if self.postman.is_none() {
+            let stops = self.envelope == Envelope::Event && is_final(close.code);
+            return stops.then(|| Bytes::from(format!("id:{FINAL_ID}\r\n\r\n")));
+        }
+        let code = close.code.get();
+        let reason = close.reason.to_string();
+        Some(self.frame(&FromNode::Closed { code, reason }))
+    }
+
+    /// Returns a heartbeat for a client that [has them](Self::has_heartbeats).
+    pub(in crate::server) fn heartbeat(&self) -> Bytes {
+        self.envelope.wrap(Framing::Bare, self.framing.heartbeat())
+    }
+
+    /// Encodes `greeting` for this client. Returns `None` if nothing is to be sent.
+    pub(in crate::server) fn greeting(
+        &self,
+        greeting: Greeting,
+        session: SessionId,
+    ) -> Option<Bytes> {
+        match greeting {
+            Greeting::Handshake => {
+                let handshake = greeting::handshake(session, CLIENT_HEARTBEAT);
+                Some(self.envelope.wrap(self.framing, &handshake))
+            }
+            // Whitespace is never framed: with a length before it, it would be a message.
+            Greeting::Whitespace => Some(self.envelope.wrap(Framing::Bare, " ")),
+            Greeting::Nothing => None,
+        }
+    }
+
+    /// Decodes a message from the client.
+    ///
+    /// # Errors
+    ///
+    /// The message is invalid in this client's protocol. It had no effect.
+    pub(in crate::server) fn read(&self, message: Message) -> Result<Decoded, Close> {
+        match message.as_text() {
+            Some(Framing::PADDING | LEGACY_ACK) if self.protocol => Ok(Decoded::Heartbeat),
+            Some(text) if self.postman.is_some() => match FromClient::decode(text) {
+                Ok(FromClient::Push { key, message }) => Ok(Decoded::Push(key, message)),
+                Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
+                Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
+                Err(error) => Err(Close::new(CloseCode::Protocol, error.to_string())),
+            },
+            None if self.postman.is_some() => Err(Close::new(
+                CloseCode::Protocol,
+                "invalid postman frame: send bytes as base64, in `binary` of a text message",
+            )),
+            _ => Ok(Decoded::Message(message)),
+        }
+    }
+
+    fn encode(&self, entry: &Entry) -> Bytes {
+        let message = entry.message();
+        if self.postman.is_some() && entry.is_fleeting() {
+            let topic = entry.topic().clone();
+            let message = message.clone();
+            return self.frame(&FromNode::Fleeting { topic, message });
+        }
+        if self.postman.is_some() {
+            return self.frame(&postman_frame(entry));
+        }
+        match message.as_text() {
+            Some(text) => self.envelope.wrap(self.framing, text),
+            None if self.envelope == Envelope::Frame => frame::binary(message.as_bytes()),
+            // Event streams and streamed responses carry only text, so bytes are sent as base64.
+            None => self.envelope.wrap(self.framing, &STANDARD.encode(message.as_bytes())),
+        }
+    }
+
+    fn frame(&self, said: &FromNode) -> Bytes {
+        self.envelope.wrap(self.framing, &said.encode())
+    }
+}
+
+/// Returns the frame of a message, for a client that speaks postman.
+pub(in crate::server) fn postman_frame(entry: &Entry) -> FromNode {
+    let cause = entry.cause();
+    let message = entry.message().clone();
+    if let Some(cause) = cause
+        && let Some(answer) = cause.as_answer()
+    {
+        let said = match answer {
+            Answer::Message => Ok(Some(message)),
+            Answer::Nothing => Ok(None),
+            Answer::Refusal => Err(message.as_text().unwrap_or_default().to_owned()),
+        };
+        return FromNode::Answer { to: cause.key.clone(), said };
+    }
+    FromNode::Message {
+        id: entry.id(),
+        topic: entry.topic().clone(),
+        cause: cause.map(|cause| name_of(cause, entry.topic())),
+        message,
+        ask: cause.and_then(|cause| cause.as_question(entry.topic())).map(str::to_owned),
+    }
+}
+
+/// Returns true if a client whose session was closed with `code` has no reason to reconnect.
+fn is_final(code: CloseCode) -> bool {
+    !matches!(code, CloseCode::GoingAway | CloseCode::Internal | CloseCode::SlowConsumer)
+}
+
+/// Returns a stable hash of a message's `Cause` (the push or publish key that produced it). The hash hides the
+/// session's id, with which anybody could take over the session.
+pub(in crate::server) fn name_of(cause: &Cause, topic: &TopicName) -> String {
+    let named = match cause.published_key() {
+        Some(key) => format!("{topic} {key}"),
+        None => format!("{} {} {}", cause.session, cause.index, cause.key),
+    };
+    let digest = digest::digest(&digest::SHA256, named.as_bytes());
+    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..CAUSE_BYTES])
+}
+
+/// How many bytes of the digest are used: enough to avoid collisions.
+const CAUSE_BYTES: usize = 16;
+
+/// Indices into a message's cache of encoded forms. The index is twice the number below, plus one
+/// if texts have a length prefix.
+pub(in crate::server) mod form {
+    pub(super) const FRAME: usize = 0;
+    pub(super) const POSTMAN_FRAME: usize = 1;
+    pub(super) const EVENT: usize = 2;
+    pub(super) const CHUNK: usize = 3;
+    /// A postman event never has a length prefix, so it takes only one index.
+    pub(super) const POSTMAN_EVENT: usize = 4;
+    /// The index of the one form of gRPC, after the others.
+    #[cfg(feature = "grpc")]
+    pub(in crate::server) const GRPC: usize = 9;
+    /// The encoded form for Socket.IO clients whose path has a plain handler, without named events.
+    #[cfg(feature = "socketio")]
+    pub(in crate::server) const SOCKET_IO_MESSAGE: usize = 9 + cfg!(feature = "grpc") as usize;
+    /// The encoded form for Socket.IO clients if the message may be a named event.
+    #[cfg(feature = "socketio")]
+    pub(in crate::server) const SOCKET_IO_EVENT: usize = SOCKET_IO_MESSAGE + 1;
+}
+
+/// How long after a message a plain client is asked to confirm it. Unconfirmed messages may be
+/// redelivered after a lost connection.
+const MARK_WITHIN: Duration = Duration::from_millis(750);
+
+/// The maximum delay of a mark for a postman client. It is short, because the client's application
+/// acknowledges, and others may be waiting for that.
+const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::derived;
+
+    #[test]
+    fn the_hash_of_a_cause_hides_the_session_id() {
+        let session = SessionId::from_bits(7);
+        let [topic, other] = ["/a", "/b"].map(|name| TopicName::parse(name).unwrap());
+        let name =
+            |index, key: &str| name_of(&Cause::new(session, key.parse().unwrap(), index), &topic);
+        assert_eq!(name(0, "a"), name(0, "a"));
+        assert_ne!(name(0, "a"), name(1, "a"));
+        assert_ne!(name(0, "a"), name(0, "b"));
+        assert_eq!(name(0, "a").len(), 22);
+        let published = Cause::published("a".parse().unwrap());
+        assert_ne!(name_of(&published, &topic), name_of(&published, &other));
+    }
+
+    #[test]
+    fn only_an_event_source_gets_a_final_id_and_only_on_a_final_close() {
+        let closed = |transport: &str, code| {
+            let uri = format!("/chat?X-Atmosphere-Transport={transport}").parse().unwrap();
+            let negotiation = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
+            let dialect = Dialect::new(&negotiation, &TopicName::parse("/chat").unwrap());
+            dialect.closed(&Close::new(code, ""))
+        };
+        let last = Some(Bytes::from_static(b"id:closed\r\n\r\n"));
+        for code in [CloseCode::Normal, CloseCode::Forbidden, CloseCode::Superseded] {
+            assert_eq!(closed("sse", code), last, "{code:?}");
+            assert_eq!(closed("streaming", code), None, "{code:?}");
+        }
+        for code in [CloseCode::GoingAway, CloseCode::Internal, CloseCode::SlowConsumer] {
+            assert_eq!(closed("sse", code), None, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn a_greeting_is_encoded_for_the_transport_and_framing() {
+        let id = "2c1f0000-1234-4abc-8def-0123456789ab";
+        let greet = |query: &str, greeting| {
+            let uri = format!("/chat?X-Atmosphere-Transport={query}").parse().unwrap();
+            let negotiation = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
+            let dialect = Dialect::new(&negotiation, &TopicName::parse("/chat").unwrap());
+            let frame = dialect.greeting(greeting, id.parse().unwrap());
+            frame.map(|frame| String::from_utf8(frame.to_vec()).unwrap())
+        };
+        let handshake = format!("{id}|60000|X|");
+        let framed = format!("45|{handshake}");
+        assert_eq!(greet("streaming", Greeting::Handshake), Some(handshake));
+        let tracked = |transport| format!("{transport}&X-Atmosphere-TrackMessageSize=true");
+        let event = format!("data:{framed}\r\n\r\n");
+        assert_eq!(greet(&tracked("sse"), Greeting::Handshake), Some(event));
+        assert_eq!(greet(&tracked("long-polling"), Greeting::Handshake), Some(framed));
+        assert_eq!(greet(&tracked("streaming"), Greeting::Whitespace), Some(" ".to_owned()));
+        assert_eq!(greet(&tracked("sse"), Greeting::Nothing), None);
+    }
+
+    #[test]
+    fn a_cause_has_the_released_hash() {
+        let topic = TopicName::parse("/chat").unwrap();
+        let pushed = Cause::new(derived::SESSION, "a".parse().unwrap(), 1);
+        assert_eq!(name_of(&pushed, &topic), derived::text("cause"));
+        let published = Cause::published("a".parse().unwrap());
+        assert_eq!(name_of(&published, &topic), derived::text("cause of a publish"));
+    }
+}

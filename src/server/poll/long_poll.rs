@@ -1,0 +1,354 @@
+//! One long poll: a request that is answered once there is something to send, or when the heartbeat
+//! interval is over.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use tokio::task::{JoinHandle, yield_now};
+
+use super::poller::{Connection, Polled, Poller, Ticket};
+use crate::{
+    base::{clock, logging::debug},
+    proto::{Budget, Close, Mark, Position},
+    server::{
+        Framing, Greeting, Negotiation, Purpose,
+        encoding::dialect::Dialect,
+        feed::{BUDGET, PooledBatch},
+        request::{callback::Callback, negotiation::AskedHeartbeat},
+        signals::Alarm,
+    },
+};
+
+/// A long poll and its answer.
+pub(in crate::server) struct LongPoll {
+    poller: Arc<Poller>,
+    ticket: Ticket,
+    connection: Option<Connection>,
+    dialect: Dialect,
+    budget: Budget,
+    /// Bytes that are sent before the answer, as soon as the poll is parked.
+    padding: Option<Bytes>,
+    /// The greeting, which is the whole answer if there is one.
+    greeting: Option<Bytes>,
+    /// The postman greeting, with which the first answer of a series begins.
+    hello: Option<Bytes>,
+    /// True if the client waits for `hello`, which is then sent at once, even without messages.
+    is_waited_for: bool,
+    /// The answer if there is nothing to send until the timeout.
+    idle: Bytes,
+    /// The answer, which is held back until the runtime has checked that the connection is still open.
+    held: Option<(Bytes, RuntimeRound)>,
+    callback: Option<Callback>,
+    /// True if the next poll acknowledges this answer: the client polls again only after it has the
+    /// answer, and reports no position.
+    is_implicit: bool,
+    /// True if the response has an ETag, so that `token` is kept up to date.
+    has_etag: bool,
+    /// The client's position after the answer.
+    token: Option<String>,
+    alarm: Alarm,
+    progress: Progress,
+}
+
+/// One round of the runtime's event loop, in which it detects closed connections. The client may
+/// already be gone when there is something to send, and the runtime detects that only in the next
+/// round. An answer sent earlier would count as received, because the client's next poll looks the
+/// same in both cases.
+///
+/// This is a task of its own. The long poll may be polled twice within one round, and must not take
+/// that for the end of the round.
+type RuntimeRound = JoinHandle<()>;
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it ends with the round, and no shutdown has to wait for it"
+)]
+fn round() -> RuntimeRound {
+    tokio::spawn(yield_now())
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Progress {
+    Parked,
+    Answered,
+    /// The client has fetched the whole answer.
+    Done,
+}
+
+impl LongPoll {
+    /// Parks a poll of a client. `is_certain` is false if the client may be waiting for a
+    /// handshake.
+    pub(in crate::server) fn new(
+        poller: Arc<Poller>,
+        ticket: Ticket,
+        connection: Option<Connection>,
+        negotiation: &Negotiation,
+        greeting: Greeting,
+        is_certain: bool,
+    ) -> Self {
+        let dialect = Dialect::new(negotiation, poller.path());
+        let feed = poller.feed();
+        let greeting = dialect.greeting(greeting, feed.session());
+        let hello = dialect.hello(feed, &negotiation.holder);
+        // Two messages without framing would be read as one. And a client from 5.0 on that may be
+        // waiting for a handshake would mistake two messages in one answer for the handshake.
+        let messages = match negotiation.framing {
+            Framing::Length if is_certain => BUDGET.messages,
+            _ if negotiation.postman => BUDGET.messages,
+            _ => 1,
+        };
+        let idle = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
+        let padding = crate::server::stream::padding(negotiation);
+        let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
+        let patience = match negotiation.heartbeat {
+            _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
+            // A postman client may ask for a shorter wait, so that browser tabs that share too few
+            // connections can take turns to poll.
+            AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
+            _ => heartbeat,
+        };
+        debug!(?dialect, greeted = greeting.is_some(), "poll received");
+        poller.feed().hub().counters().park();
+        Self {
+            poller,
+            ticket,
+            connection,
+            dialect,
+            budget: Budget { messages, ..BUDGET },
+            padding: (!padding.is_empty()).then(|| padding.freeze()),
+            greeting,
+            hello: hello.filter(|_| ticket.is_first()),
+            is_waited_for: negotiation.series.is_none(),
+            idle,
+            held: None,
+            callback: negotiation.callback.clone(),
+            is_implicit: negotiation.position.is_none()
+                && (negotiation.is_stock() || negotiation.asked.session().is_some())
+                && !negotiation.postman,
+            has_etag: false,
+            token: None,
+            alarm: Alarm::new(clock::now() + patience),
+            progress: Progress::Parked,
+        }
+    }
+
+    /// Returns the next piece of the response's body, or `None` at its end.
+    pub(in crate::server) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if self.progress != Progress::Parked {
+            self.finish();
+            return Poll::Ready(None);
+        }
+        if self.callback.is_none()
+            && let Some(padding) = self.padding.take()
+        {
+            return Poll::Ready(Some(padding));
+        }
+        self.poll_answer(cx).map(|answer| {
+            let answer = answer.unwrap_or_default();
+            let answer = match &self.callback {
+                Some(callback) => callback.call(&answer),
+                None => answer,
+            };
+            if answer.is_empty() {
+                self.finish();
+                return None;
+            }
+            Some(answer)
+        })
+    }
+
+    /// Waits for the whole answer, and ends the poll. If `has_etag`, this also returns the token of the
+    /// client's position after the answer.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the session ended.
+    pub(in crate::server) async fn answer(
+        &mut self,
+        has_etag: bool,
+    ) -> Result<(Bytes, Option<String>), Close> {
+        self.has_etag = has_etag;
+        self.note_position()?;
+        let answer = poll_fn(|cx| self.poll_answer(cx)).await?;
+        self.finish();
+        Ok((answer, self.token.take()))
+    }
+
+    /// Saves the position for the ETag. The position is unavailable once another connection takes
+    /// the session over, which may happen while the answer is held.
+    fn note_position(&mut self) -> Result<(), Close> {
+        if self.has_etag {
+            let feed = self.poller.feed();
+            self.token = feed.token(self.poller.path());
+            if self.token.is_none()
+                && let Some(close) = feed.ended()
+            {
+                return Err(close);
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers the poll at once, even if there is nothing to send.
+    pub(in crate::server) fn hurry(&mut self) {
+        self.alarm.set(clock::now());
+    }
+
+    /// Returns true if nothing follows the pieces that were returned so far.
+    pub(in crate::server) fn is_answered(&self) -> bool {
+        self.progress != Progress::Parked
+    }
+
+    /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
+        if self.held.is_none() {
+            // An error also marks the poll as answered. Otherwise a JSONP answer would be repeated for
+            // ever.
+            let answer = ready!(self.poll_content(cx))
+                .inspect_err(|_| self.progress = Progress::Answered)?;
+            self.held = Some((answer, round()));
+        }
+        let (_, round) = self.held.as_mut().expect("an answer is held");
+        let _over = ready!(Pin::new(round).poll(cx));
+        self.progress = Progress::Answered;
+        let (answer, _) = self.held.take().expect("an answer is held");
+        Poll::Ready(Ok(answer))
+    }
+
+    /// Waits for something to send.
+    fn poll_content(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
+        if let Some(greeting) = self.greeting.take() {
+            return Poll::Ready(Ok(greeting));
+        }
+        if self.is_waited_for && self.hello.is_some() {
+            return Poll::Ready(Ok(self.hello_alone()));
+        }
+        loop {
+            let connection = self.connection.as_ref();
+            let answer = match self.poller.poll(self.ticket, self.budget, connection, cx) {
+                Poll::Ready(Polled::Some(batch, question)) => match self.encode(batch, question) {
+                    answer if answer.is_empty() => {
+                        self.poller.skip();
+                        continue;
+                    }
+                    answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
+                    answer => answer,
+                },
+                Poll::Ready(Polled::Superseded) => return Poll::Ready(Ok(self.idle.clone())),
+                Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
+                Poll::Pending => {
+                    ready!(self.alarm.poll(cx));
+                    self.hello_alone()
+                }
+            };
+            self.note_position()?;
+            return Poll::Ready(Ok(answer));
+        }
+    }
+
+    /// Notes that the client has fetched the whole answer, as far as the node can see. This does
+    /// not wait until the poll is dropped, because the client may have polled again by then.
+    fn finish(&mut self) {
+        if self.progress != Progress::Done {
+            self.progress = Progress::Done;
+            self.poller.leave(self.ticket, true, self.is_implicit);
+        }
+    }
+
+    /// Returns the postman greeting if it is still due, and otherwise the idle answer.
+    fn hello_alone(&mut self) -> Bytes {
+        let hello = self.hello.take().filter(|_| self.poller.count(self.ticket));
+        hello.unwrap_or_else(|| self.idle.clone())
+    }
+
+    fn encode(
+        &mut self,
+        batch: Option<PooledBatch>,
+        question: Option<(Mark, Option<Position>)>,
+    ) -> Bytes {
+        let mut answer = BytesMut::new();
+        answer.extend_from_slice(&self.hello.take().unwrap_or_default());
+        if let Some(batch) = batch {
+            self.dialect.write(&batch, |bytes| answer.extend_from_slice(bytes));
+        }
+        if let Some((mark, position)) = question {
+            answer.extend_from_slice(&self.dialect.mark(mark, position.as_ref()));
+        }
+        answer.freeze()
+    }
+}
+
+/// Returns true if stock clients treat an answer as empty, because JavaScript counts all of it as
+/// whitespace. They would not report such an answer, but old ones then assume that the connection
+/// was lost.
+fn is_blank(answer: &[u8]) -> bool {
+    let is_space = |it: char| it.is_whitespace() && it != '\u{85}' || it == '\u{feff}';
+    str::from_utf8(answer).is_ok_and(|text| text.chars().all(is_space))
+}
+
+impl Drop for LongPoll {
+    fn drop(&mut self) {
+        self.poller.feed().hub().counters().unpark();
+        if self.progress != Progress::Done {
+            self.poller.leave(self.ticket, false, self.is_implicit);
+        }
+    }
+}
+
+impl fmt::Debug for LongPoll {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LongPoll").field("progress", &self.progress).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        proto::Recipients,
+        server::feed::tests::{SESSION, connect, path},
+    };
+
+    #[tokio::test]
+    async fn an_answer_keeps_its_etag_if_the_session_is_taken_over_while_it_is_held() {
+        let (feed, asked) = connect("X-Atmosphere-Transport=long-polling");
+        let hub = Arc::clone(feed.hub());
+        hub.with(|core, now| {
+            core.join(SESSION, &path(), now).unwrap();
+            core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
+        });
+        let poller = Arc::new(Poller::new(feed, path(), true, None));
+        let ticket = poller.start().ticket;
+        let mut poll =
+            LongPoll::new(Arc::clone(&poller), ticket, None, &asked, Greeting::Nothing, true);
+        let mut answer = std::pin::pin!(poll.answer(true));
+        assert!(poll_fn(|cx| Poll::Ready(answer.as_mut().poll(cx))).await.is_pending());
+        let token = poller.feed().token(&path()).unwrap();
+        hub.attach(
+            Some(SESSION),
+            crate::id::SessionId::random(),
+            &crate::hub::Pass::unchecked("/chat"),
+            asked.connection(),
+            None,
+        );
+        assert_eq!(poller.feed().token(&path()), None);
+        assert_eq!(answer.await.unwrap(), (Bytes::from("m"), Some(token)));
+    }
+
+    #[test]
+    fn an_answer_that_javascript_trims_to_nothing_is_blank() {
+        for text in ["", " ", " \r\n\t", "\u{a0}\u{feff}\u{2028}\u{3000}"] {
+            assert!(is_blank(text.as_bytes()), "{text:?}");
+        }
+        for text in ["X", "  a", "0|", "1| ", "\u{200b}", "\u{85}"] {
+            assert!(!is_blank(text.as_bytes()), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,548 @@
+//! Serves a session whose client polls, and keeps its state from one poll to the next.
+//!
+//! ```text
+//!            a poll comes           there is something, or it took long
+//!    Away ------------------> Parked ----------------------------------> Away
+//!      |                        |
+//!      | too long               | a newer poll comes: the older one ends
+//!      v                        v
+//!     gone                    Parked
+//! ```
+//!
+//! An answer is kept until the next poll, because only that shows that the answer has arrived. But
+//! the next poll proves nothing if the answer was not fetched completely. It also proves nothing if
+//! the client has dropped the connection of that answer, which it would have used again. In both
+//! cases the session is attached again, and continues after what was acknowledged before.
+//!
+//! A postman client reports which answers it has received, in a [`Series`] of polls. It confirms in
+//! separate posts which messages its application has.
+//!
+//! A client that drops a poll has lost its connection, so its session is detached at once. The node
+//! that it comes back to then knows of the loss, and greets the client accordingly.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    mem,
+    sync::{Arc, Weak},
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use crate::{
+    base::{Tasks, clock},
+    id::{SessionId, TopicName},
+    proto::{Budget, Close, Detachment, Mark, Position},
+    server::{Feed, feed::PooledBatch},
+};
+
+/// How long a client may take until its next poll. After that, its connection counts as lost.
+const AWAY_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A session whose client polls.
+#[derive(Debug)]
+pub(in crate::server) struct Poller {
+    feed: Feed,
+    path: TopicName,
+    /// True if the last answer counts as lost when the client closes the connection that carried it. False for
+    /// a client that closes its connection after every poll.
+    watches: bool,
+    /// The position that the client sent when it attached. It may name nodes that this node will never know.
+    attached_at: Option<Position>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The number of polls so far. Only the newest is answered.
+    newest: u64,
+    /// The number of answers so far. The client of a series counts them too.
+    answers: u64,
+    /// The task of the newest poll, while it waits.
+    parked: Option<Waker>,
+    /// When the client's last poll ended, if none is open.
+    away_since: Option<Instant>,
+    /// The answer to the last poll.
+    given: LastAnswer,
+    /// True if the client has dropped a poll, so that the session is detached.
+    is_dropped: bool,
+}
+
+/// The last answer, and whether it may have arrived.
+#[derive(Debug, Default)]
+struct LastAnswer {
+    /// The mark after the messages in the answer, if it had any.
+    mark: Option<Mark>,
+    /// True until the client has fetched the whole answer.
+    is_incomplete: bool,
+    /// The connection that carried the answer, if the client would use it again.
+    connection: Option<Connection>,
+}
+
+/// A reference to a connection, which is dead once the connection is closed.
+pub(in crate::server) type Connection = Weak<dyn Send + Sync>;
+
+/// The error of a poll whose client may have missed the last answer. The variant says how to recover.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) enum Lost {
+    /// The session must be attached again.
+    Attachment {
+        /// True if a dropped connection still proves a lost answer. It proves nothing for a client
+        /// that drops every connection.
+        watches: bool,
+    },
+    /// The client must begin a new series.
+    Series,
+}
+
+/// The result of waiting for something to send.
+#[derive(Debug)]
+pub(in crate::server) enum Polled {
+    /// A batch, a mark that the client of a series must confirm, or both.
+    Some(Option<PooledBatch>, Option<(Mark, Option<Position>)>),
+    /// A newer poll has come.
+    Superseded,
+    /// The session is over, or another connection has taken it over.
+    Ended(Close),
+}
+
+/// The number of a poll within its session.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) struct Ticket(u64);
+
+impl Ticket {
+    pub(in crate::server) fn is_first(self) -> bool {
+        self.0 == 1
+    }
+}
+
+/// A poll that was accepted.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct Begun {
+    pub(in crate::server) ticket: Ticket,
+    /// True if the previous poll was still open. A client sends one poll at a time, so it has lost
+    /// that poll's connection.
+    pub(in crate::server) is_back: bool,
+}
+
+impl Poller {
+    /// Creates the poller of an attached session. `watches` is true if a connection that the client
+    /// dropped proves that it did not get its answer.
+    pub(in crate::server) fn new(
+        feed: Feed,
+        path: TopicName,
+        watches: bool,
+        attached_at: Option<Position>,
+    ) -> Self {
+        let state = State {
+            newest: 0,
+            answers: 0,
+            parked: None,
+            away_since: Some(clock::now()),
+            given: LastAnswer::default(),
+            is_dropped: false,
+        };
+        Self { feed, path, watches, attached_at, state: Mutex::new(state) }
+    }
+
+    pub(in crate::server) fn path(&self) -> &TopicName {
+        &self.path
+    }
+
+    pub(in crate::server) fn feed(&self) -> &Feed {
+        &self.feed
+    }
+
+    /// Returns true if the session is over, detached, or attached elsewhere.
+    pub(in crate::server) fn is_over(&self) -> bool {
+        self.state.lock().is_dropped || self.feed.ended().is_some()
+    }
+
+    /// Returns true if the client has stayed away for too long, or the session is over and has no
+    /// open poll.
+    pub(in crate::server) fn is_gone(&self, now: Instant) -> bool {
+        let away_since = self.state.lock().away_since;
+        away_since.is_some_and(|since| now >= since + AWAY_PATIENCE || self.is_over())
+    }
+
+    /// Begins a poll, and ends the one that is parked. The client may report its position in the
+    /// topic or in a series.
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the session cannot continue here.
+    pub(in crate::server) fn begin(
+        &self,
+        at: Option<&Position>,
+        series: Option<Series>,
+    ) -> Result<Begun, Lost> {
+        let mut state = self.state.lock();
+        if state.is_dropped || self.feed.series != series.map(|series| series.name) {
+            return Err(Lost::Attachment { watches: self.watches });
+        }
+        match series {
+            Some(series) if series.had != state.answers => return Err(Lost::Series),
+            Some(_) => {}
+            None => {
+                self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
+                self.settle(mem::take(&mut state.given), at)?;
+            }
+        }
+        Ok(self.enter(state))
+    }
+
+    /// Begins the first poll.
+    pub(in crate::server) fn start(&self) -> Begun {
+        self.enter(self.state.lock())
+    }
+
+    fn enter(&self, mut state: MutexGuard<'_, State>) -> Begun {
+        state.newest += 1;
+        state.away_since = None;
+        self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
+        let ticket = Ticket(state.newest);
+        let older = state.parked.take();
+        drop(state);
+        let is_back = older.is_some();
+        older.into_iter().for_each(Waker::wake);
+        Begun { ticket, is_back }
+    }
+
+    /// Counts an answer that contains no messages. Returns false if the poll is not the newest, and
+    /// so must not give this answer.
+    pub(in crate::server) fn count(&self, ticket: Ticket) -> bool {
+        let mut state = self.state.lock();
+        let is_newest = state.newest == ticket.0;
+        state.answers += u64::from(is_newest);
+        is_newest
+    }
+
+    /// Acknowledges the last answer, unless the client may not have received it.
+    fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), Lost> {
+        if let Some(mark) = given.mark {
+            let is_dropped = given.connection.is_some_and(|it| it.strong_count() == 0);
+            let has_arrived = match at {
+                Some(at) => self.feed.has_reached_mark(&self.path, at),
+                None => !given.is_incomplete && !is_dropped,
+            };
+            if !has_arrived {
+                return Err(Lost::Attachment { watches: self.watches && !is_dropped });
+            }
+            self.feed.acknowledge(mark);
+        }
+        let Some(at) = at else { return Ok(()) };
+        self.feed.hub().with(|core, _| {
+            // A client that is ahead of what this node sent has polled another node. Attaching it
+            // again waits until this node has those messages, which avoids duplicates.
+            if self.attached_at.as_ref() != Some(at)
+                && core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at))
+            {
+                return Err(Lost::Attachment { watches: self.watches });
+            }
+            if given.mark.is_none() {
+                core.resume_at(self.feed.session(), &self.path, at);
+            }
+            Ok(())
+        })
+    }
+
+    /// Waits for something to send. `connection` will carry the answer.
+    pub(in crate::server) fn poll(
+        &self,
+        ticket: Ticket,
+        budget: Budget,
+        connection: Option<&Connection>,
+        cx: &Context<'_>,
+    ) -> Poll<Polled> {
+        let mut state = self.state.lock();
+        if state.newest != ticket.0 {
+            return Poll::Ready(Polled::Superseded);
+        }
+        state.parked = None;
+        let batch = match self.feed.poll(budget, None, cx) {
+            Poll::Ready(Ok((batch, _))) => Some(batch),
+            Poll::Ready(Err(close)) => return Poll::Ready(Polled::Ended(close)),
+            Poll::Pending => None,
+        };
+        let question = self.feed.series.and_then(|_| self.feed.mark(Some(&self.path)));
+        if batch.is_none() && question.is_none() {
+            state.parked = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        if self.feed.series.is_some() {
+            state.answers += 1;
+        } else {
+            let connection = connection.filter(|_| self.watches).cloned();
+            let mark = self.feed.mark(None).map(|(mark, _)| mark);
+            state.given = LastAnswer { mark, is_incomplete: true, connection };
+        }
+        Poll::Ready(Polled::Some(batch, question))
+    }
+
+    /// Acknowledges a batch that produced no output for the client, so that it does not stay pending.
+    pub(in crate::server) fn skip(&self) {
+        if let Some(mark) = mem::take(&mut self.state.lock().given).mark {
+            self.feed.acknowledge(mark);
+        }
+    }
+
+    /// Ends a poll. `is_whole` is true if the client has fetched the whole answer. Otherwise the
+    /// client counts as gone. `implied` is true if the client polls again only after it has
+    /// received the answer.
+    pub(in crate::server) fn leave(&self, ticket: Ticket, is_whole: bool, implied: bool) {
+        let mut state = self.state.lock();
+        if state.newest == ticket.0 {
+            state.parked = None;
+            state.away_since = Some(clock::now());
+            state.given.is_incomplete &= !is_whole;
+            if !is_whole {
+                state.is_dropped = true;
+                self.feed.detach(Detachment::Lost);
+            } else {
+                // Otherwise this node would fight for the session, and end the client's next poll elsewhere.
+                self.feed.hub().with(|core, _| {
+                    core.set_away(self.feed.key(), true);
+                    core.set_implied(self.feed.key(), implied);
+                });
+            }
+        }
+    }
+}
+
+/// How often to look for clients that have stopped polling.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// How many sessions the sweep checks before it yields to other tasks. Detaching them takes about 0.1 ms.
+const SWEEP_SLICE: usize = 16;
+
+/// The sessions of this node whose clients poll.
+///
+/// Between two polls, a client counts as connected: its session stays attached, and messages wait
+/// for the next poll. Only a client that stays away is detached.
+#[derive(Debug, Default)]
+pub(in crate::server) struct Polls {
+    by_session: Mutex<HashMap<SessionId, Arc<Poller>>>,
+    /// Wakes the sweep task when a session begins to poll, in case there was none before.
+    begun: Notify,
+}
+
+impl Polls {
+    /// Adds a session that begins to poll here. It replaces an older one with the same id.
+    pub(in crate::server) fn insert(&self, session: SessionId, poller: Arc<Poller>) {
+        let mut by_session = self.by_session.lock();
+        if poller.is_over() {
+            return; // A later poll may have overtaken this one, and must not be replaced.
+        }
+        let replaced = by_session.insert(session, poller);
+        drop(by_session);
+        drop(replaced); // Detaches the session after the lock was released.
+        self.begun.notify_one();
+    }
+
+    /// Returns the session of a client that has polled here before, unless the session is over.
+    pub(in crate::server) fn find(
+        &self,
+        session: SessionId,
+        path: &TopicName,
+    ) -> Option<Arc<Poller>> {
+        let poller = self.by_session.lock().get(&session).cloned()?;
+        (poller.path() == path && !poller.is_over()).then_some(poller)
+    }
+
+    /// Detaches the sessions of clients that have stopped polling. Runs until the node shuts down.
+    pub(in crate::server) async fn sweep(&self, tasks: &Tasks) {
+        while !tasks.is_cancelled() {
+            let is_idle = self.by_session.lock().is_empty();
+            tokio::select! {
+                biased;
+                () = tasks.cancelled() => {}
+                () = self.begun.notified(), if is_idle => {}
+                () = tokio::time::sleep(SWEEP_EVERY), if !is_idle => self.remove_gone().await,
+            }
+        }
+        let left = std::mem::take(&mut *self.by_session.lock());
+        drop(left);
+    }
+
+    /// Removes the sessions whose clients are gone. Works in slices, so that polls and other tasks can run in
+    /// between: 100,000 sessions take a tenth of a second.
+    async fn remove_gone(&self) {
+        let now = clock::now();
+        let sessions: Vec<_> = self.by_session.lock().keys().copied().collect();
+        for slice in sessions.chunks(SWEEP_SLICE) {
+            let remove = |&session| match self.by_session.lock().entry(session) {
+                Entry::Occupied(poller) if poller.get().is_gone(now) => Some(poller.remove()),
+                _ => None,
+            };
+            slice.iter().filter_map(remove).for_each(drop); // Detaches after the lock was released.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// The id of a series, and a request's place in it. A series is one logical connection: an event stream
+/// or polls, together with posts. The node that begins the series sends the id in its greeting.
+///
+/// A client that has missed an answer begins a new series. So a poll for the next answer proves
+/// that all earlier ones have arrived. And a late confirmation, by a post, is not mistaken for one
+/// of the client's next connection. A poll that reaches another node than the last one is answered
+/// in a new series of that node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Series {
+    /// 64 random bits, written as 16 hexadecimal digits.
+    pub(crate) name: u64,
+    /// How many answers to polls the client has received.
+    pub(crate) had: u64,
+}
+
+impl Series {
+    /// Reads `<name>.<had>`.
+    pub(in crate::server) fn read(text: &str) -> Option<Self> {
+        let (name, had) = text.split_once('.')?;
+        let is_name = name.len() == 16 && name.bytes().all(|it| it.is_ascii_hexdigit());
+        let name = u64::from_str_radix(name, 16).ok().filter(|_| is_name);
+        let had = had.parse().ok().filter(|_| had.bytes().all(|it| it.is_ascii_digit()));
+        Some(Self { name: name?, had: had? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{NodeId, Seq},
+        proto::Recipients,
+        server::feed::{
+            BUDGET,
+            tests::{SESSION, connect, path},
+        },
+    };
+
+    const POLLED: crate::Connection = crate::Connection {
+        transport: crate::Transport::LongPolling,
+        evidence: crate::Evidence::NextRequest,
+    };
+
+    fn poller() -> Poller {
+        let (feed, _) = connect("X-Atmosphere-Transport=long-polling");
+        Poller::new(feed, path(), true, None)
+    }
+
+    fn park(poller: &Poller, ticket: Ticket) {
+        let cx = Context::from_waker(Waker::noop());
+        let polled = poller.poll(ticket, BUDGET, None, &cx);
+        assert!(polled.is_pending());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_drops_a_poll_is_detached_at_once() {
+        let poller = poller();
+        let begun = poller.start();
+        park(&poller, begun.ticket);
+        poller.leave(begun.ticket, false, true);
+        assert!(poller.is_over());
+        assert!(poller.begin(None, None).is_err());
+        let session = poller.feed().session();
+        assert!(
+            poller
+                .feed
+                .hub()
+                .attach(
+                    Some(session),
+                    SessionId::random(),
+                    &crate::hub::Pass::unchecked("/chat"),
+                    POLLED,
+                    None
+                )
+                .was_gone
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sweep_removes_absent_clients_in_slices() {
+        let polls = Polls::default();
+        for _ in 0..SWEEP_SLICE + 1 {
+            let poller = poller();
+            poller.leave(poller.start().ticket, true, true);
+            polls.insert(SessionId::random(), Arc::new(poller));
+        }
+        polls.remove_gone().await;
+        assert_eq!(polls.by_session.lock().len(), SWEEP_SLICE + 1);
+        tokio::time::advance(AWAY_PATIENCE).await;
+        let mut sweep = std::pin::pin!(polls.remove_gone());
+        assert!(futures_util::poll!(&mut sweep).is_pending());
+        assert_eq!(polls.by_session.lock().len(), 1);
+        sweep.await;
+        assert!(polls.by_session.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_poll_that_replaces_an_open_poll_counts_as_a_reconnect() {
+        let poller = poller();
+        let first = poller.start();
+        assert!(!first.is_back);
+        park(&poller, first.ticket);
+        let second = poller.begin(None, None).unwrap();
+        assert!(second.is_back);
+        poller.leave(first.ticket, false, true);
+        assert!(!poller.is_over(), "the client has a newer poll");
+        park(&poller, second.ticket);
+        poller.leave(second.ticket, true, true);
+        assert!(!poller.begin(None, None).unwrap().is_back);
+    }
+
+    #[tokio::test]
+    async fn a_polling_client_that_is_ahead_of_this_node_must_be_attached_again() {
+        for (has_mark, is_ahead) in [(true, true), (true, false), (false, true), (false, false)] {
+            let poller = poller();
+            let hub = poller.feed.hub();
+            hub.with(|core, now| {
+                core.join(SESSION, &path(), now).unwrap();
+                if has_mark {
+                    core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
+                }
+            });
+            let ticket = poller.start().ticket;
+            let polled = poller.poll(ticket, BUDGET, None, &Context::from_waker(Waker::noop()));
+            assert_eq!(polled.is_ready(), has_mark);
+            poller.leave(ticket, true, false);
+            let mut at = hub.look(|core| core.given(poller.feed.key(), &path()).unwrap().clone());
+            if is_ahead {
+                at.advance(NodeId::from_bits(2), Seq::FIRST.next());
+            }
+            let is_lost = matches!(poller.begin(Some(&at), None), Err(Lost::Attachment { .. }));
+            assert_eq!(is_lost, is_ahead, "the last answer had a mark: {has_mark}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_position_that_names_an_unknown_node_does_not_cause_repeated_attaching() {
+        let at: Position = [(NodeId::from_bits(2), Seq::new(5))].into_iter().collect();
+        let poller = Poller { attached_at: Some(at.clone()), ..poller() };
+        poller.feed.hub().with(|core, now| core.join(SESSION, &path(), now)).unwrap();
+        poller.leave(poller.start().ticket, true, false);
+        assert!(poller.begin(Some(&at), None).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_dropped_poll_counts_as_one_lost_connection() {
+        let poller = poller();
+        let hub = Arc::clone(poller.feed.hub());
+        hub.count_statistics(true);
+        poller.leave(poller.start().ticket, false, true);
+        drop(poller);
+        assert!(hub.statistics().unwrap().detached.contains(&(Detachment::Lost, 1)));
+    }
+
+    #[test]
+    fn a_series_of_polls_is_parsed_as_an_id_and_a_count() {
+        let read = Series::read;
+        assert_eq!(read("00000000000000aB.7"), Some(Series { name: 0xab, had: 7 }));
+        for text in ["", "ab.7", "00000000000000ab", "00000000000000ab.", "+0000000000000ab.7"] {
+            assert_eq!(read(text), None, "{text}");
+        }
+        assert_eq!(read("00000000000000ab.+7"), None);
+    }
+}

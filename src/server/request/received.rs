@@ -1,0 +1,315 @@
+//! Receives the whole body of a request within limits of size, time and memory, and answers posts
+//! of postman.
+
+use std::{error::Error as StdError, future::poll_fn, pin::pin, task::Poll, time::Duration};
+
+use bytes::{Buf, BufMut, Bytes};
+use http::{Response, StatusCode, header};
+use http_body::Body as _;
+use thiserror::Error;
+
+use crate::{
+    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause},
+    id::{PushKey, SessionId, TopicName},
+    message::Message,
+    proto,
+    proto::{
+        Mark, Post, StoredPush,
+        wire::postman::{FromClient, FromNode, InvalidFrame},
+    },
+    server::{
+        Body, Negotiation, NoRoom, Pool, Purpose, Reservation,
+        http::{responses, responses::RETRY_AFTER_SECONDS},
+        poll::poller::Series,
+    },
+};
+
+/// A complete body, and the memory that it takes.
+#[derive(Debug)]
+pub(crate) struct Posted {
+    pub(crate) body: Bytes,
+    pub(crate) held: Reservation,
+}
+
+/// Receives the whole of `body`. A client that only announces a large body takes no memory.
+///
+/// # Errors
+///
+/// Returns [`ReceiveError`] if the body is longer than `limit_bytes`, takes longer than `patience`,
+/// does not fit into the memory limit, or breaks off.
+///
+/// # Cancel safety
+///
+/// Not cancel safe: what was received is lost.
+pub(crate) async fn receive<B>(
+    body: B,
+    limit_bytes: usize,
+    patience: Duration,
+    bodies: &Pool,
+) -> Result<Posted, ReceiveError>
+where
+    B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
+{
+    let mut body = pin!(body);
+    // A body that is announced to be too long is refused before any of it arrives.
+    if body.size_hint().lower() > limit_bytes as u64 {
+        return Err(ReceiveError::TooBig(limit_bytes));
+    }
+    let mut held = bodies.reservation();
+    // Even a single piece is copied, because it may be a small part of a large buffer.
+    let mut whole = Vec::new();
+    let receiving = poll_fn(|cx| {
+        while let Poll::Ready(frame) = body.as_mut().poll_frame(cx) {
+            let Some(frame) = frame else {
+                return Poll::Ready(Ok(held.set_complete(whole.len())?));
+            };
+            let frame = frame.map_err(|error| ReceiveError::Broken(error.into()))?;
+            let Ok(data) = frame.into_data() else { continue };
+            if whole.len() + data.remaining() > limit_bytes {
+                return Poll::Ready(Err(ReceiveError::TooBig(limit_bytes)));
+            }
+            whole.put(data);
+        }
+        held.set_incomplete(whole.len(), cx.waker())?;
+        Poll::Pending
+    });
+    tokio::time::timeout(patience, receiving)
+        .await
+        .unwrap_or(Err(ReceiveError::TooSlow(patience)))?;
+    whole.shrink_to_fit();
+    Ok(Posted { body: Bytes::from(whole), held })
+}
+
+/// The body of a request did not arrive completely. Nothing was done with it.
+#[derive(Debug, Error)]
+pub(crate) enum ReceiveError {
+    /// The body has more than this many bytes. A retry does not help.
+    #[error("the body is longer than {0} bytes; a retry does not help")]
+    TooBig(usize),
+    /// The memory limit for bodies is reached. Waiting helps.
+    #[error("the node's memory limit for request bodies is reached; try again later")]
+    NoRoom,
+    /// The body did not arrive in time. A retry may help.
+    #[error("the body did not arrive within {0:?}; a retry may help")]
+    TooSlow(Duration),
+    /// The connection was lost. A retry may help.
+    #[error("the connection ended before the body was complete; a retry may help")]
+    Broken(#[source] Box<dyn StdError + Send + Sync>),
+}
+
+impl From<NoRoom> for ReceiveError {
+    fn from(_: NoRoom) -> Self {
+        Self::NoRoom
+    }
+}
+
+impl ReceiveError {
+    /// Returns the response. A refusal for want of memory is counted.
+    pub(in crate::server) fn answer(
+        &self,
+        front: &dyn Front,
+        applicant: &Applicant,
+        topic: Option<&TopicName>,
+    ) -> Response<Body> {
+        if matches!(self, Self::NoRoom) {
+            front.refuse(applicant, topic, Denial::for_now(RefusalCause::Memory, self.to_string()));
+        }
+        Response::from(self)
+    }
+
+    /// Returns the status of the answer.
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::TooBig(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::NoRoom => StatusCode::SERVICE_UNAVAILABLE,
+            Self::TooSlow(_) => StatusCode::REQUEST_TIMEOUT,
+            Self::Broken(_) => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
+/// How long the answer to a post waits until everything is stored. After that, the client must post
+/// again.
+const STORED_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Handles a post of a client that speaks postman: its pushes, and its confirmation.
+///
+/// The answer has one line for each push that is stored. These are always the first ones of the
+/// post. The client must post the others again, to any node.
+///
+/// # Errors
+///
+/// The response that names the mistake, or that asks the client to post again.
+pub(in crate::server) async fn answer_posts(
+    hub: &Hub,
+    front: &dyn Front,
+    session: Option<SessionId>,
+    negotiation: &Negotiation,
+    applicant: &Applicant,
+    path: &TopicName,
+    body: &Bytes,
+) -> Result<Response<Body>, Response<Body>> {
+    let session = session.ok_or_else(responses::no_session)?;
+    // The body is read only now, so that a post without a valid session costs little.
+    let post = match negotiation.purpose {
+        Purpose::Close => Ok((Post::done(session), Vec::new())),
+        _ => read(session, negotiation.series, body),
+    };
+    let (mut post, fleeting) =
+        post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
+    let is_written = !fleeting.is_empty() || post.pushes.iter().any(|(key, _)| is_write(key));
+    let intent = if is_written { Intent::Connect } else { Intent::Read };
+    let pass = front.admit(applicant, path, intent).await?;
+    let mut refused = Vec::new();
+    if is_written && let Some(mailbox) = front.mailbox(&pass, Some(session)) {
+        if let Err(close) = mailbox.check_write() {
+            refused = refuse_writes(&mut post, &close.reason);
+        } else {
+            for message in fleeting {
+                let _ = mailbox.try_post(Call::Message(message)); // Dropped if the handler is busy.
+            }
+        }
+    }
+    let is_empty = is_written && post.pushes.is_empty() && post.confirmed.is_none();
+    let lines = if is_empty { Vec::new() } else { store(hub, &pass, post).await? };
+    let lines: String = lines.into_iter().chain(refused).map(|line| line.encode() + "\n").collect();
+    Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
+}
+
+/// Returns whether a push is something that the client writes. A client that may only read still answers the
+/// application's questions.
+pub(in crate::server) fn is_write(key: &PushKey) -> bool {
+    key.answered().is_none()
+}
+
+/// Takes the pushes out of the post of a client that may only read, and returns the lines that refuse them. Each
+/// line stands for one of the post's first pushes, so a post either refuses or stores.
+fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
+    let answers = post.pushes.iter().take_while(|(key, _)| !is_write(key)).count();
+    let rest = post.pushes.split_off(answers);
+    if answers > 0 {
+        return Vec::new();
+    }
+    let writes = rest.into_iter().map(|(key, _)| key).take_while(is_write);
+    writes.map(|key| FromNode::Refused { key, error: reason.to_owned() }).collect()
+}
+
+async fn store(hub: &Hub, pass: &Pass, post: Post) -> Result<Vec<FromNode>, Response<Body>> {
+    match tokio::time::timeout(STORED_PATIENCE, hub.post(pass, post)).await {
+        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
+        Ok(_) | Err(_) => Err(responses::post_again()),
+    }
+}
+
+/// Reads the frames of a post. Returns fleeting messages apart from the rest.
+fn read(
+    session: SessionId,
+    series: Option<Series>,
+    body: &Bytes,
+) -> Result<(Post, Vec<Message>), InvalidFrame> {
+    let text = str::from_utf8(body).map_err(|_| InvalidFrame::Incomplete)?;
+    let mut confirmed = None;
+    let mut pushes = Vec::new();
+    let mut fleeting = Vec::new();
+    for line in text.lines().filter(|line| !line.is_empty()) {
+        match FromClient::decode(line)? {
+            FromClient::Push { key, message } => pushes.push((key, message)),
+            FromClient::Fleeting { message, .. } => fleeting.push(message),
+            FromClient::Confirm(number) => {
+                let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
+                confirmed = Some((name, Mark::new(number)));
+            }
+        }
+    }
+    Ok((Post::new(session, confirmed, pushes), fleeting))
+}
+
+fn line(stored: StoredPush) -> FromNode {
+    let StoredPush { key, level, nodes, .. } = stored;
+    FromNode::Acknowledged { key, level, nodes }
+}
+
+impl From<&ReceiveError> for Response<Body> {
+    fn from(refused: &ReceiveError) -> Self {
+        let mut response = responses::error(refused.status(), &refused.to_string());
+        if refused.status() == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+        }
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::stream;
+    use http_body::Frame;
+    use http_body_util::{Full, StreamBody};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    async fn receive<B>(
+        body: B,
+        limit_bytes: usize,
+        patience: Duration,
+    ) -> Result<Bytes, ReceiveError>
+    where
+        B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
+    {
+        super::receive(body, limit_bytes, patience, &Pool::new(100)).await.map(|it| it.body)
+    }
+
+    fn pieces(
+        pieces: &[&'static str],
+    ) -> impl http_body::Body<Data = Bytes, Error = Infallible> + use<> {
+        let frames: Vec<_> = pieces
+            .iter()
+            .map(|piece| Ok(Frame::data(Bytes::from_static(piece.as_bytes()))))
+            .collect();
+        StreamBody::new(stream::iter(frames))
+    }
+
+    #[tokio::test]
+    async fn a_body_in_pieces_is_put_together() {
+        for body in [&["", "ab", "", "cd", "e"][..], &["abcde"], &["abcd", "e"]] {
+            assert_eq!(receive(pieces(body), 5, PATIENCE).await.unwrap(), "abcde");
+        }
+        assert_eq!(receive(pieces(&[]), 0, PATIENCE).await.unwrap(), "");
+    }
+
+    #[tokio::test]
+    async fn a_body_that_is_too_long_is_refused() {
+        let too_big = |received| matches!(received, Err(ReceiveError::TooBig(5)));
+        assert!(too_big(receive(Full::new(Bytes::from_static(b"abcdef")), 5, PATIENCE).await));
+        assert!(too_big(receive(pieces(&["abc", "def"]), 5, PATIENCE).await));
+        assert!(too_big(receive(pieces(&["abcdef"]), 5, PATIENCE).await));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_never_ends_times_out() {
+        let endless = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let received = receive(endless, 5, PATIENCE).await;
+        assert_eq!(received.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
+    }
+
+    /// Goal: the memory for all bodies together is limited, and free again once they are dropped.
+    #[tokio::test]
+    async fn a_body_beyond_the_memory_limit_is_refused_until_others_are_dropped() {
+        let bodies = Pool::new(5);
+        let receive = |body: &[&'static str]| super::receive(pieces(body), 5, PATIENCE, &bodies);
+        let first = receive(&["ab", "c"]).await.unwrap();
+        let refused = receive(&["ab", "c"]).await.unwrap_err();
+        assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
+        let second = receive(&["ab"]).await.unwrap();
+        assert!(matches!(receive(&["a"]).await, Err(ReceiveError::NoRoom)));
+        assert_eq!(receive(&[]).await.unwrap().body, "");
+        drop((first, second));
+        assert_eq!(receive(&["abc", "de"]).await.unwrap().body, "abcde");
+        let too_big = receive(&["abc", "def"]).await;
+        assert!(matches!(too_big, Err(ReceiveError::TooBig(5))));
+        assert_eq!(receive(&["abcde"]).await.unwrap().body, "abcde");
+    }
+}

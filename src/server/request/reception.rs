@@ -1,0 +1,137 @@
+//! Browsers' cookies, by which their sessions are found. Also [`Admission`], the settings for which clients may
+//! connect.
+
+use std::sync::Arc;
+
+use http::{Response, header, request::Parts};
+
+use super::parameters::check_head;
+use crate::{
+    base::{WarningLimiter, clock, logging::warn},
+    hub::Applicant,
+    proto::Holder,
+    server::{Body, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, http::responses},
+};
+
+/// Reads and gives the cookies of browsers.
+#[derive(Debug, Default)]
+pub(crate) struct Reception {
+    pub(crate) cookies: Option<Cookies>,
+    /// True if browsers are given cookies.
+    pub(crate) gives_cookies: bool,
+}
+
+impl Reception {
+    /// Returns who makes a request, as far as that is known before the gate.
+    pub(in crate::server) fn receive(&self, request: &Arc<Parts>) -> Applicant {
+        let browser = self.cookies.as_ref().and_then(|cookies| cookies.read(&request.headers));
+        let address = request.extensions.get::<Slot>().map(|slot| slot.remote);
+        Applicant::new(Arc::clone(request), address, browser)
+    }
+
+    /// Adds a cookie to the answer that begins a session, unless the browser has one.
+    pub(in crate::server) fn offer_cookie(
+        &self,
+        response: &mut Response<Body>,
+        request: &Parts,
+        holder: &Holder,
+    ) {
+        let is_due = self.gives_cookies && holder.browser.is_none();
+        if let Some(cookies) = self.cookies.as_ref().filter(|_| is_due) {
+            let slot = request.extensions.get::<Slot>();
+            let is_secure =
+                slot.is_some_and(|slot| slot.is_secure) || Origin::is_secure(&request.headers);
+            response.headers_mut().append(header::SET_COOKIE, cookies.fresh(is_secure));
+        }
+    }
+}
+
+/// Returns an applicant to keep after its request has ended. Its connection then no longer counts as open.
+pub(crate) fn lasting(applicant: &Applicant, is_guarded: bool) -> Applicant {
+    applicant.lasting(is_guarded, |extensions| drop(extensions.remove::<Slot>()))
+}
+
+/// Which clients may connect, and how.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    /// The origins whose pages may connect, in addition to the node's own.
+    pub(crate) origins: Vec<String>,
+    pub(crate) refused_origins: WarningLimiter,
+    /// The hosts that the node serves.
+    pub(crate) hosts: Hosts,
+    /// The subprotocols that WebSockets may use.
+    pub(crate) subprotocols: Subprotocols,
+    /// True if, at the session limit, a new session evicts the one that has been detached the
+    /// longest.
+    pub(crate) gone_give_way: bool,
+    /// The server of Socket.IO, if there is one.
+    #[cfg(feature = "socketio")]
+    pub(crate) socket_io: crate::server::socketio::Mount,
+    /// True if JSONP is enabled. Any page can read its answers.
+    pub(crate) scripts: bool,
+    /// The memory limit for bodies that are being received.
+    pub(crate) bodies: Pool,
+    /// The memory limit for incomplete messages of WebSockets and gRPC.
+    pub(crate) partial: Pool,
+    /// The limit of plain polls that wait for a message.
+    pub(crate) parking: Room,
+}
+
+impl Admission {
+    /// Creates the default settings, with limits for what is being received and for waiting polls.
+    pub(crate) fn new(posted_bytes: usize, partial_bytes: usize, parked_polls: usize) -> Self {
+        Self {
+            origins: Vec::new(),
+            refused_origins: WarningLimiter::default(),
+            hosts: Hosts::default(),
+            subprotocols: Subprotocols::default(),
+            gone_give_way: false,
+            #[cfg(feature = "socketio")]
+            socket_io: crate::server::socketio::Mount::default(),
+            scripts: false,
+            bodies: Pool::new(posted_bytes),
+            partial: Pool::new(partial_bytes),
+            parking: Room::new(parked_polls),
+        }
+    }
+
+    /// Returns whether a request may be served, as far as the page that made it is concerned. Logs a refusal.
+    pub(in crate::server) fn allows_origin(&self, request: &Parts) -> bool {
+        if !self.is_from_stranger(request) || responses::allows_all(&self.origins) {
+            return true;
+        }
+        if let Some(requests) = self.refused_origins.count(clock::now()) {
+            let [origin, host] =
+                [header::ORIGIN, header::HOST].map(|name| request.headers.get(name));
+            warn!(
+                ?origin,
+                ?host,
+                requests,
+                "a page of another origin was refused: name it in `Builder::allow_origin`, or let the proxy pass on `Host`"
+            );
+        }
+        false
+    }
+
+    /// Removes the cookies of a request, if the page is only allowed because all are. Otherwise
+    /// any site could act as the user, since browsers send them with WebSockets and posts.
+    pub(in crate::server) fn withhold_cookies(&self, request: &mut Parts) {
+        if responses::allows_all(&self.origins) && self.is_from_stranger(request) {
+            request.headers.remove(header::COOKIE);
+        }
+    }
+
+    fn is_from_stranger(&self, request: &Parts) -> bool {
+        Origin::read(&request.uri, &request.headers) == Origin::Foreign
+            && !responses::is_listed(&request.headers, &self.origins)
+    }
+
+    /// Checks that a request is unambiguous, and that the node serves the host that it names.
+    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
+    pub(in crate::server) fn check(&self, request: &Parts) -> Result<(), Response<Body>> {
+        check_head(request)?;
+        let local = request.extensions.get::<Slot>().and_then(|slot| slot.local);
+        let checked = self.hosts.check(&request.uri, &request.headers, local);
+        checked.map_err(|host| responses::unknown_host(&host))
+    }
+}

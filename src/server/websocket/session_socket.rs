@@ -1,0 +1,382 @@
+//! What is spoken on a WebSocket that is attached to a session.
+//!
+//! ```text
+//!            the client closes, breaks a rule, is silent for too long, or is gone
+//!   Serving -----------------------------------------------------------------------> Ending
+//!      |                                                                               ^
+//!      +-------------------------------------------------------------------------------+
+//!            a newer attachment, the application, or the node ends it
+//! ```
+//!
+//! Messages are taken from the topics' logs only as fast as the socket accepts them. So a slow
+//! client costs a cursor and one batch.
+//!
+//! A plain client acknowledges by answering a ping that was written after messages, because it has
+//! then read them. It may answer only the latest of several pings (RFC 6455, section 5.5.3). So
+//! pings are numbered, and a pong also answers all earlier pings. A client that speaks postman is
+//! asked by a frame to confirm. One mark at a time is open, and [`Marking`] decides when the next one
+//! is due.
+
+use std::{
+    future::pending,
+    sync::Arc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use super::{
+    frame,
+    socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
+};
+use crate::{
+    base::{
+        clock,
+        logging::{debug, trace},
+    },
+    hub::{Call, Full, WantedMark},
+    id::{PushKey, TopicName},
+    message::Message,
+    proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
+    server::{
+        Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
+        encoding::dialect::{Decoded, Dialect},
+        feed::BUDGET,
+        http::Io,
+        marking::Marking,
+        request::negotiation::AskedHeartbeat,
+    },
+};
+
+/// How serving a client ended.
+enum End {
+    /// The node ended it, and sends the client a close frame. The client may come back.
+    Closed(Close, Detachment),
+    /// The client left for good.
+    Done,
+    /// The client or the network ended it. The client may come back.
+    Gone(Detachment),
+}
+
+/// A WebSocket that is attached to a session.
+struct SessionProtocol {
+    feed: Feed,
+    dialect: Dialect,
+    marking: Marking,
+    /// Why reading from the client is paused, if it is.
+    blocked: Option<Blocked>,
+    /// The mark that the client was asked to confirm, and the number of the last ping at that time.
+    marked: Option<(Mark, u64)>,
+    /// The number of the heartbeat ping that is unanswered.
+    beaten: Option<u64>,
+    /// The number of the last ping.
+    pings: u64,
+    heartbeat: Heartbeat,
+}
+
+/// Why reading from a client is paused.
+enum Blocked {
+    /// The mailbox has no room for this call.
+    Mailbox(Call),
+    /// Too many pushes are pending to accept this one.
+    Push(PushKey, Message),
+    /// Messages that the client sent to its last node may still be on their way.
+    Takeover,
+}
+
+struct Heartbeat {
+    every: Duration,
+    due: Instant,
+    missed: u32,
+    /// True if anything was written since the last heartbeat.
+    written: bool,
+    /// True if the client wants no heartbeat messages.
+    is_silent: bool,
+}
+
+/// Serves the client of a session until it is gone.
+///
+/// This is not an `async fn`, because its future would reserve space for its arguments.
+pub(in crate::server) fn serve<IO: Io>(
+    mut socket: Socket<IO>,
+    feed: Feed,
+    negotiation: &Negotiation,
+    path: &TopicName,
+) -> impl Future<Output = ()> + use<IO> {
+    let now = clock::now();
+    let dialect = Dialect::new(negotiation, path);
+    let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
+    let hello = dialect.hello(&feed, &negotiation.holder);
+    greeting.into_iter().chain(hello).for_each(|frame| socket.push(frame));
+    let every = negotiation.heartbeat.or(feed.hub().heartbeat());
+    let heartbeat = Heartbeat {
+        every,
+        due: now + every,
+        missed: 0,
+        written: false,
+        is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
+    };
+    debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
+    let (hub, key) = (Arc::clone(feed.hub()), feed.key());
+    let protocol = SessionProtocol {
+        feed,
+        marking: Marking::new(dialect.marks_within(), now),
+        dialect,
+        blocked: Some(Blocked::Takeover),
+        marked: None,
+        beaten: None,
+        pings: 0,
+        heartbeat,
+    };
+    let task = SocketTask::new(socket, protocol);
+    hub.set_writable(key, task.target());
+    task.run(pending()) // The hub ends the attachment when the node shuts down.
+}
+
+impl SocketProtocol for SessionProtocol {
+    type End = End;
+
+    const LOST: End = End::Gone(Detachment::Lost);
+
+    fn is_busy(&self, socket: &Socket<impl Io>) -> bool {
+        // A client that speaks postman gets a reply to each message, which needs room.
+        self.blocked.is_some() || self.dialect.is_postman() && !socket.has_room()
+    }
+
+    fn resume(&mut self, cx: &mut Context<'_>) {
+        if matches!(self.blocked, Some(Blocked::Mailbox(_)))
+            && self.feed.mailbox().poll_room(cx).is_ready()
+            && let Some(Blocked::Mailbox(call)) = self.blocked.take()
+        {
+            self.feed.mailbox().post(call);
+        }
+    }
+
+    fn receive(&mut self, socket: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
+        self.heartbeat.missed = 0;
+        match incoming {
+            Incoming::Message(message) => self
+                .handle_message(socket, message)
+                .map_err(|close| End::Closed(close, Detachment::Violation)),
+            Incoming::Ping(_) => Ok(()),
+            Incoming::Pong(payload) => {
+                if let Some(number) = frame::pong_number(&payload) {
+                    self.handle_pong(number);
+                }
+                Ok(())
+            }
+            Incoming::Piece { .. } => unreachable!("a session reads only whole messages"),
+            Incoming::Closed { code, .. } if code == CloseCode::Normal.get() => Err(End::Done),
+            Incoming::Closed { code, reason } => {
+                debug!(code, reason, "client closed the WebSocket");
+                Err(End::Gone(Detachment::Left))
+            }
+            Incoming::Failed(SocketError::Violation(_)) => Err(End::Gone(Detachment::Violation)),
+            Incoming::Failed(_) => Err(Self::LOST),
+        }
+    }
+
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+        let topic = self.dialect.mark_topic();
+        let from = self.marking.with_messages_from();
+        let mark = self.marked.is_none().then_some(WantedMark { from, topic });
+        let polled =
+            self.feed.poll(BUDGET, mark, cx).map_err(|close| End::Closed(close, Detachment::Other));
+        let Poll::Ready((mut batch, now)) = polled? else {
+            return Ok(false);
+        };
+        self.write_batch(socket, &mut batch, now);
+        Ok(batch.more)
+    }
+
+    fn check_ended(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<(), End> {
+        let Poll::Ready(close) = self.feed.hub().poll_ended(self.feed.key(), cx) else {
+            return Ok(());
+        };
+        let _ = self.write(socket, cx); // What was sent before the close, if anything.
+        Err(End::Closed(close, Detachment::Other))
+    }
+
+    /// Retries a push that the core deferred, or checks whether a takeover has finished. Only now does the hub have
+    /// this task's waker, so that no wake-up is missed.
+    fn handle_flushed(&mut self, socket: &mut Socket<impl Io>) -> Result<(), End> {
+        match self.blocked.take() {
+            Some(Blocked::Push(key, message)) => self.push(socket, key, message),
+            Some(Blocked::Takeover) => {
+                let is_due = self.feed.hub().look(|core| core.is_taking_over(self.feed.session()));
+                self.blocked = is_due.then_some(Blocked::Takeover);
+            }
+            blocked => self.blocked = blocked,
+        }
+        Ok(())
+    }
+
+    fn timeout(&self) -> Instant {
+        let beat = self.heartbeat.due;
+        self.mark_due().map_or(beat, |mark| mark.min(beat))
+    }
+
+    fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
+        if self.heartbeat.due <= now
+            && let Some(close) = self.beat(socket, now)
+        {
+            return Err(End::Closed(close, Detachment::Lost));
+        }
+        if self.mark_due().is_some_and(|due| due <= now) {
+            self.mark(socket, self.feed.mark(self.dialect.mark_topic()));
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, socket: &mut Socket<impl Io>, end: End) {
+        let why = match end {
+            End::Closed(close, why) => {
+                debug!(code = close.code.get(), reason = %close.reason, "closing WebSocket");
+                socket.start_close(close.code.get(), &close.reason);
+                why
+            }
+            End::Done => {
+                debug!("client left for good, closing its session");
+                self.feed.close();
+                Detachment::Left
+            }
+            End::Gone(why) => {
+                debug!(
+                    written_bytes = socket.queue().written_bytes(),
+                    ?why,
+                    "client disconnected, its session can be resumed"
+                );
+                why
+            }
+        };
+        self.feed.detach(why);
+    }
+}
+
+impl SessionProtocol {
+    /// Handles a pong, which also answers all earlier pings. A number that was never sent has no
+    /// effect.
+    fn handle_pong(&mut self, number: u64) {
+        if number > self.pings {
+            return;
+        }
+        if self.beaten.take_if(|ping| *ping <= number).is_some() {
+            // The heartbeat call is dropped if the handler's mailbox is full.
+            let _ = self.feed.mailbox().try_post(Call::Heartbeat);
+        }
+        if !self.dialect.is_postman()
+            && let Some((mark, ping)) = self.marked
+            && ping <= number
+        {
+            self.acknowledge(mark);
+        }
+    }
+
+    /// Sends a ping, and returns its number.
+    fn ping(&mut self, socket: &mut Socket<impl Io>) -> u64 {
+        self.pings += 1;
+        socket.push(frame::ping(self.pings));
+        self.pings
+    }
+
+    fn handle_message(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        message: Message,
+    ) -> Result<(), Close> {
+        match self.dialect.read(message)? {
+            Decoded::Message(message) => self.tell(Call::Message(message)),
+            Decoded::Fleeting(message) => {
+                let _ = self.feed.mailbox().try_call(Call::Message(message)); // Dropped if busy.
+            }
+            Decoded::Heartbeat => self.tell(Call::Heartbeat),
+            Decoded::Confirmed(mark) => self.acknowledge(mark),
+            Decoded::Push(key, message) => self.push(socket, key, message),
+        }
+        Ok(())
+    }
+
+    fn tell(&mut self, call: Call) {
+        if let Err(Full(call)) = self.feed.mailbox().try_call(call) {
+            self.blocked = Some(Blocked::Mailbox(call));
+        }
+    }
+
+    /// Passes a push to the core, or keeps it until the core accepts it.
+    fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
+        match self.feed.push(&key, &message) {
+            Ok(Push::Later) => self.blocked = Some(Blocked::Push(key, message)),
+            Ok(Push::Refused(refused)) => {
+                socket.push(self.dialect.refused(key, &refused.to_string()));
+            }
+            Ok(_) => {}
+            Err(close) => socket.push(self.dialect.refused(key, &close.reason)),
+        }
+    }
+
+    /// Acknowledges what the client was asked to confirm. Any other mark has no effect.
+    fn acknowledge(&mut self, confirmed: Mark) {
+        if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
+            trace!(number = mark.get(), "client acknowledged the messages up to a mark");
+            self.feed.acknowledge(mark);
+        }
+    }
+
+    fn write_batch(&mut self, socket: &mut Socket<impl Io>, batch: &mut Batch, now: Instant) {
+        for acknowledgement in batch.acknowledged.drain(..) {
+            socket.push(self.dialect.acknowledged(acknowledgement));
+        }
+        self.dialect.write(batch, |frame| socket.push(frame.clone()));
+        let mut mark = batch.mark.take();
+        if !batch.entries.is_empty() || !batch.gaps.is_empty() {
+            trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
+            self.heartbeat.written = true;
+            // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
+            // ask for the mark separately.
+            let is_due = self.marked.is_none() && now >= self.marking.with_messages_from();
+            self.marking.handle_messages(now);
+            if mark.is_none() && is_due {
+                mark = self.feed.mark(self.dialect.mark_topic());
+            }
+        }
+        if mark.is_some() {
+            self.mark(socket, mark);
+        }
+    }
+
+    /// Asks the client to confirm what it was sent, if there is a mark for that.
+    fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
+        self.marking.handle_mark();
+        let Some((mark, position)) = mark else { return };
+        if !self.dialect.is_postman() {
+            self.ping(socket);
+        } else {
+            socket.push(self.dialect.mark(mark, position.as_ref()));
+        }
+        self.marked = Some((mark, self.pings));
+    }
+
+    /// Returns the deadline for a standalone mark. Only one mark may be unacknowledged at a time.
+    fn mark_due(&self) -> Option<Instant> {
+        self.marking.due().filter(|_| self.marked.is_none())
+    }
+
+    /// Sends a heartbeat, or returns the close reason if the client has missed too many.
+    fn beat(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Option<Close> {
+        let heartbeat = &mut self.heartbeat;
+        heartbeat.due = now + heartbeat.every;
+        // Reading pauses while the handler does not keep up, so missing pongs do not count then.
+        heartbeat.missed += u32::from(self.blocked.is_none());
+        if heartbeat.missed > MAX_MISSED {
+            return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));
+        }
+        let is_due = !std::mem::take(&mut heartbeat.written) && !heartbeat.is_silent;
+        if self.dialect.has_heartbeats() && is_due {
+            socket.push(self.dialect.heartbeat());
+        }
+        self.beaten = Some(self.ping(socket));
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests;

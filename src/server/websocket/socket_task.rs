@@ -1,0 +1,264 @@
+//! The task that owns a WebSocket. What the frames mean is left to a [`SocketProtocol`]: a session's, a bare
+//! WebSocket's, or Socket.IO's.
+//!
+//! Each time that the task is woken, it does what [`Signals`] say is due:
+//!
+//! 1. It reads from the client, as far as the protocol keeps up.
+//! 2. It lets the protocol fill the write queue, as far as that has room.
+//! 3. It lets the protocol handle its timeout.
+//! 4. It writes the queue, and goes on with step 2 if there was more.
+//!
+//! So a slow client costs one full queue, and a slow handler one message. The hub's fan-out loop may do steps 2
+//! and 4 for an idle task.
+
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::{Arc, Weak},
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    base::logging::debug,
+    hub::FanOutTarget,
+    server::{
+        Incoming, Socket,
+        http::Io,
+        signals::{Alarm, Signals, Wakers},
+    },
+};
+
+/// How many messages and control frames the task reads before it writes and yields to other tasks.
+const MAX_READ: usize = 32;
+
+/// After how many unanswered heartbeats a client counts as gone.
+pub(in crate::server) const MAX_MISSED: u32 = 2;
+
+/// How long a client may take to confirm that the connection is closed.
+pub(in crate::server) const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// What is spoken on a WebSocket. A method that returns an error ends the connection.
+pub(in crate::server) trait SocketProtocol: Send + 'static {
+    /// How a connection ends.
+    type End;
+
+    /// The end of a connection that cannot be written to.
+    const LOST: Self::End;
+
+    /// True if input and timeouts can give [`write`](Self::write) work without a call of its waker.
+    const WRITES_AFTER_INPUT: bool = false;
+
+    /// Returns whether earlier input keeps the protocol from taking more.
+    fn is_busy(&self, socket: &Socket<impl Io>) -> bool;
+
+    /// Goes on with the input that keeps the protocol busy. Wakes `cx` if it must wait for something.
+    fn resume(&mut self, cx: &mut Context<'_>);
+
+    /// Handles the client's next input.
+    fn receive(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        incoming: Incoming,
+    ) -> Result<(), Self::End>;
+
+    /// Queues some output, and returns whether there may be more. If not, wakes `cx` once there is.
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, Self::End>;
+
+    /// Checks whether a call of the waker of `write` means the end, before the task reads or waits for room.
+    fn check_ended(&mut self, _: &mut Socket<impl Io>, _: &Context<'_>) -> Result<(), Self::End> {
+        Ok(())
+    }
+
+    /// Notes that all output has been taken and written.
+    fn handle_flushed(&mut self, _: &mut Socket<impl Io>) -> Result<(), Self::End> {
+        Ok(())
+    }
+
+    /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
+    fn timeout(&self) -> Instant;
+
+    fn handle_timeout(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        now: Instant,
+    ) -> Result<(), Self::End>;
+
+    /// Ends the conversation, and queues a close frame unless the client is gone.
+    fn finish(&mut self, socket: &mut Socket<impl Io>, end: Self::End);
+}
+
+/// A WebSocket that its task shares with the hub's fan-out loop. The loop never waits for the lock, so the task may
+/// hold it while a handler runs.
+pub(in crate::server) struct SocketTask<IO, P> {
+    state: Mutex<State<IO, P>>,
+    wakers: Wakers,
+}
+
+struct State<IO, P> {
+    socket: Socket<IO>,
+    protocol: P,
+    signals: Arc<Signals>,
+    /// The waker that `signals` call.
+    task: Waker,
+    alarm: Alarm,
+}
+
+impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
+    pub(in crate::server) fn new(socket: Socket<IO>, protocol: P) -> Arc<Self> {
+        let (signals, alarm) = (Signals::new(), Alarm::new(protocol.timeout()));
+        let wakers = signals.wakers();
+        let state = State { socket, protocol, signals, task: Waker::noop().clone(), alarm };
+        Arc::new(Self { state: Mutex::new(state), wakers })
+    }
+
+    /// Returns the socket as the fan-out loop knows it.
+    pub(in crate::server) fn target(self: &Arc<Self>) -> Weak<dyn FanOutTarget> {
+        Arc::downgrade(self) as _
+    }
+
+    /// Serves the client until the connection ends, or `shutdown` ends it.
+    pub(in crate::server) async fn run(self: Arc<Self>, shutdown: impl Future<Output = P::End>) {
+        let mut shutdown = pin!(shutdown);
+        poll_fn(|cx| {
+            let state = &mut *self.state.lock();
+            let Err(end) = state.serve(cx, &self.wakers, shutdown.as_mut()) else {
+                return Poll::Pending;
+            };
+            state.protocol.finish(&mut state.socket, end);
+            Poll::Ready(())
+        })
+        .await;
+        let closed = poll_fn(|cx| self.state.lock().socket.poll_shutdown(cx));
+        // Boxed, or every client's task would reserve space for this timer all the time.
+        let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
+    }
+}
+
+impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
+    fn try_queue(&self) -> bool {
+        let Some(mut state) = self.state.try_lock() else { return false };
+        let State { socket, protocol, .. } = &mut *state;
+        if protocol.is_busy(socket) || !socket.queue().is_empty() {
+            return false;
+        }
+        // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
+        matches!(protocol.write(socket, &Context::from_waker(&self.wakers.turn)), Ok(false))
+            && (!state.update_alarm()
+                || state.alarm.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
+    }
+
+    fn try_flush(&self) -> bool {
+        self.state.try_lock().is_some_and(|mut state| state.socket.try_flush(&self.wakers.turn))
+    }
+
+    fn wake(&self) {
+        self.wakers.turn.wake_by_ref();
+    }
+}
+
+impl<IO: Io, P: SocketProtocol> State<IO, P> {
+    /// Does all that can be done now. `cx` is woken when there is more.
+    fn serve(
+        &mut self,
+        cx: &mut Context<'_>,
+        wakers: &Wakers,
+        mut shutdown: Pin<&mut impl Future<Output = P::End>>,
+    ) -> Result<(), P::End> {
+        if !self.task.will_wake(cx.waker()) {
+            self.task.clone_from(cx.waker());
+            self.signals.register(cx.waker());
+        }
+        let turn = Context::from_waker(&wakers.turn);
+        // A connection that has ended must not be read from, and must close even if the write queue is full.
+        if self.signals.turn.is_set() && (self.signals.reading.is_set() || !self.socket.has_room())
+        {
+            self.protocol.check_ended(&mut self.socket, &turn)?;
+        }
+        self.read(cx, &wakers.reading)?;
+        loop {
+            if P::WRITES_AFTER_INPUT {
+                self.signals.turn.set();
+            }
+            while self.socket.has_room() && self.signals.turn.take() {
+                if self.protocol.write(&mut self.socket, &turn)? {
+                    self.signals.turn.set();
+                }
+            }
+            let has_all = self.socket.has_room();
+            if self.check_time(&wakers.timing, shutdown.as_mut())? {
+                continue;
+            }
+            match self.socket.poll_flush(cx) {
+                Poll::Ready(Ok(())) if has_all => break,
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => {
+                    debug!(%error, "writing to the WebSocket failed");
+                    return Err(P::LOST);
+                }
+                Poll::Pending => return Ok(()),
+            }
+        }
+        self.protocol.handle_flushed(&mut self.socket)?;
+        if self.signals.reading.is_set() && !self.protocol.is_busy(&self.socket) {
+            cx.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+
+    /// Reads what the client sends. If that leaves input unread, the flag for reading stays set.
+    fn read(&mut self, cx: &mut Context<'_>, reading: &Waker) -> Result<(), P::End> {
+        for _ in 0..MAX_READ {
+            self.protocol.resume(cx);
+            if self.protocol.is_busy(&self.socket) || !self.signals.reading.take() {
+                return Ok(());
+            }
+            let Poll::Ready(incoming) = self.socket.poll_next(&mut Context::from_waker(reading))
+            else {
+                return Ok(());
+            };
+            self.signals.reading.set();
+            if let Incoming::Failed(error) = &incoming {
+                debug!(%error, "reading from the WebSocket failed");
+            }
+            self.protocol.receive(&mut self.socket, incoming)?;
+        }
+        cx.waker().wake_by_ref();
+        Ok(())
+    }
+
+    /// Checks the alarm and the shutdown. Returns whether the protocol has handled a timeout.
+    ///
+    /// Both are polled only when signalled, not at each delivery: `shutdown` takes locks that all clients share.
+    fn check_time(
+        &mut self,
+        timing: &Waker,
+        shutdown: Pin<&mut impl Future<Output = P::End>>,
+    ) -> Result<bool, P::End> {
+        self.update_alarm();
+        if !self.signals.timing.take() {
+            return Ok(false);
+        }
+        let timing = &mut Context::from_waker(timing);
+        if let Poll::Ready(end) = shutdown.poll(timing) {
+            return Err(end);
+        }
+        let Poll::Ready(now) = self.alarm.poll(timing) else { return Ok(false) };
+        self.signals.timing.set();
+        self.protocol.handle_timeout(&mut self.socket, now)?;
+        Ok(true)
+    }
+
+    /// Sets the alarm to the protocol's timeout. Returns whether that has changed, so that it must be polled.
+    fn update_alarm(&mut self) -> bool {
+        let due = self.protocol.timeout();
+        let has_changed = self.alarm.due() != due;
+        if has_changed {
+            self.alarm.set(due);
+            self.signals.timing.set();
+        }
+        has_changed
+    }
+}
