@@ -61,15 +61,19 @@ impl fmt::Debug for Error {
         if f.alternate() {
             return match self {
                 #[cfg(feature = "control")]
-                Self::Control(it) => f.debug_tuple("Control").field(it).finish(),
-                Self::Dismiss(it) => f.debug_tuple("Dismiss").field(it).finish(),
-                Self::InvalidPattern(it) => f.debug_tuple("InvalidPattern").field(it).finish(),
-                Self::InvalidTopicName(it) => f.debug_tuple("InvalidTopicName").field(it).finish(),
-                Self::Join(it) => f.debug_tuple("Join").field(it).finish(),
-                Self::Json(it) => f.debug_tuple("Json").field(it).finish(),
-                Self::Publish(it) => f.debug_tuple("Publish").field(it).finish(),
-                Self::Serve(it) => f.debug_tuple("Serve").field(it).finish(),
-                Self::Start(it) => f.debug_tuple("Start").field(it).finish(),
+                Self::Control(error) => f.debug_tuple("Control").field(error).finish(),
+                Self::Dismiss(error) => f.debug_tuple("Dismiss").field(error).finish(),
+                Self::InvalidPattern(error) => {
+                    f.debug_tuple("InvalidPattern").field(error).finish()
+                }
+                Self::InvalidTopicName(error) => {
+                    f.debug_tuple("InvalidTopicName").field(error).finish()
+                }
+                Self::Join(error) => f.debug_tuple("Join").field(error).finish(),
+                Self::Json(error) => f.debug_tuple("Json").field(error).finish(),
+                Self::Publish(error) => f.debug_tuple("Publish").field(error).finish(),
+                Self::Serve(error) => f.debug_tuple("Serve").field(error).finish(),
+                Self::Start(error) => f.debug_tuple("Start").field(error).finish(),
             };
         }
         f.write_str(&with_causes(self))

@@ -116,7 +116,7 @@ impl License {
     pub fn check(&self, cluster: &str, now: SystemTime) -> Result<(), NotInForce> {
         let Grant { not_before, expires, grace_days, .. } = *self.grant;
         let customer = || self.grant.customer.clone();
-        if let Some(licensed) = self.grant.cluster.as_ref().filter(|it| *it != cluster) {
+        if let Some(licensed) = self.grant.cluster.as_ref().filter(|granted| *granted != cluster) {
             let licensed = licensed.clone();
             let cluster = cluster.to_owned();
             return Err(NotInForce::OtherCluster { customer: customer(), licensed, cluster });
@@ -324,7 +324,7 @@ mod tests {
         let (license, vendor) = issue();
         let token = license.to_string();
         let lines: Vec<_> =
-            token.as_bytes().chunks(76).map(|it| str::from_utf8(it).unwrap()).collect();
+            token.as_bytes().chunks(76).map(|line| str::from_utf8(line).unwrap()).collect();
         let utf16 =
             format!("\u{feff}{token}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for saved in [

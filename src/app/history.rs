@@ -126,7 +126,7 @@ mod tests {
         let mut retention = Retention::default();
         retention.add_history("*", History::default()).unwrap();
         retention.add_last_value("/prices/{symbol}").unwrap();
-        let kept: Vec<_> = retention.history.iter().map(|(_, it)| it.kept_for).collect();
+        let kept: Vec<_> = retention.history.iter().map(|(_, rule)| rule.kept_for).collect();
         assert_eq!(kept, [Duration::MAX, History::default().kept_for]);
         assert_eq!(retention.latest.len(), 1);
     }

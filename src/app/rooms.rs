@@ -111,7 +111,8 @@ impl Rooms {
             here.leave_topics(earlier.dialect).await?;
         }
         let is_new = others.iter().all(|(_, other)| other.id != member.id);
-        let listed = others.into_iter().map(|(_, other)| other).filter(|it| it.id != member.id);
+        let listed =
+            others.into_iter().map(|(_, other)| other).filter(|other| other.id != member.id);
         let mut listed: Vec<_> = listed.take(MAX_ANNOUNCED - 1).collect();
         let is_small = is_complete && listed.len() < MAX_ANNOUNCED - 1;
         listed.push(member.clone());
@@ -164,7 +165,7 @@ impl Rooms {
         let known = room.last_number();
         let after = |last: u64| now.max(known.max(last) + 1);
         let last =
-            self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(after(it)));
+            self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
         after(last.unwrap_or_else(|last| last))
     }
 }
@@ -331,7 +332,11 @@ impl<'a> Room<'a> {
             let member = rooms.remove(self.name)?;
             named.is_none_or(|named| member.id == named).then_some((id, member))
         };
-        members.into_iter().filter(|(_, it)| it.contains(&wanted)).filter_map(member).collect()
+        members
+            .into_iter()
+            .filter(|(_, listed)| listed.contains(&wanted))
+            .filter_map(member)
+            .collect()
     }
 
     /// Sends a frame to everybody in the room except this session.

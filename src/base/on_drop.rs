@@ -17,6 +17,8 @@ impl<F: FnOnce()> OnDrop<F> {
 
 impl<F: FnOnce()> Drop for OnDrop<F> {
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(|clean_up| clean_up());
+        if let Some(clean_up) = self.0.take() {
+            clean_up();
+        }
     }
 }

@@ -103,7 +103,10 @@ impl Contents {
             // version number 3.
             [0x30, 0x82, _, _, 0x02, 0x01, 0x03, ..] => Some(Self::Pkcs12),
             [0x30, 0x80..=0x83, ..] | [0x30, _, 0x02, 0x01, ..] => Some(Self::Der),
-            _ => BINARY_DOCUMENTS.iter().any(|it| bytes.starts_with(it)).then_some(Self::Document),
+            _ => BINARY_DOCUMENTS
+                .iter()
+                .any(|magic| bytes.starts_with(magic))
+                .then_some(Self::Document),
         };
         let text = || {
             let text = compact(&bytes[..bytes.len().min(MAX_LOOKED_AT)]);
@@ -211,7 +214,7 @@ mod tests {
     /// page or JSON.
     fn saved(text: &str) -> Vec<Vec<u8>> {
         let lines: Vec<_> =
-            text.as_bytes().chunks(20).map(|it| str::from_utf8(it).unwrap()).collect();
+            text.as_bytes().chunks(20).map(|line| str::from_utf8(line).unwrap()).collect();
         let marked = format!("\u{feff}{text}");
         let mut latin_1 = text.as_bytes().to_vec();
         latin_1.push(0xa0);

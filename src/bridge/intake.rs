@@ -94,8 +94,7 @@ impl BridgeTask {
                 gap = self.publish_gap(&incoming.id).or(gap);
                 // If a stream keeps only the last message of each subject, nearly every message follows a
                 // loss. So each topic gets one gap per batch, not hundreds.
-                are_all_told =
-                    matches!(&self.plan.direction, Direction::Into(it) if it.contains(TOPIC));
+                are_all_told = matches!(&self.plan.direction, Direction::Into(template) if template.contains(TOPIC));
             }
             match self.publish(incoming).await {
                 Ok(Some((receipt, is_repeated))) => {
@@ -185,7 +184,7 @@ fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
     };
     let fits = |name: &&TopicName| {
         let middle = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
-        name.private_session().is_none() && middle.is_some_and(|it| !it.is_empty())
+        name.private_session().is_none() && middle.is_some_and(|middle| !middle.is_empty())
     };
     topics.iter().map(|(_, topic)| &topic.name).filter(fits).cloned().collect()
 }
@@ -236,7 +235,7 @@ mod tests {
     fn the_keys_of_recently_published_messages_are_remembered() {
         let id = |seq| MessageId { origin: NodeId::from_bits(1), seq: Seq::new(seq) };
         let mut recent = Recent::default();
-        (0..=MAX_RECENT as u64).for_each(|it| recent.insert(&it.to_string(), id(it)));
+        (0..=MAX_RECENT as u64).for_each(|number| recent.insert(&number.to_string(), id(number)));
         recent.insert("1", id(1));
         assert_eq!((recent.get("0"), recent.get("1")), (None, Some(id(1))));
         assert_eq!((recent.ids.len(), recent.order.len()), (MAX_RECENT, MAX_RECENT));

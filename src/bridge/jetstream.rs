@@ -194,7 +194,7 @@ async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failur
                 ..incoming
             });
         }
-        let gaps: Vec<_> = batch.iter().map(|it| it.lost).collect();
+        let gaps: Vec<_> = batch.iter().map(|arrived| arrived.lost).collect();
         let stored = task.store(&mut batch).await;
         let done = read.len() - batch.len();
         for message in &read[..done] {
@@ -374,7 +374,7 @@ async fn explain_misplaced<'a>(
     let mut errors = Vec::with_capacity(messages.len());
     for message in messages {
         let subject = subject_of(&task.plan.bridge.subject, &message.topic);
-        if subjects.iter().any(|it| has_subject(it, &subject)) {
+        if subjects.iter().any(|filter| has_subject(filter, &subject)) {
             return Err(format!("the stream {name} does not answer for {subject}").into());
         }
         let helps = "add it to the stream, or set `Bridge::subject`";

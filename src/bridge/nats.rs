@@ -65,9 +65,12 @@ async fn publish_all(
     loop {
         let read = waiting.next(MAX_READ).await;
         // NATS sends each message once, and gives it no id.
-        let of = |Arrived { message: it, lost }: Arrived<async_nats::Message>| {
+        let of = |Arrived { message: received, lost }: Arrived<async_nats::Message>| {
             let id = Uuid::new_v4().to_string();
-            Incoming { lost, ..incoming(task, id, &it.subject, it.headers.as_ref(), it.payload) }
+            Incoming {
+                lost,
+                ..incoming(task, id, &received.subject, received.headers.as_ref(), received.payload)
+            }
         };
         let mut messages: VecDeque<_> = read.into_iter().map(of).collect();
         while let Err(error) = task.store(&mut messages).await {
@@ -147,7 +150,8 @@ pub(super) fn incoming(
     headers: Option<&HeaderMap>,
     payload: bytes::Bytes,
 ) -> Incoming {
-    let header = |name| headers.and_then(|it| it.get(name)).map(|it| it.as_str().to_owned());
+    let header =
+        |name| headers.and_then(|headers| headers.get(name)).map(|value| value.as_str().to_owned());
     let origin = header(CLUSTER).zip(header(ID)).map(|(cluster, id)| Origin { cluster, id });
     let named = header(FROM)
         .filter(|topic| task.plan.bridge.trusts_header || names_subject(topic, subject));
@@ -192,7 +196,7 @@ pub(super) fn is_publishable(subject: &str) -> bool {
 /// Returns the subject for a message of a topic.
 pub(super) fn subject_of(template: &str, topic: &TopicName) -> String {
     let name = topic.strip_prefix('/').unwrap_or(topic);
-    let tokens = name.split('/').map(|it| utf8_percent_encode(it, SPECIAL).to_string());
+    let tokens = name.split('/').map(|part| utf8_percent_encode(part, SPECIAL).to_string());
     let name = tokens.collect::<Vec<_>>().join(".");
     // NATS reserves subjects that begin with an underscore.
     match name.strip_prefix('_') {

@@ -108,7 +108,7 @@ impl BrokerBatch {
     /// Returns whether the batch is ready to send: its position covers all its messages, or it is full.
     fn is_complete(&self) -> bool {
         let is_full = self.messages.len() >= MAX_MESSAGES || self.bytes >= MAX_BYTES;
-        is_full || self.messages.iter().all(|it| self.position.covers(it.place))
+        is_full || self.messages.iter().all(|sent| self.position.covers(sent.place))
     }
 }
 

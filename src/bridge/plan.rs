@@ -176,13 +176,13 @@ fn selection(pattern: &str) -> Result<Selection, InvalidBridge> {
     if pattern.contains(['*', '{']) {
         pattern.parse().map(Selection::Pattern).map_err(|error| invalid(Box::new(error)))
     } else {
-        TopicName::parse(pattern).map(Selection::Topic).map_err(|it| invalid(it.into()))
+        TopicName::parse(pattern).map(Selection::Topic).map_err(|error| invalid(error.into()))
     }
 }
 
 /// Returns the letters and digits of a text, with `-` for everything in between.
 fn plain(text: &str) -> String {
-    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }
 

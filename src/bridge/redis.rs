@@ -258,7 +258,9 @@ impl StreamInfo {
         let told = ask.arg("STREAM").arg(stream).query_async::<HashMap<String, Value>>(redis);
         match told.await {
             Ok(told) => Ok(Some(Self::new(told)?)),
-            Err(error) if error.detail().is_some_and(|it| it.contains("no such key")) => Ok(None),
+            Err(error) if error.detail().is_some_and(|detail| detail.contains("no such key")) => {
+                Ok(None)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -386,7 +388,7 @@ fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
     let mut others = Vec::new();
     for (name, value) in fields {
         let name = String::from_utf8_lossy(&name).into_owned();
-        match OWN_FIELDS.iter().find(|it| **it == name) {
+        match OWN_FIELDS.iter().find(|own| **own == name) {
             Some(own) => drop(told.insert(*own, String::from_utf8_lossy(&value).into_owned())),
             None => others.push((name, value)),
         }
@@ -537,16 +539,19 @@ mod tests {
     #[test]
     fn an_entry_without_the_message_field_becomes_a_json_object() {
         let own = [("message", "hi"), (TOPIC, "/a"), (CLUSTER, "eu"), (ID, "1-2")];
-        let it = incoming("1-0".into(), fields(&own), "message");
-        assert_eq!((it.message, it.topic.as_deref()), ("hi".into(), Some("/a")));
-        assert_eq!(it.origin.map(|it| (it.cluster, it.id)), Some(("eu".into(), "1-2".into())));
+        let received = incoming("1-0".into(), fields(&own), "message");
+        assert_eq!((received.message, received.topic.as_deref()), ("hi".into(), Some("/a")));
+        assert_eq!(
+            received.origin.map(|origin| (origin.cluster, origin.id)),
+            Some(("eu".into(), "1-2".into()))
+        );
         let order = [("id", "17"), ("paid", "yes")];
-        let it = incoming("1-0".into(), fields(&order), "message");
-        assert_eq!(it.message.as_text(), Some(r#"{"id":"17","paid":"yes"}"#));
-        assert!(it.origin.is_none());
+        let received = incoming("1-0".into(), fields(&order), "message");
+        assert_eq!(received.message.as_text(), Some(r#"{"id":"17","paid":"yes"}"#));
+        assert!(received.origin.is_none());
         let odd = vec![(b"caf\xe9".to_vec(), b"\xff".to_vec())];
-        let it = incoming("1-0".into(), odd, "message");
-        assert_eq!(it.message.as_text(), Some("{\"caf\u{fffd}\":\"\u{fffd}\"}"));
+        let received = incoming("1-0".into(), odd, "message");
+        assert_eq!(received.message.as_text(), Some("{\"caf\u{fffd}\":\"\u{fffd}\"}"));
         let binary = incoming("1-0".into(), fields(&[("m", "hi"), (BINARY, "1")]), "m");
         assert_eq!(binary.message, Message::binary("hi".as_bytes().to_vec()));
     }

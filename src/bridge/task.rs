@@ -110,7 +110,8 @@ impl BridgeTask {
 
     /// Sets whether this node is to run the bridge.
     pub(crate) fn choose(&self, is_chosen: bool) {
-        self.is_chosen.send_if_modified(|it| std::mem::replace(it, is_chosen) != is_chosen);
+        self.is_chosen
+            .send_if_modified(|current| std::mem::replace(current, is_chosen) != is_chosen);
     }
 
     pub(crate) fn is_chosen(&self) -> bool {
@@ -158,11 +159,11 @@ impl BridgeTask {
     pub(crate) async fn run(&self) {
         let running = async {
             let mut chosen = self.is_chosen.subscribe();
-            while chosen.wait_for(|it| *it).await.is_ok() {
+            while chosen.wait_for(|is_chosen| *is_chosen).await.is_ok() {
                 self.begin_running();
                 tokio::select! {
                     biased;
-                    _ = chosen.wait_for(|it| !*it) => {}
+                    _ = chosen.wait_for(|is_chosen| !*is_chosen) => {}
                     () = self.keep_connected() => {}
                 }
                 let mut status = self.status.lock();
@@ -372,7 +373,9 @@ fn is_timeout(error: &Failure) -> bool {
 fn shorten(position: &mut Position, applied: &Position) {
     let origins: Vec<_> = position.iter().map(|(origin, _)| origin).collect();
     let is_gone = |origin: &_| applied.get(*origin) == Seq::FIRST && *origin != PAST;
-    origins.into_iter().filter(is_gone).for_each(|origin| position.forget(origin));
+    for origin in origins.into_iter().filter(is_gone) {
+        position.forget(origin);
+    }
 }
 
 /// How many origins a position may have before those that ended long ago are removed. Until then they stay,

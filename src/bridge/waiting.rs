@@ -120,7 +120,7 @@ mod tests {
         }
         let read = async |at_most| {
             let read = waiting.next(at_most).await.into_iter();
-            read.map(|it| (it.message, it.lost)).collect::<Vec<_>>()
+            read.map(|arrived| (arrived.message, arrived.lost)).collect::<Vec<_>>()
         };
         assert_eq!(read(1).await, [(0, 0)]);
         waiting.push(5, 1, 2);

@@ -288,7 +288,9 @@ impl<'a> Polls<'a> {
     /// Handles the frames that a post was answered with.
     fn handle_posted<T: AsRef<str>>(&self, frames: impl IntoIterator<Item = T>) {
         self.shared.handle(|machine, now| {
-            frames.into_iter().for_each(|frame| machine.handle_text(frame.as_ref(), now));
+            for frame in frames {
+                machine.handle_text(frame.as_ref(), now);
+            }
             machine.resend();
         });
     }

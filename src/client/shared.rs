@@ -207,7 +207,9 @@ impl Shared {
     /// Waits for a question of the application on the node. Returns its id and the question.
     pub(super) async fn next_question(&self) -> (String, Message) {
         loop {
-            if let Some(question) = self.with_quietly(|it, _| it.questions.poll_incoming()) {
+            if let Some(question) =
+                self.with_quietly(|machine, _| machine.questions.poll_incoming())
+            {
                 return question;
             }
             self.asked.notified().await;

@@ -137,7 +137,8 @@ fn read_head(keys: &Keys, mut head: &[u8]) -> Result<Kind, BeaconError> {
         return Err(BeaconError::UnknownVersion(version));
     }
     let code = head.get_u8();
-    let kind = [Kind::Query, Kind::Announce, Kind::Bye].into_iter().find(|&it| it as u8 == code);
+    let kind =
+        [Kind::Query, Kind::Announce, Kind::Bye].into_iter().find(|&kind| kind as u8 == code);
     let kind = kind.ok_or(BeaconError::UnknownKind(code))?;
     if head == keys.tag() { Ok(kind) } else { Err(BeaconError::OtherCluster) }
 }

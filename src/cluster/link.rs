@@ -212,7 +212,8 @@ async fn read(
     match read_code(&mut stream).await? {
         Some(lanes::GOSSIP) => {
             let packed = read_to_end(&mut stream, MAX_MESSAGE_BYTES).await?;
-            let read = packed.ok_or(gossip::Refusal::TooLong).and_then(|it| decompress(&it));
+            let read =
+                packed.ok_or(gossip::Refusal::TooLong).and_then(|packed| decompress(&packed));
             match read.and_then(|message| local.gossip.handle(addr, peer, message)) {
                 Ok(()) => {}
                 Err(gossip::Refusal::Busy) => debug!("gossip message dropped: queue full"),
@@ -232,7 +233,8 @@ fn decompress(packed: &[u8]) -> Result<Bytes, gossip::Refusal> {
         /// Creating a decompressor costs more than decompressing a message of gossip.
         static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
     }
-    let message = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(packed, MAX_MESSAGE_BYTES));
+    let message = DECOMPRESSOR
+        .with_borrow_mut(|decompressor| decompressor.decompress(packed, MAX_MESSAGE_BYTES));
     message.map(Bytes::from).map_err(|_| gossip::Refusal::Malformed)
 }
 

@@ -147,7 +147,8 @@ impl MeshConfig {
     /// and there is no shared secret.
     async fn address(&self, sources: &[Source]) -> Result<Address, MeshError> {
         let bound = self.bind.unwrap_or(LOCAL);
-        let exposed = self.bind.into_iter().chain(self.advertise).find(|it| !it.ip().is_loopback());
+        let exposed =
+            self.bind.into_iter().chain(self.advertise).find(|addr| !addr.ip().is_loopback());
         if let Some(addr) = exposed.filter(|_| !self.security.is_shared()) {
             return Err(MeshError::NoSecret { addr });
         }
@@ -320,7 +321,9 @@ impl Mesh {
             questions: Questions::new(),
             warnings: scout.warnings,
         });
-        files.into_iter().for_each(|files| start_renewal(Arc::clone(&local), files));
+        if let Some(files) = files {
+            start_renewal(Arc::clone(&local), files);
+        }
         if scout.network.is_none() && config.backplane.is_none() {
             hub.tasks().spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
@@ -374,7 +377,7 @@ impl Mesh {
     /// Returns the state of the links to peers.
     pub(crate) fn links(&self) -> Vec<LinkReport> {
         let LocalNode { hub, questions, .. } = &*self.local;
-        questions.links().iter().map(|(peer, it)| link::report(hub, *peer, it)).collect()
+        questions.links().iter().map(|(peer, link)| link::report(hub, *peer, link)).collect()
     }
 
     /// Returns the gossip traffic counters.

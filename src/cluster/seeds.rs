@@ -334,7 +334,7 @@ mod tests {
     #[tokio::test]
     async fn the_system_resolver_finds_host_names() {
         let found = system("localhost".to_owned()).await.unwrap();
-        assert!(!found.is_empty() && found.iter().all(|it| it.ip().is_loopback()), "{found:?}");
+        assert!(!found.is_empty() && found.iter().all(|addr| addr.ip().is_loopback()), "{found:?}");
         assert_eq!(system("::1".to_owned()).await.unwrap(), ["[::1]:0".parse().unwrap()]);
     }
 

@@ -160,7 +160,11 @@ async fn handlers(State(node): State<Node>) -> Json<Value> {
 async fn interceptors(State(node): State<Node>) -> Json<Value> {
     let filters = node.report().filters;
     let filters = filters.iter();
-    Json(filters.map(|it| json!({ "className": it.name, "pattern": it.pattern })).collect())
+    Json(
+        filters
+            .map(|filter| json!({ "className": filter.name, "pattern": filter.pattern }))
+            .collect(),
+    )
 }
 
 /// Query parameter that limits the entries of the audit log.

@@ -53,7 +53,7 @@ mod tests {
         let mut turns: Vec<_> =
             (0..MAX_AT_ONCE).map(|_| queue.acquire().now_or_never().unwrap().unwrap()).collect();
         let mut waiting: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(queue.acquire())).collect();
-        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
+        assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
         assert!(queue.acquire().now_or_never().unwrap().is_none(), "the queue is full");
         turns.pop();
         assert!(

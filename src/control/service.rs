@@ -51,8 +51,12 @@ impl ControlService {
         parts.uri = self.base.below(parts.uri);
         // Drop the outer router's extensions, so that our router does not mistake them for its own.
         let mut kept = Extensions::new();
-        parts.extensions.remove::<Slot>().into_iter().for_each(|it| drop(kept.insert(it)));
-        parts.extensions.remove::<OnUpgrade>().into_iter().for_each(|it| drop(kept.insert(it)));
+        if let Some(slot) = parts.extensions.remove::<Slot>() {
+            kept.insert(slot);
+        }
+        if let Some(upgrade) = parts.extensions.remove::<OnUpgrade>() {
+            kept.insert(upgrade);
+        }
         parts.extensions = kept;
         let answering = self.router.clone().call(Request::from_parts(parts, body));
         Box::pin(async move { Ok(answering.await?.map(Body::control)) })
@@ -76,7 +80,7 @@ impl Base {
     pub(super) fn parse(path: &str) -> Result<Self, ControlError> {
         let base = path.strip_suffix('/').unwrap_or(path);
         // Allow only characters that need no escaping in a URL or in HTML.
-        let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-._~".contains(&it);
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         let mut parts = base.split('/');
         let is_valid = parts.next() == Some("")
             && parts.all(|part| !part.is_empty() && part != ".." && part.bytes().all(is_plain));
@@ -94,7 +98,8 @@ impl Base {
     /// Strips this path prefix from `uri`, unless the outer server has already stripped it.
     fn below(&self, uri: Uri) -> Uri {
         let Some(rest) = uri.path().strip_prefix(&*self.0) else { return uri };
-        let is_ours = rest.is_empty() || rest == "/" || ROOTS.iter().any(|it| rest.starts_with(it));
+        let is_ours =
+            rest.is_empty() || rest == "/" || ROOTS.iter().any(|root| rest.starts_with(root));
         if !is_ours || self.0.is_empty() {
             return uri;
         }

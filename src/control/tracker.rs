@@ -168,20 +168,28 @@ fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<S
         return vec![standing(now)];
     };
     let mut steps = Vec::new();
-    let stands = |it: &SessionDetails| {
-        (it.epoch, it.session.detached.clone(), it.session.connection.clone())
+    let stands = |details: &SessionDetails| {
+        (details.epoch, details.session.detached.clone(), details.session.connection.clone())
     };
     if stands(now) != stands(before) {
         steps.push(standing(now));
     }
     let topics = |details: &SessionDetails| -> BTreeMap<String, (String, usize)> {
-        let memberships = details.memberships.iter().filter(|it| !it.left);
-        memberships.map(|it| (it.topic.clone(), (it.position.clone(), it.pending))).collect()
+        let memberships = details.memberships.iter().filter(|membership| !membership.left);
+        memberships
+            .map(|membership| {
+                (membership.topic.clone(), (membership.position.clone(), membership.pending))
+            })
+            .collect()
     };
     let had = topics(before);
     let has = topics(now);
-    steps.extend(has.keys().filter(|it| !had.contains_key(*it)).map(|it| format!("joined {it}")));
-    steps.extend(had.keys().filter(|it| !has.contains_key(*it)).map(|it| format!("left {it}")));
+    steps.extend(
+        has.keys().filter(|topic| !had.contains_key(*topic)).map(|topic| format!("joined {topic}")),
+    );
+    steps.extend(
+        had.keys().filter(|topic| !has.contains_key(*topic)).map(|topic| format!("left {topic}")),
+    );
     for (topic, (position, pending)) in &has {
         let Some((position_before, pending_before)) = had.get(topic) else { continue };
         if position != position_before || pending != pending_before {
@@ -214,8 +222,10 @@ mod tests {
     fn attached(epoch: u64, transport: Option<&str>) -> SessionDetails {
         let mut details = SessionDetails { epoch, ..SessionDetails::default() };
         details.session.node = "a".to_owned();
-        details.session.connection = transport
-            .map(|it| ConnectionReport { transport: it.to_owned(), ..ConnectionReport::default() });
+        details.session.connection = transport.map(|transport| ConnectionReport {
+            transport: transport.to_owned(),
+            ..ConnectionReport::default()
+        });
         details
     }
 

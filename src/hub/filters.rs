@@ -48,7 +48,7 @@ impl Filters {
     fn put(&self, inner: &mut Arc<[Named]>, filters: impl IntoIterator<Item = Named>) {
         let filters: Arc<[Named]> = filters.into_iter().collect();
         self.has_filters.store(!filters.is_empty(), Ordering::Relaxed);
-        let filters_deliveries = filters.iter().any(|it| it.info.deliveries);
+        let filters_deliveries = filters.iter().any(|named| named.info.deliveries);
         self.filters_deliveries.store(filters_deliveries, Ordering::Relaxed);
         *inner = filters;
     }
@@ -64,16 +64,16 @@ impl Filters {
             return Ok(message);
         }
         let filters = self.current();
-        let mut asked = filters.iter().filter(|it| it.pattern.matches(topic));
-        asked.try_fold(message, |message, it| {
-            let publish = || it.filter.publish(topic, message);
+        let mut asked = filters.iter().filter(|named| named.pattern.matches(topic));
+        asked.try_fold(message, |message, named| {
+            let publish = || named.filter.publish(topic, message);
             // Catch a filter's panic. Otherwise it would end the publishing task, and a bridge would
             // read the same message and panic again.
             let passed = catch_unwind(AssertUnwindSafe(publish)).unwrap_or_else(|_| {
-                error!(filter = it.info.name, %topic, "filter panicked, message refused");
+                error!(filter = named.info.name, %topic, "filter panicked, message refused");
                 Err(Refusal::new("the filter panicked"))
             });
-            passed.map_err(|refusal| (it.info.name.clone(), refusal))
+            passed.map_err(|refusal| (named.info.name.clone(), refusal))
         })
     }
 
@@ -86,11 +86,12 @@ impl Filters {
     pub(crate) fn deliver(&self, session: SessionId, entry: &Entry) -> bool {
         let topic = entry.topic();
         let filters = self.current();
-        let mut asked = filters.iter().filter(|it| it.info.deliveries && it.pattern.matches(topic));
-        asked.all(|it| {
-            let deliver = || it.filter.deliver(topic, session, entry.message());
+        let mut asked =
+            filters.iter().filter(|named| named.info.deliveries && named.pattern.matches(topic));
+        asked.all(|named| {
+            let deliver = || named.filter.deliver(topic, session, entry.message());
             catch_unwind(AssertUnwindSafe(deliver)).unwrap_or_else(|_| {
-                error!(filter = it.info.name, "filter panicked, message delivered");
+                error!(filter = named.info.name, "filter panicked, message delivered");
                 true
             })
         })
@@ -98,17 +99,17 @@ impl Filters {
 
     /// Returns descriptions of the filters, in their order.
     pub(crate) fn list(&self) -> Vec<FilterInfo> {
-        self.current().iter().map(|it| it.info.clone()).collect()
+        self.current().iter().map(|named| named.info.clone()).collect()
     }
 
     /// Removes the filter with this name.
     pub(crate) fn remove(&self, name: &str) -> Result<(), FilterError> {
         let mut inner = self.inner.write();
         let filters = Arc::clone(&inner);
-        if filters.iter().all(|it| it.info.name != name) {
+        if filters.iter().all(|named| named.info.name != name) {
             return Err(FilterError::NoFilter);
         }
-        self.put(&mut inner, filters.iter().filter(|it| it.info.name != name).cloned());
+        self.put(&mut inner, filters.iter().filter(|named| named.info.name != name).cloned());
         Ok(())
     }
 
@@ -120,7 +121,8 @@ impl Filters {
         if named.len() != names.len() || names.len() != filters.len() {
             return Err(FilterError::NotAll);
         }
-        let ordered = names.iter().map(|name| filters.iter().find(|it| it.info.name == *name));
+        let ordered =
+            names.iter().map(|name| filters.iter().find(|named| named.info.name == *name));
         let ordered: Option<Vec<_>> = ordered.collect();
         self.put(&mut inner, ordered.ok_or(FilterError::NoFilter)?.into_iter().cloned());
         Ok(())

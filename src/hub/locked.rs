@@ -282,7 +282,9 @@ impl Hub {
             act(slot);
             slot.alert()
         });
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Lets the [fan-out loop](super::fan_out) write the messages of an attachment to its connection.
@@ -523,7 +525,7 @@ impl Hub {
                             break;
                         }
                     }
-                    self.change(State::end_expired).into_iter().for_each(Waker::wake);
+                    for waker in self.change(State::end_expired) { waker.wake(); }
                 }
             }
         }

@@ -327,7 +327,9 @@ impl<W: Word> Mailbox<W> {
         let waiting =
             if queue.has_room() { std::mem::take(&mut queue.waiting) } else { Vec::new() };
         drop(queue);
-        waiting.into_iter().for_each(Waker::wake);
+        for waker in waiting {
+            waker.wake();
+        }
         letter
     }
 }

@@ -301,7 +301,9 @@ mod tests {
             let mut stored = 0;
             let load = |loaded| {
                 stored += match loaded {
-                    Loaded::Checkpoint(parts) => parts.iter().filter(|it| is_message(it)).count(),
+                    Loaded::Checkpoint(parts) => {
+                        parts.iter().filter(|part| is_message(part)).count()
+                    }
                     Loaded::Record(_) => 1,
                 };
                 true

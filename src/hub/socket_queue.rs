@@ -94,7 +94,9 @@ impl Line {
             queue.sayings.push_back(saying);
             queue.writer.take()
         };
-        writer.into_iter().for_each(Waker::wake);
+        if let Some(waker) = writer {
+            waker.wake();
+        }
         Ok(())
     }
 
@@ -109,7 +111,9 @@ impl Line {
         let writer = queue.writer.take();
         drop(queue);
         self.room.close();
-        writer.into_iter().for_each(Waker::wake);
+        if let Some(waker) = writer {
+            waker.wake();
+        }
     }
 
     /// Removes and returns what is to be written next.

@@ -88,7 +88,7 @@ impl Counters {
 
     /// Counts the end of a session's connection, by its reason.
     pub(super) fn detached(&self, why: Detachment) {
-        if let Some(at) = DETACHMENTS.iter().position(|it| *it == why) {
+        if let Some(at) = DETACHMENTS.iter().position(|detachment| *detachment == why) {
             self.count(&self.detached[at]);
         }
     }
@@ -210,7 +210,10 @@ impl Counters {
 }
 
 fn kind_of(transport: Option<Transport>) -> usize {
-    Transport::ALL.iter().position(|it| Some(*it) == transport).unwrap_or(Transport::ALL.len())
+    Transport::ALL
+        .iter()
+        .position(|known| Some(*known) == transport)
+        .unwrap_or(Transport::ALL.len())
 }
 
 /// The figures that a node has counted since it started, while counting was [switched
@@ -462,7 +465,8 @@ mod tests {
         counters.detached(Detachment::Slow);
         let read = counters.read();
         let of = |transport| {
-            let found = read.connections.iter().find(|it| it.transport == transport).unwrap();
+            let found =
+                read.connections.iter().find(|counted| counted.transport == transport).unwrap();
             (found.open, found.total)
         };
         assert_eq!(of(Some(Transport::Grpc)), (1, 1));

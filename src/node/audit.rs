@@ -48,7 +48,9 @@ impl AuditLog {
     /// Adds an entry, and numbers it. Texts of more than 512 bytes are cut.
     pub(crate) fn write(&self, mut entry: AuditEntry) {
         let AuditEntry { who, what, target, detail, message, .. } = &mut entry;
-        [who, what, target, detail].into_iter().chain(message).for_each(cut);
+        for text in [who, what, target, detail].into_iter().chain(message) {
+            cut(text);
+        }
         let AuditEntry { who, what, target, done, detail, .. } = &entry;
         info!(who, what, target, done, detail, "audit");
         let mut kept = self.kept.lock();

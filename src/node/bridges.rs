@@ -158,7 +158,7 @@ impl Election {
     /// Requests bridge reports from each peer that has not answered yet, runs a bridge or is elected to run one.
     /// Returns whether all of them were reached.
     async fn ask(&mut self) -> bool {
-        let runs = |reports: &Vec<BridgeReport>| reports.iter().any(|it| it.node.is_some());
+        let runs = |reports: &Vec<BridgeReport>| reports.iter().any(|report| report.node.is_some());
         let is_due =
             |node: &NodeId| self.chosen.contains(node) || self.others.get(node).is_none_or(runs);
         let nodes: Vec<_> = self.others_alive().into_iter().filter(is_due).collect();
@@ -193,11 +193,14 @@ impl Election {
         let mut is_waiting = false;
         self.chosen.clear();
         for task in &self.tasks {
-            let reports = self.others.iter().flat_map(|(id, all)| all.iter().map(|it| (*id, it)));
-            let reports: Vec<_> = reports.filter(|(_, it)| it.name == task.name()).collect();
+            let reports =
+                self.others.iter().flat_map(|(id, all)| all.iter().map(|report| (*id, report)));
+            let reports: Vec<_> =
+                reports.filter(|(_, report)| report.name == task.name()).collect();
             reports.iter().for_each(|(_, report)| task.learn(report));
             let runs = |id| {
-                let is_reported = reports.iter().any(|(of, it)| *of == id && it.node.is_some());
+                let is_reported =
+                    reports.iter().any(|(of, report)| *of == id && report.node.is_some());
                 is_reported || id == self.node.id() && task.is_chosen()
             };
             // A bridge whose broker stores no messages would lose some by moving, so prefer the node that already
@@ -208,7 +211,8 @@ impl Election {
             let own = is_active(self.node.id()).then(|| weighed(self.node.id()));
             let is_ours = strongest.is_none() || own > strongest;
             self.chosen.extend(strongest.filter(|_| !is_ours).map(|(_, id)| id));
-            let is_taken = !task.is_chosen() && reports.iter().any(|(_, it)| it.node.is_some());
+            let is_taken =
+                !task.is_chosen() && reports.iter().any(|(_, report)| report.node.is_some());
             let is_patient = self.waiting.is_none_or(|since| clock::now() - since < PEER_TIMEOUT);
             let waits = is_ours && is_taken && is_patient;
             is_waiting |= waits;

@@ -59,7 +59,9 @@ impl Node {
         }
         mesh.announce(MemberState::Draining).await;
         let mut roster = mesh.roster();
-        let all_told = |roster: &Roster| roster.members().iter().all(|it| it.this || it.has_told());
+        let all_told = |roster: &Roster| {
+            roster.members().iter().all(|member| member.this || member.has_told())
+        };
         // A node that has just joined may not have announced yet where clients reach it.
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_told)).await;
         hub.turn_away(farewell(&roster.borrow(), 0));

@@ -53,8 +53,8 @@ impl Node {
         let own = self.testify(message, session, None).await;
         let (mut testimonies, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
         // Some nodes do not know the message. Ask again with its topic, which another node has named.
-        let topic = testimonies.iter().find_map(|it: &Testimony| it.topic.clone());
-        if topic.is_some() && testimonies.iter().any(|it| it.topic.is_none()) {
+        let topic = testimonies.iter().find_map(|testimony: &Testimony| testimony.topic.clone());
+        if topic.is_some() && testimonies.iter().any(|testimony| testimony.topic.is_none()) {
             (testimonies, unanswered) = split(self.ask_all(&ask(topic)).await);
         }
         let explanation = Explanation::of(message, session, &testimonies, unanswered);
@@ -111,11 +111,11 @@ impl Node {
         let mut details = MessageDetails {
             id: message.to_string(),
             origin: message.origin.to_string(),
-            topic: nodes.iter().find_map(|it: &FateReport| it.topic.clone()),
+            topic: nodes.iter().find_map(|report: &FateReport| report.topic.clone()),
             unanswered,
             ..MessageDetails::default()
         };
-        for node in nodes.iter().filter(|it| it.fate == KEPT) {
+        for node in nodes.iter().filter(|report| report.fate == KEPT) {
             details.kept_on.push(node.node.clone());
             // Take the highest count: a node may miss acknowledgements, but never counts too many.
             if details.kept_on.len() == 1 || node.acknowledged > details.acknowledged {

@@ -37,7 +37,7 @@ impl Node {
         let mut counts = [0_u32; 3];
         for member in self.members().current().members() {
             let state = member.state().to_string();
-            counts[states.iter().position(|it| *it == state).unwrap_or(2)] += 1;
+            counts[states.iter().position(|known| *known == state).unwrap_or(2)] += 1;
         }
         page.gauge("members", "Nodes that this node takes for alive, by state.")
             .by("state", states.into_iter().zip(counts));
@@ -122,7 +122,7 @@ fn write_node(page: &mut MetricsPage, report: &NodeReport) {
         .value(usage.tail_operations);
     let help = "The first operation of each node's journal that this node lacks.";
     page.gauge("journal_next_operation", help).by("origin", &report.journal.origins);
-    let count = |kind| report.warnings.iter().filter(|it| it.kind == kind).count();
+    let count = |kind| report.warnings.iter().filter(|warning| warning.kind == kind).count();
     page.gauge("warnings", "Current warnings of the node, by kind.")
         .by("kind", warnings::kinds().map(|kind| (kind, count(kind))));
     if let Some(store) = &report.store {
@@ -150,83 +150,93 @@ fn write_load(page: &mut MetricsPage, load: LoadFigures) {
 fn write_links(page: &mut MetricsPage, links: &[LinkReport]) {
     page.gauge("links", "Links to other nodes.").value(links.len());
     let help = "Operations of this node's journal that the peer has not confirmed.";
-    page.gauge("link_lag_operations", help).by("peer", links.iter().map(|it| (&it.to, it.lag)));
+    page.gauge("link_lag_operations", help)
+        .by("peer", links.iter().map(|link| (&link.to, link.lag)));
     let help = "Frames that wait to be sent to the peer, without those of the journal.";
-    page.gauge("link_queued_frames", help).by("peer", links.iter().map(|it| (&it.to, it.queued)));
+    page.gauge("link_queued_frames", help)
+        .by("peer", links.iter().map(|link| (&link.to, link.queued)));
     page.gauge("link_round_trip_seconds", "Round-trip time to the peer.")
-        .by("peer", links.iter().map(|it| (&it.to, it.rtt_us as f64 / 1e6)));
+        .by("peer", links.iter().map(|link| (&link.to, link.rtt_us as f64 / 1e6)));
     page.counter("link_sent_bytes_total", "Bytes sent to the peer since the link began.")
-        .by("peer", links.iter().map(|it| (&it.to, it.sent_bytes)));
+        .by("peer", links.iter().map(|link| (&link.to, link.sent_bytes)));
     page.counter("link_received_bytes_total", "Bytes received from the peer since the link began.")
-        .by("peer", links.iter().map(|it| (&it.to, it.received_bytes)));
+        .by("peer", links.iter().map(|link| (&link.to, link.received_bytes)));
     page.counter("link_lost_packets_total", "Packets to the peer that were lost, and sent again.")
-        .by("peer", links.iter().map(|it| (&it.to, it.lost_packets)));
+        .by("peer", links.iter().map(|link| (&link.to, link.lost_packets)));
 }
 
 #[cfg(any(feature = "nats", feature = "redis"))]
 fn write_bridges(page: &mut MetricsPage, bridges: &[crate::report::BridgeReport]) {
-    let connected = bridges.iter().map(|it| (&it.name, u8::from(it.state == "connected")));
+    let connected =
+        bridges.iter().map(|bridge| (&bridge.name, u8::from(bridge.state == "connected")));
     let help = "Whether this node runs the bridge and is connected to its broker.";
     page.gauge("bridge_connected", help).by("bridge", connected);
     page.counter("bridge_messages_total", "Messages that this node took across the bridge.")
-        .by("bridge", bridges.iter().map(|it| (&it.name, it.messages)));
+        .by("bridge", bridges.iter().map(|bridge| (&bridge.name, bridge.messages)));
     page.counter("bridge_refused_total", "Messages that one side of the bridge did not accept.")
-        .by("bridge", bridges.iter().map(|it| (&it.name, it.refused)));
+        .by("bridge", bridges.iter().map(|bridge| (&bridge.name, bridge.refused)));
     let help = "How often messages were gone before the bridge had read them.";
     page.counter("bridge_gaps_total", help)
-        .by("bridge", bridges.iter().map(|it| (&it.name, it.gaps)));
+        .by("bridge", bridges.iter().map(|bridge| (&bridge.name, bridge.gaps)));
     page.counter("bridge_lost_total", "Messages that were gone, as far as their source tells.")
-        .by("bridge", bridges.iter().map(|it| (&it.name, it.lost)));
+        .by("bridge", bridges.iter().map(|bridge| (&bridge.name, bridge.lost)));
 }
 
-fn write_clients(page: &mut MetricsPage, it: &Statistics) {
-    page.gauge("connections", "Connected clients, by transport.")
-        .by("transport", it.connections.iter().map(|of| (transport_name(of.transport), of.open)));
-    page.counter("connections_opened_total", "Connections of clients, by transport.")
-        .by("transport", it.connections.iter().map(|of| (transport_name(of.transport), of.total)));
-    page.counter("disconnects_total", "Connections of sessions that ended, by reason.")
-        .by("reason", it.detached.iter().map(|(why, total)| (detachment_name(*why), total)));
+fn write_clients(page: &mut MetricsPage, statistics: &Statistics) {
+    page.gauge("connections", "Connected clients, by transport.").by(
+        "transport",
+        statistics.connections.iter().map(|of| (transport_name(of.transport), of.open)),
+    );
+    page.counter("connections_opened_total", "Connections of clients, by transport.").by(
+        "transport",
+        statistics.connections.iter().map(|of| (transport_name(of.transport), of.total)),
+    );
+    page.counter("disconnects_total", "Connections of sessions that ended, by reason.").by(
+        "reason",
+        statistics.detached.iter().map(|(why, total)| (detachment_name(*why), total)),
+    );
     page.counter("clients_total", "Clients that connected, by the browser that they name.")
-        .by("browser", it.browsers.iter().map(|(browser, total)| (browser.name(), total)));
+        .by("browser", statistics.browsers.iter().map(|(browser, total)| (browser.name(), total)));
     page.counter("sessions_closed_total", "Sessions that ended, by reason.")
-        .by("reason", it.sessions_closed.iter().copied());
+        .by("reason", statistics.sessions_closed.iter().copied());
     page.counter("sessions_begun_total", "Sessions that began on this node.")
-        .value(it.sessions_begun);
-    page.counter("requests_total", "Requests of clients.").value(it.requests);
-    page.gauge("polls_parked", "Polls that wait for a message.").value(it.parked_polls);
+        .value(statistics.sessions_begun);
+    page.counter("requests_total", "Requests of clients.").value(statistics.requests);
+    page.gauge("polls_parked", "Polls that wait for a message.").value(statistics.parked_polls);
 }
 
-fn write_deliveries(page: &mut MetricsPage, it: &Statistics) {
+fn write_deliveries(page: &mut MetricsPage, statistics: &Statistics) {
     page.counter("messages_received_total", "Messages of clients that handlers received.")
-        .value(it.received);
+        .value(statistics.received);
     let help = "Messages that were taken for connections of clients, including those that a filter withheld.";
-    page.counter("messages_delivered_total", help).value(it.given);
+    page.counter("messages_delivered_total", help).value(statistics.given);
     let help = "Messages that a filter withheld from connections of clients.";
-    page.counter("messages_withheld_total", help).value(it.withheld);
+    page.counter("messages_withheld_total", help).value(statistics.withheld);
     page.counter("messages_confirmed_total", "Messages that clients have confirmed.")
-        .value(it.confirmed);
+        .value(statistics.confirmed);
     page.counter("messages_refused_total", "Messages that a filter refused to publish.")
-        .value(it.refused);
+        .value(statistics.refused);
     page.counter("gaps_total", "How often a client got a gap, because messages were dropped.")
-        .value(it.gaps);
+        .value(statistics.gaps);
     let help = "How often a connected client read too slowly, and got a gap or was closed.";
-    page.counter("slow_consumers_total", help).value(it.slow);
+    page.counter("slow_consumers_total", help).value(statistics.slow);
     page.counter("answers_total", "Questions of clients that were answered or refused.")
-        .value(it.answers);
-    page.counter("questions_total", "Questions of the application to clients.").value(it.questions);
+        .value(statistics.answers);
+    page.counter("questions_total", "Questions of the application to clients.")
+        .value(statistics.questions);
     page.counter("questions_timed_out_total", "Questions without an answer.")
-        .value(it.questions_timed_out);
+        .value(statistics.questions_timed_out);
     page.counter("fleeting_messages_total", "Fleeting messages for connected clients.")
-        .value(it.fleeting);
+        .value(statistics.fleeting);
     let help =
         "Fleeting messages that were replaced or dropped while they waited for a client or a node.";
-    page.counter("fleeting_messages_dropped_total", help).value(it.fleeting_dropped);
+    page.counter("fleeting_messages_dropped_total", help).value(statistics.fleeting_dropped);
     let help = "Time from storing a message on this node to handing it to the connection of a client that was connected all the while; one wake-up in 16.";
-    page.histogram("delivery_seconds", help, &it.delivery);
+    page.histogram("delivery_seconds", help, &statistics.delivery);
     let help = "Time from publishing a message on this node until all its recipients had it; one message every quarter of a second.";
-    page.histogram("settled_seconds", help, &it.settled);
+    page.histogram("settled_seconds", help, &statistics.settled);
     let help = "Time that handlers took for a call.";
-    page.histogram("handler_seconds", help, &it.handler);
+    page.histogram("handler_seconds", help, &statistics.handler);
 }
 
 /// Writes what became of messages of one kind.
@@ -308,7 +318,8 @@ impl Metric<'_> {
     }
 
     fn series(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
-        let escape = |it: &str| it.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let escape =
+            |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         let pairs = labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escape(value)));
         let pairs = pairs.collect::<Vec<_>>().join(",");
         let labels = if pairs.is_empty() { pairs } else { format!("{{{pairs}}}") };

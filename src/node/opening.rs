@@ -101,7 +101,11 @@ async fn admit(node: &Node) -> Result<(), StartError> {
     let Some(licensed) = node.inner.mesh.licensed() else { return Ok(()) };
     let mut permits = licensed.permits.clone();
     // `None` if the mesh task ends before the licence decision is made.
-    let decided = permits.wait_for(|it| *it != Permit::Pending).await.ok().map(|it| it.clone());
+    let decided = permits
+        .wait_for(|permit| *permit != Permit::Pending)
+        .await
+        .ok()
+        .map(|permit| permit.clone());
     match decided {
         Some(Permit::Denied(Denied { max, active, reason })) => {
             node.shutdown().await;

@@ -97,7 +97,8 @@ impl Node {
         &self,
         question: &Question,
     ) -> Vec<(NodeId, Result<T, AskError>)> {
-        let nodes: Vec<_> = self.members().current().members().iter().map(|it| it.id).collect();
+        let nodes: Vec<_> =
+            self.members().current().members().iter().map(|member| member.id).collect();
         let asked = nodes.into_iter().map(async |node| (node, self.ask(node, question).await));
         let mut answers = futures_util::future::join_all(asked).await;
         answers.sort_by_key(|&(node, _)| node);
@@ -117,7 +118,8 @@ impl Node {
     pub(super) fn answer_peers(&self) {
         let node = Arc::downgrade(&self.inner);
         let questions = self.inner.mesh.questions();
-        questions.set_answerer(Box::new(move |it| Box::pin(answer_peer(node.clone(), it))));
+        questions
+            .set_answerer(Box::new(move |question| Box::pin(answer_peer(node.clone(), question))));
         #[cfg(feature = "socketio")]
         self.reach_peers();
     }
@@ -128,7 +130,7 @@ impl Node {
             Question::Connections(sessions) => value(&self.connections(&sessions)),
             Question::Request(session) => value(&self.request(&session)),
             Question::Change(change) => {
-                value(&self.apply_change(change).map_err(|it| it.to_string())?)
+                value(&self.apply_change(change).map_err(|error| error.to_string())?)
             }
             Question::CountStatistics(on) => {
                 self.count_statistics(on);
@@ -164,7 +166,7 @@ pub(super) fn split<T, E>(answers: Vec<(NodeId, Result<T, E>)>) -> (Vec<T>, Vec<
     let mut unanswered = Vec::new();
     for (node, answer) in answers {
         match answer {
-            Ok(it) => values.push(it),
+            Ok(value) => values.push(value),
             Err(_) => unanswered.push(node),
         }
     }

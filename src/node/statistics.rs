@@ -49,36 +49,44 @@ impl Node {
     }
 }
 
-fn report(it: &Statistics) -> StatisticsReport {
-    let connections = it.connections.iter().map(|of| ConnectionCount {
+fn report(statistics: &Statistics) -> StatisticsReport {
+    let connections = statistics.connections.iter().map(|of| ConnectionCount {
         transport: transport_name(of.transport).to_owned(),
         open: of.open,
         total: of.total,
     });
-    let browsers = it
+    let browsers = statistics
         .browsers
         .iter()
         .map(|(browser, total)| BrowserCount { browser: browser.name().to_owned(), total: *total });
     let reason = |reason: &str, total: u64| ReasonCount { reason: reason.to_owned(), total };
     StatisticsReport {
         connections: connections.collect(),
-        disconnects_clean: it.clean(),
-        disconnects_dirty: it.dirty(),
-        disconnects: it.detached.iter().map(|&(why, n)| reason(detachment_name(why), n)).collect(),
+        disconnects_clean: statistics.clean(),
+        disconnects_dirty: statistics.dirty(),
+        disconnects: statistics
+            .detached
+            .iter()
+            .map(|&(why, n)| reason(detachment_name(why), n))
+            .collect(),
         browsers: browsers.collect(),
-        requests: it.requests,
-        received: it.received,
-        refused: it.refused,
-        delivered: it.delivered(),
-        acknowledged: it.confirmed,
-        gaps: it.gaps,
-        slow: it.slow,
-        sessions_begun: it.sessions_begun,
-        sessions_closed: it.sessions_closed.iter().map(|&(why, n)| reason(why, n)).collect(),
-        parked_polls: it.parked_polls,
-        delivery: times(&it.delivery),
-        settled: times(&it.settled),
-        handler: times(&it.handler),
+        requests: statistics.requests,
+        received: statistics.received,
+        refused: statistics.refused,
+        delivered: statistics.delivered(),
+        acknowledged: statistics.confirmed,
+        gaps: statistics.gaps,
+        slow: statistics.slow,
+        sessions_begun: statistics.sessions_begun,
+        sessions_closed: statistics
+            .sessions_closed
+            .iter()
+            .map(|&(why, n)| reason(why, n))
+            .collect(),
+        parked_polls: statistics.parked_polls,
+        delivery: times(&statistics.delivery),
+        settled: times(&statistics.settled),
+        handler: times(&statistics.handler),
     }
 }
 
@@ -88,7 +96,7 @@ pub(super) fn transport_name(transport: Option<Transport>) -> &'static str {
 }
 
 fn times(times: &Times) -> TimesReport {
-    let quantile = |part| times.quantile(part).map(|it| it.as_secs_f64() * 1e3);
+    let quantile = |part| times.quantile(part).map(|time| time.as_secs_f64() * 1e3);
     let count = times.count();
     TimesReport {
         count,

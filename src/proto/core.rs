@@ -426,7 +426,9 @@ impl Core {
                     }
                 }
                 Change::Closed { session, owner, reason, topics } => {
-                    topics.into_iter().for_each(|topic| self.index_session(session.id, topic));
+                    for topic in topics {
+                        self.index_session(session.id, topic);
+                    }
                     self.note_closed(&session, reason);
                     self.end_attachment(session.id, Ended::Closed(reason));
                     self.deadlines.clear(&session.id);
@@ -474,7 +476,7 @@ impl Core {
         if let Some(member) = self.replica.membership(session, topic) {
             return member.acknowledged.clone();
         }
-        match self.attachments.of(session).and_then(|it| it.resumes.as_deref()) {
+        match self.attachments.of(session).and_then(|attachment| attachment.resumes.as_deref()) {
             Some((named, position)) if named == topic => position.clone(),
             _ => self.replica.topics().start_of(topic, self.replica.applied()),
         }

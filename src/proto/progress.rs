@@ -150,7 +150,7 @@ impl ProgressIndex {
         let mut common = Position::new();
         for (&origin, counts) in &self.counts {
             let slow: Vec<_> = slowest.iter().map(|(_, position)| position.get(origin)).collect();
-            let slow_at = |next| slow.iter().filter(|&it| it == next).count();
+            let slow_at = |next| slow.iter().filter(|&reader| reader == next).count();
             let (&lowest, _) = counts.iter().find(|&(next, &all)| all > slow_at(next))?;
             common.advance(origin, lowest);
         }

@@ -356,11 +356,11 @@ impl Replica {
         owner: NodeId,
         since: Option<Instant>,
     ) -> impl Iterator<Item = (&SessionRecord, Closed)> {
-        let is_due = move |it: &&Tombstone| {
-            it.closed.owner == owner && since.is_none_or(|since| it.since > since)
+        let is_due = move |tombstone: &&Tombstone| {
+            tombstone.closed.owner == owner && since.is_none_or(|since| tombstone.since > since)
         };
         let closed = self.tombstones.values().filter(is_due);
-        closed.filter_map(|it| Some((it.session.as_ref()?, it.closed)))
+        closed.filter_map(|tombstone| Some((tombstone.session.as_ref()?, tombstone.closed)))
     }
 
     /// Returns the pushes of a session's client.

@@ -243,7 +243,7 @@ impl Server {
     /// Counts a new client by its user agent.
     fn count_client(&self, parts: &Parts) {
         let user_agent = parts.headers.get(header::USER_AGENT);
-        self.hub.counters().told(user_agent.and_then(|it| it.to_str().ok()));
+        self.hub.counters().told(user_agent.and_then(|value| value.to_str().ok()));
     }
 
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.

@@ -107,7 +107,9 @@ impl Feed {
     /// Returns true if a client at `position` has all messages of `topic` up to the unacknowledged mark, or if
     /// there is no such mark.
     pub(super) fn has_reached_mark(&self, topic: &TopicName, position: &Position) -> bool {
-        self.hub.look(|core| core.marked(self.key(), topic).is_none_or(|it| position.includes(it)))
+        self.hub.look(|core| {
+            core.marked(self.key(), topic).is_none_or(|marked| position.includes(marked))
+        })
     }
 
     /// Returns the position in `topic` after all messages read for the client so far, as a [token](token_of).

@@ -179,7 +179,9 @@ pub(crate) async fn serve<B: ResponseBody>(
     for _ in 0..BACKLOG {
         let Ok((stream, peer)) = listener.accept() else { return };
         let adopted = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
-        adopted.into_iter().for_each(|stream| admit((stream, peer)));
+        if let Some(stream) = adopted {
+            admit((stream, peer));
+        }
     }
 }
 

@@ -117,7 +117,7 @@ impl Feed {
 /// Schedules the end of an attachment for when its client's credential expires.
 pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
     let principal = holder.principal.as_ref();
-    if let Some(left) = principal.and_then(|it| it.time_left(clock::calendar())) {
+    if let Some(left) = principal.and_then(|principal| principal.time_left(clock::calendar())) {
         hub.expire_at(key, clock::now() + left.min(LONGEST_CREDENTIAL));
     }
 }
@@ -144,8 +144,9 @@ pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position)
 
 async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
-    let is_here =
-        |core: &Core| core.replica().session(asked).is_some_and(|it| it.claim.node == core.id());
+    let is_here = |core: &Core| {
+        core.replica().session(asked).is_some_and(|session| session.claim.node == core.id())
+    };
     if hub.with(|core, _| core.is_alone() || is_here(core)) {
         return;
     }

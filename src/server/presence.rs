@@ -103,7 +103,7 @@ async fn show_to_one(
             people = watching.next_people() => people,
         };
         let Some(people) = people else { return };
-        let people: Vec<_> = people.iter().map(|it| shown(it, &attributes)).collect();
+        let people: Vec<_> = people.iter().map(|person| shown(person, &attributes)).collect();
         let text = encode(&topic, Ok(Present { count: people.len(), people: Some(people) }));
         // The text is unchanged if somebody joined and left again, or if an unshared attribute changed.
         if last.as_ref() != Some(&text) {
@@ -130,7 +130,8 @@ async fn show_to_all(hub: Arc<Hub>, topic: TopicName, attributes: Arc<[String]>)
 
 fn present(change: &PresenceChange, attributes: &[String]) -> Present {
     let people = change.people.as_ref();
-    let people = people.map(|people| people.iter().map(|it| shown(it, attributes)).collect());
+    let people =
+        people.map(|people| people.iter().map(|person| shown(person, attributes)).collect());
     Present { count: change.count, people }
 }
 
@@ -182,7 +183,7 @@ mod tests {
             assert_eq!(Viewed::read(text), viewed, "{text}");
         }
         let of = |people: usize| {
-            serde_json::to_string(&(0..people).map(|it| it.to_string()).collect::<Vec<_>>())
+            serde_json::to_string(&(0..people).map(|person| person.to_string()).collect::<Vec<_>>())
         };
         assert!(matches!(Viewed::read(&of(100).unwrap()), Viewed::Some(_)));
         assert_eq!(Viewed::read(&of(101).unwrap()), Viewed::Invalid);

@@ -58,8 +58,8 @@ impl Signals {
     pub(super) fn wakers(self: &Arc<Self>) -> Wakers {
         Wakers {
             reading: Waker::from(Arc::clone(self)),
-            timing: Waker::from(Arc::new(Signal(Arc::clone(self), |it| &it.timing))),
-            turn: Waker::from(Arc::new(Signal(Arc::clone(self), |it| &it.turn))),
+            timing: Waker::from(Arc::new(Signal(Arc::clone(self), |signals| &signals.timing))),
+            turn: Waker::from(Arc::new(Signal(Arc::clone(self), |signals| &signals.turn))),
         }
     }
 

@@ -443,7 +443,7 @@ impl Endpoint {
                     self.remove(&conn)
                 }
                 ConnTransport::Moved { .. } => {
-                    conn.state.lock().channels.retain(|it| it.feed.ended().is_none())
+                    conn.state.lock().channels.retain(|channel| channel.feed.ended().is_none())
                 }
                 ConnTransport::Polled | ConnTransport::Probed { .. } => _ = conn.check_alive(now),
                 ConnTransport::Ended { .. } | ConnTransport::Socket => {}

@@ -76,7 +76,9 @@ impl Stream {
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
         let hello = dialect.hello(&feed, &negotiation.holder);
         let mut first = if is_events { BytesMut::from(RETRY) } else { padding(negotiation) };
-        greeting.into_iter().chain(hello).for_each(|said| first.extend_from_slice(&said));
+        for said in greeting.into_iter().chain(hello) {
+            first.extend_from_slice(&said);
+        }
         let has_heartbeats =
             dialect.has_heartbeats() && negotiation.heartbeat != AskedHeartbeat::Off;
         let heartbeat = match (has_heartbeats, is_events) {

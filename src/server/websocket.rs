@@ -38,7 +38,8 @@ pub(crate) fn accept(request: &Parts) -> Result<Response<Body>, UpgradeError> {
     }
     // Otherwise a proxy could read as a body what the node reads as frames.
     let length = headers.get(header::CONTENT_LENGTH);
-    if headers.contains_key(header::TRANSFER_ENCODING) || length.is_some_and(|it| it != "0") {
+    if headers.contains_key(header::TRANSFER_ENCODING) || length.is_some_and(|length| length != "0")
+    {
         return Err(UpgradeError::Body);
     }
     let mut keys = headers.get_all(header::SEC_WEBSOCKET_KEY).iter();

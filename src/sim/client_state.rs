@@ -151,19 +151,19 @@ impl Questions {
 
     /// Handles a new connection. In a new session, questions stored in the old one get no answer.
     pub(super) fn handle_attached(&mut self, is_new_session: bool) {
-        self.unstored.iter_mut().for_each(|it| it.is_pushed = false);
+        self.unstored.iter_mut().for_each(|push| push.is_pushed = false);
         let is_lost =
-            |key: &PushKey| is_new_session && self.unstored.iter().all(|it| it.key != *key);
+            |key: &PushKey| is_new_session && self.unstored.iter().all(|push| push.key != *key);
         self.answers
             .extend(self.open.extract_if(.., is_lost).map(|_| Err(AnswerError::SessionOver)));
     }
 
     pub(super) fn handle_pushed(&mut self, key: &PushKey) {
-        self.unstored.iter_mut().for_each(|it| it.is_pushed |= it.key == *key);
+        self.unstored.iter_mut().for_each(|push| push.is_pushed |= push.key == *key);
     }
 
     pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
-        self.unstored.retain(|it| it.key != *key);
+        self.unstored.retain(|push| push.key != *key);
     }
 
     /// Records the result of a question, unless it has one.
@@ -200,7 +200,7 @@ impl Questions {
 
     /// Returns the next question or answer for this connection.
     pub(super) fn to_push(&self) -> Option<(PushKey, Message)> {
-        let next = self.unstored.iter().find(|it| !it.is_pushed)?;
+        let next = self.unstored.iter().find(|push| !push.is_pushed)?;
         Some((next.key.clone(), next.message.clone()))
     }
 }

@@ -139,17 +139,17 @@ impl Machine {
     /// Adds a node to those that this node takes to be alive. It replaces an earlier node at its address.
     pub(super) fn meet(&self, other: &Self) {
         let other = &other.member;
-        self.show(|it| it.addr != other.addr, Some(other.clone()));
+        self.show(|member| member.addr != other.addr, Some(other.clone()));
     }
 
     /// Removes a node from those that this node takes to be alive.
     pub(super) fn forget(&self, other: NodeId) {
-        self.show(|it| it.id != other, None);
+        self.show(|member| member.id != other, None);
     }
 
     fn show(&self, stays: impl Fn(&Member) -> bool, new: Option<Member>) {
         self.roster.send_if_modified(|roster| {
-            let others = roster.members().iter().filter(|it| stays(it)).cloned().chain(new);
+            let others = roster.members().iter().filter(|member| stays(member)).cloned().chain(new);
             let now = Roster::new(self.member.clone(), others);
             let is_new = *roster != now;
             *roster = now;

@@ -243,9 +243,14 @@ impl Network {
     fn tend_views(&self, now: Instant) {
         let mut state = self.state.lock();
         let groups = state.groups();
-        let running: Vec<_> =
-            state.machines.iter().map(|it| it.as_ref().map(|it| it.id())).collect();
-        let of = |id: NodeId| running.iter().position(|it| *it == Some(id)).map(|it| groups[it]);
+        let running: Vec<_> = state
+            .machines
+            .iter()
+            .map(|machine| machine.as_ref().map(|machine| machine.id()))
+            .collect();
+        let of = |id: NodeId| {
+            running.iter().position(|node| *node == Some(id)).map(|index| groups[index])
+        };
         let live: Vec<_> = running.iter().flatten().copied().collect();
         for &node in &live {
             for &other in live.iter().filter(|&&other| other != node) {
@@ -270,7 +275,9 @@ impl Network {
         for (node, other, is_live) in news {
             let machine = self.find(node).expect("only running nodes have views");
             if is_live {
-                self.find(other).into_iter().for_each(|other| machine.meet(&other));
+                if let Some(other) = self.find(other) {
+                    machine.meet(&other);
+                }
                 machine.hub.with(|core, now| core.handle_live(other, now));
             } else {
                 machine.forget(other);

@@ -92,8 +92,10 @@ impl Cluster {
     /// If the node has crashed.
     pub fn namespace(&self, node: usize, name: &str) -> Result<Broadcast, InvalidTopicName> {
         let topic = self.topic(node, path_of(name)?.as_str())?;
-        let started =
-            self.network.machine(node).and_then(|it| Some(it.socket_io.as_ref()?.started()));
+        let started = self
+            .network
+            .machine(node)
+            .and_then(|machine| Some(machine.socket_io.as_ref()?.started()));
         Ok(Broadcast::new(topic, self.handle(node), started.unwrap_or_default()))
     }
 }

@@ -201,7 +201,9 @@ impl Serialize for Binary {
 impl<'de> Deserialize<'de> for Binary {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Placeholder { num, .. } = Placeholder::deserialize(deserializer)?;
-        let bytes = ATTACHMENTS.with_borrow(|it| it.as_ref().and_then(|it| it.get(num).cloned()));
+        let bytes = ATTACHMENTS.with_borrow(|attachments| {
+            attachments.as_ref().and_then(|attachments| attachments.get(num).cloned())
+        });
         bytes.map(Self).ok_or_else(|| de::Error::custom("no attachment has this number"))
     }
 }

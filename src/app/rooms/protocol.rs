@@ -146,37 +146,37 @@ impl RoomsDialect {
 
     /// Returns a frame as JSON text.
     pub(super) fn encode(self, room: &str, frame: &ServerFrame<'_>) -> String {
-        let member = |it: &Member| match &it.info {
-            Some(info) => json!({ "id": it.id, "info": info }),
-            None => json!({ "id": it.id }),
+        let member = |member: &Member| match &member.info {
+            Some(info) => json!({ "id": member.id, "info": info }),
+            None => json!({ "id": member.id }),
         };
         let mut frame = match (self, frame) {
             (Self::Members, ServerFrame::Joined(members)) => {
                 let members: Vec<_> = members.iter().map(member).collect();
                 json!({ "type": "join", "data": members })
             }
-            (Self::Members, ServerFrame::Presence(it, is_here)) => {
+            (Self::Members, ServerFrame::Presence(who, is_here)) => {
                 let data = if *is_here { "join" } else { "leave" };
-                json!({ "type": "presence", "data": data, "member": member(it) })
+                json!({ "type": "presence", "data": data, "member": member(who) })
             }
             (Self::Members, ServerFrame::Message(from, data, number)) => {
                 let kind = if number.is_some() { "broadcast" } else { "direct" };
                 json!({ "type": kind, "data": data, "member": member(from), "id": number })
             }
             (Self::Ids, ServerFrame::Joined(members)) => {
-                let member = |it: &Member| json!({ "id": it.id, "metadata": it.info });
+                let member = |member: &Member| json!({ "id": member.id, "metadata": member.info });
                 let members: Vec<_> = members.iter().map(member).collect();
                 json!({ "type": "join_ack", "members": members })
             }
-            (Self::Ids, ServerFrame::Presence(it, is_here)) => {
+            (Self::Ids, ServerFrame::Presence(who, is_here)) => {
                 let action = if *is_here { "join" } else { "leave" };
-                json!({ "type": "presence", "action": action, "memberId": it.id, "metadata": it.info })
+                json!({ "type": "presence", "action": action, "memberId": who.id, "metadata": who.info })
             }
             (Self::Ids, ServerFrame::Message(from, data, number)) => {
                 json!({ "type": "message", "from": from.id, "data": data, "id": number })
             }
-            (_, ServerFrame::Typing(it, is_typing)) => {
-                json!({ "type": "typing", "memberId": it.id, "typing": is_typing })
+            (_, ServerFrame::Typing(who, is_typing)) => {
+                json!({ "type": "typing", "memberId": who.id, "typing": is_typing })
             }
             (_, ServerFrame::Error(error)) => json!({ "type": "error", "data": error }),
         };

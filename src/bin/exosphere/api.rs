@@ -55,7 +55,7 @@ impl Api {
         let mut config = Agent::config_builder()
             .timeout_global(Some(TIMEOUT))
             .http_status_as_error(false)
-            .proxy(proxy.map(|it| it.proxy))
+            .proxy(proxy.map(|chosen| chosen.proxy))
             .user_agent(concat!("exosphere/", env!("CARGO_PKG_VERSION")));
         if let Some(path) = ca {
             let roots = RootCerts::from(certificates(path)?);

@@ -29,7 +29,7 @@ pub(crate) fn drain(
 ) -> Result<(), Box<dyn Error>> {
     let nodes = nodes(api)?;
     let Some(found) = find(&nodes, node) else {
-        let ids: Vec<_> = nodes.iter().map(|it| show::text(&it["id"])).collect();
+        let ids: Vec<_> = nodes.iter().map(|node| show::text(&node["id"])).collect();
         return Err(format!("there is no node {node:?}; there are: {}", ids.join(", ")).into());
     };
     // If the node that we query is the one being drained, it becomes unreachable instead of reporting that it is

@@ -196,7 +196,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
                 ("transport", transport),
                 ("principal", principal),
             ];
-            let named = named.into_iter().filter_map(|(name, it)| Some((name, it.as_deref()?)));
+            let named =
+                named.into_iter().filter_map(|(name, option)| Some((name, option.as_deref()?)));
             (
                 api.get("sessions", &named.chain([("limit", &*limit)]).collect::<Vec<_>>())?,
                 show::sessions,

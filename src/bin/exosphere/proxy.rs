@@ -56,7 +56,7 @@ fn is_loopback(host: &str) -> bool {
         Err(_) => {
             // Short forms such as `127.1` are IP addresses too.
             let is_short =
-                host.starts_with("127.") && host.bytes().all(|it| !it.is_ascii_alphabetic());
+                host.starts_with("127.") && host.bytes().all(|byte| !byte.is_ascii_alphabetic());
             let names = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
             is_short || names.contains(&&*host) || host.ends_with(".localhost")
         }

@@ -211,7 +211,7 @@ impl Table {
 /// Replaces control characters, which a terminal could take for commands. Ids and topic names come from
 /// clients.
 pub(crate) fn plain(text: &str) -> String {
-    text.chars().map(|it| if it.is_control() { '?' } else { it }).collect()
+    text.chars().map(|char| if char.is_control() { '?' } else { char }).collect()
 }
 
 /// Returns a value as JSON. All control characters in its strings are escaped, so that no terminal obeys them.

@@ -61,28 +61,28 @@ impl<'de> Visitor<'de> for PackedVisitor {
         Ok(Packed::Null)
     }
 
-    fn visit_bool<E: de::Error>(self, it: bool) -> Result<Packed, E> {
-        Ok(Packed::Bool(it))
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Packed, E> {
+        Ok(Packed::Bool(value))
     }
 
-    fn visit_i64<E: de::Error>(self, it: i64) -> Result<Packed, E> {
-        Ok(Packed::Integer(it))
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Packed, E> {
+        Ok(Packed::Integer(value))
     }
 
-    fn visit_u64<E: de::Error>(self, it: u64) -> Result<Packed, E> {
-        Ok(Packed::Large(it))
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Packed, E> {
+        Ok(Packed::Large(value))
     }
 
-    fn visit_f64<E: de::Error>(self, it: f64) -> Result<Packed, E> {
-        Ok(Packed::Number(it))
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Packed, E> {
+        Ok(Packed::Number(value))
     }
 
-    fn visit_str<E: de::Error>(self, it: &str) -> Result<Packed, E> {
-        Ok(Packed::Text(it.to_owned()))
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<Packed, E> {
+        Ok(Packed::Text(value.to_owned()))
     }
 
-    fn visit_bytes<E: de::Error>(self, it: &[u8]) -> Result<Packed, E> {
-        Ok(Packed::Bytes(Binary(Bytes::copy_from_slice(it))))
+    fn visit_bytes<E: de::Error>(self, value: &[u8]) -> Result<Packed, E> {
+        Ok(Packed::Bytes(Binary(Bytes::copy_from_slice(value))))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Packed, A::Error> {

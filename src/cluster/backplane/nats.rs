@@ -186,8 +186,8 @@ fn explained(error: ConnectError) -> Failure {
 
 impl Carrier for Nats {
     async fn carry(&self, line: &mut Datagrams) -> Result<(), Failure> {
-        let limit = |it: ConnectOptions| {
-            it.client_capacity(MAX_COMMANDS).subscription_capacity(MAX_WAITING)
+        let limit = |options: ConnectOptions| {
+            options.client_capacity(MAX_COMMANDS).subscription_capacity(MAX_WAITING)
         };
         let Connection { client, mut ended, forbidden, .. } = self.connect(limit).await?;
         let mut forbidden = forbidden.subscribe();

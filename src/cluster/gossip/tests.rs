@@ -273,7 +273,7 @@ async fn all_nodes_learn_what_a_member_announces() {
     for node in &nodes {
         let mut news = node.news();
         let told =
-            news.wait_for(|news| news.told.get(&member(2).0).is_some_and(|it| **it == drains));
+            news.wait_for(|news| news.told.get(&member(2).0).is_some_and(|told| **told == drains));
         assert!(timeout(Duration::from_secs(2), told).await.is_ok(), "{:?}", node.news().borrow());
         assert_eq!(node.news().borrow().told[&member(3).0], Arc::default());
     }

@@ -324,7 +324,7 @@ async fn a_peer_request_of_the_maximum_size_is_answered() {
     let place = Place::new();
     let (_hub, asking) = place.node().await;
     let (hub, answering) = place.node().await;
-    answering.questions().set_answerer(Box::new(move |it| Box::pin(length(it))));
+    answering.questions().set_answerer(Box::new(move |question| Box::pin(length(question))));
     // The link may not be up yet, and a busy machine may be too slow for an attempt.
     let answered = async {
         let expected = MAX_QUESTION_BYTES.to_string();

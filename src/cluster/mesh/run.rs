@@ -348,7 +348,7 @@ impl MeshTask {
             for other in before {
                 self.depart(other, Departure::Replaced).await;
             }
-        } else if addr == self.local.addr || before.into_iter().any(|it| self.peers.has(it)) {
+        } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
             self.local.warnings.note(Offence::Greeting, from, "it claims another node's address");
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
@@ -425,7 +425,7 @@ impl MeshTask {
     /// Returns whether all members have a link, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
-        self.warden.is_none() && self.live.keys().all(|&it| it == own || self.peers.has(it))
+        self.warden.is_none() && self.live.keys().all(|&node| node == own || self.peers.has(node))
     }
 
     /// Dials the members without a link.

@@ -104,7 +104,10 @@ impl Feed {
 
     async fn count(&self) -> Counts {
         let topics = self.node.topic_reports("", None, MAX_ITEMS).await.items;
-        topics.into_iter().map(|it| (it.name, (it.accounting.accepted, it.sessions))).collect()
+        topics
+            .into_iter()
+            .map(|topic| (topic.name, (topic.accounting.accepted, topic.sessions)))
+            .collect()
     }
 
     /// Returns one event for each topic with new messages since the last call. `None` if no client follows.
@@ -120,7 +123,7 @@ impl Feed {
         let mut published = Vec::new();
         for (topic, (count, resources)) in counts {
             // A count that went down means that the topic was removed and created again, so count from 0.
-            let known = before.get(&topic).map(|it| it.0).filter(|before| *before <= count);
+            let known = before.get(&topic).map(|counts| counts.0).filter(|before| *before <= count);
             let messages = count - known.unwrap_or_default();
             if messages > 0 {
                 let details = json!({
@@ -141,7 +144,7 @@ async fn name_transports(node: &Node, events: &mut [Value]) {
         Some((event["node"].as_str()?.parse().ok()?, event["uuid"].as_str()?.to_owned()))
     };
     let sessions =
-        events.iter().filter(|it| it["type"] == CONNECTED).filter_map(session_of).collect();
+        events.iter().filter(|event| event["type"] == CONNECTED).filter_map(session_of).collect();
     let (connections, _) = node.connections_of(sessions).await;
     for event in events.iter_mut().filter(|event| event["type"] == CONNECTED) {
         let connection = event["uuid"].as_str().and_then(|id| connections.get(id));

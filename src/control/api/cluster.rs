@@ -255,7 +255,9 @@ struct Bridges {
 async fn bridges(State(node): State<Node>) -> Json<Bridges> {
     let (reports, unanswered) = node.gather::<Vec<BridgeReport>>(&Question::Bridges).await;
     let mut all = BTreeMap::new();
-    reports.into_iter().flatten().for_each(|report| add_bridge(&mut all, report));
+    for report in reports.into_iter().flatten() {
+        add_bridge(&mut all, report);
+    }
     Json(Bridges { items: all.into_values().collect(), unanswered })
 }
 
@@ -286,7 +288,9 @@ mod tests {
         };
         let reports = [report("standby", 1), report("connected", 2), report("standby", 4)];
         let mut all = BTreeMap::new();
-        reports.into_iter().for_each(|report| add_bridge(&mut all, report));
+        for report in reports {
+            add_bridge(&mut all, report);
+        }
         let [bridge] = &all.into_values().collect::<Vec<_>>()[..] else { panic!("one bridge") };
         assert_eq!((&*bridge.state, bridge.messages), ("connected", 7));
     }

@@ -123,7 +123,7 @@ fn has_credential_word(name: &str) -> bool {
     if name.contains('%') || name.eq_ignore_ascii_case("sec-websocket-protocol") {
         return true;
     }
-    let segments = name.split(|c: char| !c.is_alphabetic()).filter(|it| !it.is_empty());
+    let segments = name.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty());
     let mut words = Vec::new();
     let mut wholes = Vec::new();
     for segment in segments {

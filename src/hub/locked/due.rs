@@ -160,7 +160,9 @@ impl State {
 
 impl Hub {
     pub(super) fn carry_out(&self, due: Due) {
-        due.wakers.into_iter().for_each(Waker::wake);
+        for waker in due.wakers {
+            waker.wake();
+        }
         fan_out::write_to(due.writables, &self.tasks);
         self.lanes.wake(due.lanes);
         self.call(due.calls);
@@ -178,7 +180,9 @@ impl Hub {
         if !due.events.is_empty() {
             self.tell(due.events);
         }
-        due.settled.into_iter().for_each(|time| self.counters.settled.record(time));
+        for time in due.settled {
+            self.counters.settled.record(time);
+        }
         for (watcher, verdict) in due.verdicts {
             let _ = watcher.send(verdict); // The caller may have stopped waiting.
         }
@@ -305,7 +309,11 @@ impl AllLanes {
         for (lane, peer) in due {
             let wake = |lanes: Arc<Lanes>| lanes.0[lane as usize].notify_waiters();
             match peer {
-                Some(peer) => all.get(&peer).and_then(Weak::upgrade).into_iter().for_each(wake),
+                Some(peer) => {
+                    if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+                        wake(lanes);
+                    }
+                }
                 None => all.values().filter_map(Weak::upgrade).for_each(wake),
             }
         }

@@ -55,7 +55,9 @@ impl Hub {
             drop(state);
             self.tasks.fail("core", message_of(&**panic));
             drop(waiting);
-            wakers.into_iter().for_each(Waker::wake);
+            for waker in wakers {
+                waker.wake();
+            }
         }
         done
     }
@@ -66,7 +68,9 @@ impl Hub {
             state.core.begin_leaving();
             state.end_attachments(&close())
         });
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
     }
 }
 

@@ -62,7 +62,9 @@ impl Hub {
     /// Returns why the client of a session is away, if it was connected to this node last. `None` for a
     /// session that is not ready.
     pub(crate) fn absence(&self, session: SessionId) -> Option<Detachment> {
-        self.locked(|state| state.absence(session).and_then(|(it, why)| it.ready.then_some(why)))
+        self.locked(|state| {
+            state.absence(session).and_then(|(absent, why)| absent.ready.then_some(why))
+        })
     }
 
     /// Waits until no client is attached, once clients are being sent away.
@@ -77,7 +79,9 @@ impl Hub {
     /// Sends `close` to every client, and to those that connect later, so that they go to other nodes.
     pub(crate) fn end_attachments(&self, close: &Close) {
         let wakers = self.locked(|state| state.end_attachments(close));
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

@@ -103,7 +103,9 @@ impl Hub {
     ) -> T {
         self.change(|state, _| {
             let key = session.and_then(|session| state.core.attachment_of(session));
-            key.into_iter().for_each(|key| state.take_back(key));
+            if let Some(key) = key {
+                state.take_back(key);
+            }
             look(&state.core)
         })
     }
@@ -314,10 +316,10 @@ mod tests {
     async fn a_lent_client_learns_that_its_connection_ends() {
         let close = Close::new(CloseCode::GoingAway, "bye");
         let ends: [&dyn Fn(&Busy); 4] = [
-            &|it| it.hub.send_away(it.key, close.clone()),
-            &|it| it.hub.end_attachments(&close),
-            &|it| it.hub.end(SESSION, close.clone()),
-            &|it| _ = it.hub.try_locked(|_| panic!("a bug")),
+            &|lent| lent.hub.send_away(lent.key, close.clone()),
+            &|lent| lent.hub.end_attachments(&close),
+            &|lent| lent.hub.end(SESSION, close.clone()),
+            &|lent| _ = lent.hub.try_locked(|_| panic!("a bug")),
         ];
         for (number, end) in ends.into_iter().enumerate() {
             let busy = Busy::new();

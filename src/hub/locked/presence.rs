@@ -284,7 +284,9 @@ impl Hub {
                 Some(Box::new(PresenceView { topic: Some(topic.clone()), news, gone: None }));
             (is_first, slot.alert())
         });
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         is_first
     }
 
@@ -328,7 +330,9 @@ impl Hub {
             Some(wakers)
         });
         let are_there = wakers.is_some();
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
         are_there
     }
 }

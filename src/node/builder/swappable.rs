@@ -155,7 +155,7 @@ impl Builder {
     }
 
     fn check_filter(&self, name: &str, pattern: &str) -> Result<Pattern, String> {
-        if self.filters.iter().any(|it| it.info.name == name) {
+        if self.filters.iter().any(|named| named.info.name == name) {
             return Err("another filter has this name".to_owned());
         }
         if self.filters.len() == MAX_FILTERS {

@@ -169,7 +169,7 @@ impl Node {
         let (counted, mut unanswered) = self.reports_on(&sessions).await;
         let limit = NonZeroUsize::new(MAX_SESSIONS).expect("it is not zero");
         let mut others = self.session_reports(&filter, None, limit).await.unwrap_or_default();
-        others.items.retain(|other| counted.iter().all(|it| it.id != other.id));
+        others.items.retain(|other| counted.iter().all(|session| session.id != other.id));
         unanswered.append(&mut others.unanswered);
         unanswered.sort();
         unanswered.dedup();
@@ -271,9 +271,11 @@ impl Node {
             let report = ConnectionReport {
                 transport: transport.name().to_owned(),
                 evidence: evidence.name().to_owned(),
-                since_ms: request.map(|it| since_epoch_ms(it.since())),
-                address: request.and_then(|it| it.address()).map(|it| it.to_string()),
-                user_agent: request.and_then(|it| it.user_agent()).map(str::to_owned),
+                since_ms: request.map(|request| since_epoch_ms(request.since())),
+                address: request
+                    .and_then(|request| request.address())
+                    .map(|address| address.to_string()),
+                user_agent: request.and_then(|request| request.user_agent()).map(str::to_owned),
             };
             Some((id.clone(), report))
         });
@@ -348,7 +350,7 @@ fn report(core: &Core, session: &SessionRecord) -> SessionReport {
             Presence::Detached(why) => Some(format!("{why:?}")),
         },
         connection: None,
-        principal: session.holder.principal.as_ref().map(|it| it.as_str().to_owned()),
+        principal: session.holder.principal.as_ref().map(|principal| principal.as_str().to_owned()),
         topics: topics.len(),
         pending: pending.sum(),
     }
@@ -430,7 +432,9 @@ impl<'a> Search<'a> {
             && principal.as_ref().is_none_or(is_of)
             && state.as_ref().is_none_or(|state| state_of(session) == state)
             && self.node.is_none_or(|node| session.claim.node == node)
-            && prefix.as_ref().is_none_or(|it| session.id.to_string().starts_with(it.as_str()))
+            && prefix
+                .as_ref()
+                .is_none_or(|prefix| session.id.to_string().starts_with(prefix.as_str()))
             && self.topic.as_ref().is_none_or(is_in)
             && (transport.is_none() || session.presence == Presence::Attached)
     }
@@ -468,7 +472,7 @@ fn presence_sentence(
             left.as_secs_f64()
         );
     }
-    let is_elsewhere = others.iter().any(|it| it.detached.is_none());
+    let is_elsewhere = others.iter().any(|other| other.detached.is_none());
     match count {
         0 if is_elsewhere => "none of this person's connected sessions is in the topic".to_owned(),
         0 if others.is_empty() => "there is no session of this person".to_owned(),

@@ -84,15 +84,15 @@ impl Node {
     ) -> Page<ScheduleReport> {
         let now_ms = now_ms();
         self.inner.hub.with(|core, now| {
-            let reports = core.view().scheduled_after(after.unwrap_or_default()).map(|it| {
+            let reports = core.view().scheduled_after(after.unwrap_or_default()).map(|scheduled| {
                 let report = ScheduleReport {
-                    topic: it.topic.to_string(),
-                    name: it.name.to_owned(),
-                    due_ms: now_ms + millis(it.due.saturating_duration_since(now)),
-                    period_ms: it.period.map(millis),
-                    published: it.published,
+                    topic: scheduled.topic.to_string(),
+                    name: scheduled.name.to_owned(),
+                    due_ms: now_ms + millis(scheduled.due.saturating_duration_since(now)),
+                    period_ms: scheduled.period.map(millis),
+                    published: scheduled.published,
                 };
-                (it.key, report)
+                (scheduled.key, report)
             });
             Page { total: Some(core.scheduled()), ..Page::first(reports, limit) }
         })
@@ -108,14 +108,14 @@ impl Node {
         let calendar = calendar();
         self.inner.hub.look(|core| {
             let reports =
-                core.view().exclusive_readers_after(after.unwrap_or_default()).map(|it| {
+                core.view().exclusive_readers_after(after.unwrap_or_default()).map(|reader| {
                     let report = SubscriptionReport {
-                        topics: it.topics.to_owned(),
-                        name: it.name.to_owned(),
-                        node: it.node.map(|node| node.to_string()),
-                        changed_ms: calendar(it.since),
+                        topics: reader.topics.to_owned(),
+                        name: reader.name.to_owned(),
+                        node: reader.node.map(|node| node.to_string()),
+                        changed_ms: calendar(reader.since),
                     };
-                    (it.key, report)
+                    (reader.key, report)
                 });
             Page::first(reports, limit)
         })
@@ -197,7 +197,7 @@ impl Node {
                 let session = core.replica().session(id);
                 let report = ReaderReport {
                     session: id.to_string(),
-                    node: session.map(|it| it.claim.node.to_string()).unwrap_or_default(),
+                    node: session.map(|session| session.claim.node.to_string()).unwrap_or_default(),
                     state: session.map_or("detached", state_of).to_owned(),
                     position: member.acknowledged.token(),
                     pending: core.view().pending_in(key, id, PENDING_WITHIN),
@@ -232,7 +232,8 @@ fn message_entry(entry: &Entry, shown_bytes: usize) -> MessageEntry {
     let message = entry.message();
     let id = entry.id();
     let bytes = message.as_bytes();
-    let text = message.as_text().map(|it| it[..it.floor_char_boundary(shown_bytes)].to_owned());
+    let text =
+        message.as_text().map(|text| text[..text.floor_char_boundary(shown_bytes)].to_owned());
     let shown = text.as_ref().map_or(bytes.len(), String::len).min(shown_bytes);
     let (to, named) = match entry.to() {
         Recipients::Everyone => ("everyone", [].as_slice()),

@@ -420,10 +420,10 @@ mod tests {
             };
             disk.loaded_at = 41 * MINUTE;
             let mut core = disk.load(2, now);
-            assert_eq!([19, 20].map(|it| published(&mut core, it * MINUTE)), [0, 1]);
+            assert_eq!([19, 20].map(|minutes| published(&mut core, minutes * MINUTE)), [0, 1]);
             disk.loaded_at = 99 * MINUTE;
             let mut core = disk.load(2, now);
-            let seconds = [0, 1, 2].map(|it| published(&mut core, Duration::from_secs(it)));
+            let seconds = [0, 1, 2].map(|offset| published(&mut core, Duration::from_secs(offset)));
             assert_eq!(seconds, [0, 0, 1], "it may have been cancelled meanwhile");
         }
     }

@@ -91,7 +91,7 @@ mod tests {
             batch.entries.is_empty() && core.mark(key).is_none(),
             "there is nothing to confirm"
         );
-        batch.fleeting.iter().map(|it| it.message().as_text().unwrap().to_owned()).collect()
+        batch.fleeting.iter().map(|entry| entry.message().as_text().unwrap().to_owned()).collect()
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl Core {
         let Some(inbox) = self.replica.inbox(session) else {
             return Push::Refused(Refused::NoSession);
         };
-        let unstored = self.attachments.get(attachment).map_or(0, |it| it.unstored);
+        let unstored = self.attachments.get(attachment).map_or(0, |attachment| attachment.unstored);
         if self.leaving || self.is_taking_over(session) || unstored >= MAX_UNSTORED {
             return Push::Later;
         }
@@ -75,7 +75,8 @@ impl Core {
         }
         let is_known = inbox.has(key, now);
         if !is_known {
-            let due = self.attachments.get(attachment).and_then(|it| it.patient_until);
+            let due =
+                self.attachments.get(attachment).and_then(|attachment| attachment.patient_until);
             if let Some(due) = due.filter(|due| now < *due && inbox.lacks_before(key)) {
                 self.pushes.wait_for_earlier(session, due);
                 return Push::Later;
@@ -96,8 +97,8 @@ impl Core {
         let recorded = is_known.then(|| self.disk.recorded());
         let key = key.clone();
         self.pushes.add(Unstored { next, recorded, attachment, post, key });
-        if let Some(it) = self.attachments.get_mut(attachment) {
-            it.unstored += 1;
+        if let Some(attached) = self.attachments.get_mut(attachment) {
+            attached.unstored += 1;
         }
         self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
         self.acknowledge_pushes(now);

@@ -152,7 +152,8 @@ impl Core {
     /// Applies the confirmation that a client's return to another node implies: see `set_implied`.
     pub(super) fn confirm_implied(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
-        if let Some(attachment) = self.attachments.get(key).filter(|it| it.implied) {
+        if let Some(attachment) = self.attachments.get(key).filter(|attachment| attachment.implied)
+        {
             self.confirm(key, attachment.last_mark());
         }
     }
@@ -222,7 +223,9 @@ impl Core {
         holder: &Holder,
         now: Instant,
     ) -> Attached {
-        asked.into_iter().for_each(|session| self.apply_deferred_reports_to(session));
+        if let Some(session) = asked {
+            self.apply_deferred_reports_to(session);
+        }
         let usable = asked.and_then(|id| self.replica.session_of(id, path, holder));
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
@@ -290,8 +293,9 @@ impl Core {
         if self.replica.membership(session, topic).is_none() {
             let gone =
                 self.replica.topics().gone(topic).filter(|gone| position.includes(&gone.passed()));
-            let is_missed = gone
-                .is_some_and(|gone| gone.is_missed_in_past(from, |it| self.replica.retired_as(it)));
+            let is_missed = gone.is_some_and(|gone| {
+                gone.is_missed_in_past(from, |origin| self.replica.retired_as(origin))
+            });
             if let Some(attachment) = self.attachments.of_mut(session) {
                 let gap = || Gap { topic: topic.clone(), from: from.clone(), to: position.clone() };
                 attachment.missed = is_missed.then(|| Box::new(gap()));
@@ -308,7 +312,9 @@ impl Core {
             && position != Position::new()
             && let Some(attachment) = self.attachment_of(session)
         {
-            self.attachments.get_mut(attachment).into_iter().for_each(|it| it.set_told(key));
+            if let Some(attachment) = self.attachments.get_mut(attachment) {
+                attachment.set_told(key);
+            }
             self.attachments.wake(attachment);
         }
         if self.replica.acknowledge(session, key, &position) {

@@ -60,7 +60,9 @@ impl Core {
         if self.replica.recall(origin) {
             self.large.clear_indexes();
             let topics = self.replica.topics().keys();
-            topics.into_iter().for_each(|topic| self.report(topic));
+            for topic in topics {
+                self.report(topic);
+            }
         }
     }
 

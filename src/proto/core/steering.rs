@@ -26,11 +26,11 @@ impl Core {
     ) -> Result<(), Refused> {
         self.check_staying()?;
         let log = self.replica.topics().by_name(topic).map(|topic| &topic.log);
-        let it = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
-        if it.named > Recipients::MAX_NAMED {
-            return Err(Refused::TooManyRecipients { named: it.named });
+        let withdrawal = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
+        if withdrawal.named > Recipients::MAX_NAMED {
+            return Err(Refused::TooManyRecipients { named: withdrawal.named });
         }
-        if it.is_news {
+        if withdrawal.is_news {
             self.commit(Op::Withdrawn { topic: topic.clone(), id, from }, now);
         }
         Ok(())
@@ -118,7 +118,7 @@ impl Core {
         let open = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {
             Some(session) => vec![session],
-            None => open.into_iter().flat_map(|it| it.members.keys().copied()).collect(),
+            None => open.into_iter().flat_map(|topic| topic.members.keys().copied()).collect(),
         };
         for session in sessions {
             if let Some(key) = self.attachment_of(session) {

@@ -52,7 +52,8 @@ impl Core {
             let epoch = claimed.map(|attachment| attachment.epoch);
             // Only a polling client moves between requests. Any other client has lost its connection, even if
             // this node has not noticed yet.
-            let lost = claimed.filter(|attachment| !attachment.away).map(|it| it.epoch);
+            let lost =
+                claimed.filter(|attachment| !attachment.away).map(|attachment| attachment.epoch);
             if let Some(epoch) = lost {
                 self.commit(Op::SessionDetached { session, epoch, why: Detachment::Lost }, now);
             }

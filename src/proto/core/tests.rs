@@ -49,7 +49,9 @@ impl Nodes {
     fn new(ids: impl IntoIterator<Item = u64>) -> Self {
         let (cores, now) = (BTreeMap::new(), Instant::now());
         let mut nodes = Self { cores, now, confirmations: 0, sent: [0; 2] };
-        ids.into_iter().for_each(|id| nodes.start(id));
+        for id in ids {
+            nodes.start(id);
+        }
         nodes
     }
 
@@ -564,7 +566,9 @@ fn another_node_notifies_the_handler_if_the_owner_has_died() {
     );
     nodes.get(2).handle_dead(NodeId::from_bits(1), now + Duration::from_secs(2));
     let told = nodes.get(2).outputs().events.pop_front().unwrap();
-    assert!(matches!(told, CoreEvent::SessionEnded { session: it, .. } if it.id == session()));
+    assert!(
+        matches!(told, CoreEvent::SessionEnded { session: ended, .. } if ended.id == session())
+    );
     assert!(nodes.get(2).outputs().events.pop_front().is_none());
 }
 

@@ -98,15 +98,17 @@ impl Explanation {
         testimonies: &[Testimony],
         unanswered: Vec<NodeId>,
     ) -> Self {
-        let owner = testimonies.iter().find(|it| it.owner == Some(it.node));
+        let owner = testimonies.iter().find(|witness| witness.owner == Some(witness.node));
         let evidence = Evidence { message, all: testimonies, unanswered: &unanswered, owner };
         let (outcome, sentence) = evidence.decide();
-        let mut steps: Vec<_> = testimonies.iter().flat_map(|it| it.steps.clone()).collect();
+        let mut steps: Vec<_> =
+            testimonies.iter().flat_map(|witness| witness.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
-        let keeps = |it: &&Testimony| it.kept == Kept::Still;
-        let mut kept_on: Vec<_> = testimonies.iter().filter(keeps).map(|it| it.node).collect();
+        let keeps = |witness: &&Testimony| witness.kept == Kept::Still;
+        let mut kept_on: Vec<_> =
+            testimonies.iter().filter(keeps).map(|witness| witness.node).collect();
         kept_on.sort_unstable();
-        let topic = testimonies.iter().find_map(|it| it.topic.clone());
+        let topic = testimonies.iter().find_map(|witness| witness.topic.clone());
         Self { message, session, outcome, sentence, topic, kept_on, steps, unanswered }
     }
 }
@@ -133,7 +135,7 @@ impl Evidence<'_> {
         if self.has_step(What::Withheld) {
             return (Outcome::NotAddressed, sentence::FILTERED.to_owned());
         }
-        if let Some(told) = self.all.iter().find(|it| has(it, What::Gap { over: true })) {
+        if let Some(told) = self.all.iter().find(|witness| has(witness, What::Gap { over: true })) {
             return self.gone(told);
         }
         if !self.all.iter().any(is_heard) {
@@ -144,9 +146,11 @@ impl Evidence<'_> {
         let is_given = self.has_step(What::Given);
         let in_topic = if is_given { InTopic::In } else { self.in_topic() };
         let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
-        let is_not_for_it = self.all.iter().any(|it| it.is_for == Some(false));
-        let is_taken_back =
-            self.all.iter().any(|it| it.is_withdrawn || it.kept == Kept::Ended(WITHDRAWN));
+        let is_not_for_it = self.all.iter().any(|witness| witness.is_for == Some(false));
+        let is_taken_back = self
+            .all
+            .iter()
+            .any(|witness| witness.is_withdrawn || witness.kept == Kept::Ended(WITHDRAWN));
         match in_topic {
             // A delivered message was addressed to the session. If it no longer is, it was withdrawn.
             _ if is_given && (is_taken_back || is_not_for_it) => self.withdrawn(is_given),
@@ -169,27 +173,27 @@ impl Evidence<'_> {
     /// session also left after the message, or if its position is past the message and no later join explains
     /// that.
     fn came_back(&self) -> bool {
-        let is_past = self.all.iter().any(|it| it.is_past);
+        let is_past = self.all.iter().any(|witness| witness.is_past);
         self.has_step(What::Left { before: false }) || (is_past && !self.joined_anew())
     }
 
     /// Returns whether any node reports that the session was in the topic, whatever others
     /// remember.
     fn is_contradicted(&self) -> bool {
-        self.all.iter().any(|it| it.seat == InTopic::In)
+        self.all.iter().any(|witness| witness.seat == InTopic::In)
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
     fn unheard(&self) -> Decision {
-        let origin = self.all.iter().find(|it| it.node == self.message.origin);
-        let is_lost = |it: &&Testimony| it.is_lost && it.seat == InTopic::In;
-        let is_gone = self.all.iter().all(|it| !it.origin_lives);
-        let knows_origin = |it: &Testimony| it.knows_origin;
-        if self.all.iter().filter(is_lost).any(|it| !it.is_past) {
+        let origin = self.all.iter().find(|witness| witness.node == self.message.origin);
+        let is_lost = |witness: &&Testimony| witness.is_lost && witness.seat == InTopic::In;
+        let is_gone = self.all.iter().all(|witness| !witness.origin_lives);
+        let knows_origin = |witness: &Testimony| witness.knows_origin;
+        if self.all.iter().filter(is_lost).any(|witness| !witness.is_past) {
             self.certain(Outcome::Gap)
-        } else if self.all.iter().any(|it| is_lost(&it)) {
+        } else if self.all.iter().any(|witness| is_lost(&witness)) {
             self.unknown(sentence::HAD_OR_TOLD)
-        } else if self.all.iter().any(|it| it.kept == Kept::Forgotten) {
+        } else if self.all.iter().any(|witness| witness.kept == Kept::Forgotten) {
             self.unknown(sentence::FORGOTTEN)
         } else if origin.is_some() {
             self.unknown(sentence::NO_SUCH)
@@ -207,13 +211,13 @@ impl Evidence<'_> {
         let told =
             self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
         let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
-        let first = |in_topic: &InTopic| self.all.iter().any(|it| it.seat == *in_topic);
+        let first = |in_topic: &InTopic| self.all.iter().any(|witness| witness.seat == *in_topic);
         told.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
     }
 
     /// Decides the outcome of a message that was taken back from the session.
     fn withdrawn(&self, is_given: bool) -> Decision {
-        let is_past = self.all.iter().any(|it| it.is_past);
+        let is_past = self.all.iter().any(|witness| witness.is_past);
         match is_given {
             true => (Outcome::Withdrawn, sentence::TAKEN_BACK_LATE.to_owned()),
             false if !is_past || self.remembers_given() => self.certain(Outcome::Withdrawn),
@@ -232,33 +236,38 @@ impl Evidence<'_> {
 
     /// Returns whether all nodes that had the message remember to which sessions they gave it.
     fn remembers_given(&self) -> bool {
-        self.all.iter().all(|it| it.remembers_given || it.stored_ms.is_none())
+        self.all.iter().all(|witness| witness.remembers_given || witness.stored_ms.is_none())
     }
 
     /// Returns whether the session has ended and no node knows an owner of it.
     fn is_over(&self) -> bool {
-        self.all.iter().all(|it| it.owner.is_none())
-            && self.all.iter().any(|it| it.closed.is_some())
+        self.all.iter().all(|witness| witness.owner.is_none())
+            && self.all.iter().any(|witness| witness.closed.is_some())
     }
 
     /// Decides the outcome for a session that was in the topic and was not notified of a gap.
     fn owed(&self) -> Decision {
-        let is_kept = self.all.iter().any(|it| it.kept == Kept::Still);
+        let is_kept = self.all.iter().any(|witness| witness.kept == Kept::Still);
         let owner = self.owner;
-        let is_past = owner.map_or_else(|| self.all.iter().any(|it| it.is_past), |it| it.is_past);
+        let is_past = owner.map_or_else(
+            || self.all.iter().any(|witness| witness.is_past),
+            |witness| witness.is_past,
+        );
         let loss = self.all.iter().find_map(loss_of);
         let is_certain = owner.is_some_and(|owner| self.has_all_of(owner));
         let is_let_pass =
-            self.all.iter().all(|it| it.remembers_withheld) || self.has_step(What::Given);
+            self.all.iter().all(|witness| witness.remembers_withheld) || self.has_step(What::Given);
         match (is_past, loss) {
             // The owner never had the message. A node unaware of the session may have dropped it.
-            (true, _) if owner.is_some_and(|it| !is_heard(it)) => {
+            (true, _) if owner.is_some_and(|witness| !is_heard(witness)) => {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
             (true, _) if is_certain => self.certain(Outcome::Acknowledged),
             // A node that is gone may have sent the session a gap, which also advances its position.
-            (true, None) if self.all.iter().any(|it| it.is_lost) || self.misses_an_owner() => {
+            (true, None)
+                if self.all.iter().any(|witness| witness.is_lost) || self.misses_an_owner() =>
+            {
                 self.unknown(sentence::HAD_OR_TOLD)
             }
             (true, None) if !self.joined_anew() && self.is_vouched_for() => {
@@ -266,10 +275,14 @@ impl Evidence<'_> {
             }
             (true, None) => self.unknown(sentence::HAD_OR_JOINED),
             (true, Some(_)) => self.unknown(sentence::HAD_OR_TOLD),
-            (false, _) if owner.is_some_and(|it| it.is_given && it.kept == Kept::Still) => {
+            (false, _)
+                if owner.is_some_and(|witness| witness.is_given && witness.kept == Kept::Still) =>
+            {
                 self.certain(Outcome::Delivered)
             }
-            (false, _) if owner.is_some_and(|it| it.is_lost) => self.certain(Outcome::Gap),
+            (false, _) if owner.is_some_and(|witness| witness.is_lost) => {
+                self.certain(Outcome::Gap)
+            }
             (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
             (false, _) if is_kept => self.on_its_way(),
             // A node dropped the message as acknowledged, unaware of this session or of what it lacks.
@@ -281,20 +294,21 @@ impl Evidence<'_> {
     /// Returns whether the session's delivery history is complete since the message was stored:
     /// each node that owned the session since then reports that it remembers everything.
     fn has_all_of(&self, owner: &Testimony) -> bool {
-        let is_told = |node| self.all.iter().any(|it| it.node == node && it.is_complete);
+        let is_told =
+            |node| self.all.iter().any(|witness| witness.node == node && witness.is_complete);
         let mut others = self.other_owners();
         owner.is_complete && !joined_behind(owner) && others.all(is_told)
     }
 
     /// Returns whether any owner of the session since the message was stored has sent no testimony.
     fn misses_an_owner(&self) -> bool {
-        self.other_owners().any(|node| self.all.iter().all(|it| it.node != node))
+        self.other_owners().any(|node| self.all.iter().all(|witness| witness.node != node))
     }
 
     /// Returns the nodes from which or to which the session has moved since any node stored the message.
     fn other_owners(&self) -> impl Iterator<Item = NodeId> {
-        let stored_ms = self.all.iter().filter_map(|it| it.stored_ms).min();
-        let steps = self.all.iter().flat_map(|it| &it.steps);
+        let stored_ms = self.all.iter().filter_map(|witness| witness.stored_ms).min();
+        let steps = self.all.iter().flat_map(|witness| &witness.steps);
         steps.filter(move |step| Some(step.at_ms) >= stored_ms).filter_map(|step| match step.what {
             What::Adopted { from } | What::Attached { from: Some(from), .. } => Some(from),
             What::Claimed { by } => Some(by),
@@ -306,7 +320,7 @@ impl Evidence<'_> {
     /// not moved since the message was stored. Otherwise a node that did not know the session may have dropped
     /// the message.
     fn is_vouched_for(&self) -> bool {
-        let knew_both = |it: &Testimony| is_heard(it) && it.seat == InTopic::In;
+        let knew_both = |witness: &Testimony| is_heard(witness) && witness.seat == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
@@ -337,16 +351,19 @@ impl Evidence<'_> {
 
     /// Decides the outcome when the session's membership is not known.
     fn unknown_membership(&self) -> Decision {
-        let is_known = self.all.iter().any(|it| it.owner.is_some() || it.closed.is_some());
+        let is_known =
+            self.all.iter().any(|witness| witness.owner.is_some() || witness.closed.is_some());
         match is_known {
             false => self.unknown(sentence::NO_SESSION),
-            true if self.all.iter().any(|it| it.is_past) => self.unknown(sentence::HAD_OR_JOINED),
+            true if self.all.iter().any(|witness| witness.is_past) => {
+                self.unknown(sentence::HAD_OR_JOINED)
+            }
             true => self.unknown(sentence::NOT_REMEMBERED),
         }
     }
 
     fn has_step(&self, what: What) -> bool {
-        self.all.iter().any(|it| has(it, what))
+        self.all.iter().any(|witness| has(witness, what))
     }
 
     fn certain(&self, outcome: Outcome) -> Decision {

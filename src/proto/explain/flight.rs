@@ -212,13 +212,13 @@ impl Flight {
 
     /// Returns whether the recorder still has every delivery to this node's sessions since `then`.
     pub(in crate::proto) fn covers_given(&self, then: Instant) -> bool {
-        self.forgotten.and_then(|it| self.instant(it)).is_none_or(|forgotten| forgotten < then)
+        self.forgotten.and_then(|time| self.instant(time)).is_none_or(|forgotten| forgotten < then)
     }
 
     /// Returns whether the recorder still has every message withheld from this node's sessions
     /// since `then`. `None` means since the start.
     pub(in crate::proto) fn covers_withheld(&self, then: Option<Instant>) -> bool {
-        let forgotten = self.forgotten_withheld.and_then(|it| self.instant(it));
+        let forgotten = self.forgotten_withheld.and_then(|time| self.instant(time));
         forgotten.is_none_or(|forgotten| then.is_some_and(|then| forgotten < then))
     }
 
@@ -229,7 +229,7 @@ impl Flight {
 
     /// Returns the events of a session, the oldest first.
     pub(in crate::proto) fn of(&self, session: SessionId) -> impl Iterator<Item = &TimedEvent> {
-        self.sessions.iter().filter(move |event| event.session == session)
+        self.sessions.iter().filter(move |delivery| delivery.session == session)
     }
 
     /// Returns when a session's connection was last given a message, and when its client confirmed it.
@@ -238,11 +238,11 @@ impl Flight {
         session: SessionId,
         id: MessageId,
     ) -> Option<Delivered> {
-        let (it, confirmed) = Delivery::find(self.deliveries.iter().rev(), session, id)?;
+        let (delivery, confirmed) = Delivery::find(self.deliveries.iter().rev(), session, id)?;
         Some(Delivered {
-            given: self.instant(it.at_micros)?,
+            given: self.instant(delivery.at_micros)?,
             confirmed: confirmed.and_then(|at| self.instant(at)),
-            is_withheld: it.is(DeliveryKind::Withheld),
+            is_withheld: delivery.is(DeliveryKind::Withheld),
         })
     }
 
@@ -337,14 +337,14 @@ impl Delivery {
         message: MessageId,
     ) -> Option<(&'a Self, Option<u64>)> {
         let mut confirmations = Vec::new();
-        for it in from_last.filter(|it| it.session == session) {
-            if it.is(DeliveryKind::Confirmed) {
-                confirmations.push(it);
-            } else if it.message == message {
+        for delivery in from_last.filter(|event| event.session == session) {
+            if delivery.is(DeliveryKind::Confirmed) {
+                confirmations.push(delivery);
+            } else if delivery.message == message {
                 let confirmed = confirmations.iter().rev().find(|later: &&&Self| {
-                    later.attachment == it.attachment && later.mark() > it.mark()
+                    later.attachment == delivery.attachment && later.mark() > delivery.mark()
                 });
-                return Some((it, confirmed.map(|later| later.at_micros)));
+                return Some((delivery, confirmed.map(|later| later.at_micros)));
             }
         }
         None

@@ -145,7 +145,7 @@ impl<'a> View<'a> {
                 NearLimit::new(LimitKind::SnapshotOut, bytes, bytes)
             });
             let has = state.have.get(self.id);
-            let awaits = state.offer.as_ref().is_some_and(|it| it.view.get(self.id) > has);
+            let awaits = state.offer.as_ref().is_some_and(|offer| offer.view.get(self.id) > has);
             let tail = self.peers.tails.get(self.id).filter(|_| state.linked && !awaits);
             let unconfirmed = tail.map(|tail| {
                 let behind = tail.next().since(has).unwrap_or(0);

@@ -44,7 +44,7 @@ impl Closures {
         if self.0.len() > Self::MAX {
             // Evict a reopened topic first, as it needs no entry. A node that knows all decisions never
             // closes more than `MAX` topics.
-            let least = self.0.iter().min_by_key(|(_, it)| (it.is_closed, **it));
+            let least = self.0.iter().min_by_key(|(_, closure)| (closure.is_closed, **closure));
             let least = least.map(|(name, _)| name.clone()).expect("the limit is exceeded");
             self.0.remove(&least);
         }

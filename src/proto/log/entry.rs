@@ -112,7 +112,8 @@ impl Entry {
     /// [`Core::publish_gap`](crate::proto::Core::publish_gap). Its readers get a gap.
     pub fn is_gap(&self) -> bool {
         let key = self.cause.as_ref().and_then(Cause::published_key);
-        let is_named = |key: &PushKey| matches!(key, PushKey::Named(it) if it.starts_with(GAP_KEY));
+        let is_named =
+            |key: &PushKey| matches!(key, PushKey::Named(name) if name.starts_with(GAP_KEY));
         // If two nodes publish the same gap, the duplicate entry is emptied and is no gap.
         self.to.are_none() && !self.message.is_empty() && key.is_some_and(is_named)
     }

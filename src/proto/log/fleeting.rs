@@ -62,7 +62,7 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
             Some(earlier) => *earlier = message,
             None => self.0.push(message),
         }
-        let bytes = |it: &Fleeting| it.entry.message().len();
+        let bytes = |fleeting: &Fleeting| fleeting.entry.message().len();
         let mut left: usize = self.0.iter().map(bytes).sum();
         while self.0.len() > MAX || (left > MAX_BYTES && self.0.len() > 1) {
             left -= bytes(&self.0.remove(0));
@@ -98,7 +98,7 @@ mod tests {
     fn take(queue: &mut ClientQueue, messages: usize) -> Vec<String> {
         let mut left = Budget { messages, bytes: 1 << 20 };
         let taken = queue.take(&mut left);
-        taken.map(|it| it.entry.message().as_text().unwrap().to_owned()).collect()
+        taken.map(|fleeting| fleeting.entry.message().as_text().unwrap().to_owned()).collect()
     }
 
     #[test]

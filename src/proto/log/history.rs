@@ -66,7 +66,8 @@ impl Topics {
         let mut left = bytes;
         let log = self.by_name(topic).map(|topic| &topic.log);
         let kept = log.into_iter().flat_map(|log| log.latest_first());
-        let mut before = kept.filter(|it| end.covers(it.place()) && reader.includes(it.to()));
+        let mut before =
+            kept.filter(|entry| end.covers(entry.place()) && reader.includes(entry.to()));
         // Without a history, a log keeps messages only for the sessions that were there at the time.
         let is_shown =
             reader == HistoryReader::Application || self.history_of(topic) != History::NONE;

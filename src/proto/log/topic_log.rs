@@ -139,7 +139,8 @@ impl TopicLog {
         from: &Recipients,
         ledger: &mut Ledger,
     ) -> bool {
-        let Some(Withdrawal { to, from, .. }) = self.withdrawal(id, from).filter(|it| it.is_news)
+        let Some(Withdrawal { to, from, .. }) =
+            self.withdrawal(id, from).filter(|withdrawal| withdrawal.is_news)
         else {
             return false;
         };

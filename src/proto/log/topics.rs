@@ -143,7 +143,8 @@ impl Topics {
 
     /// Returns whether each new reader of a topic gets its latest message.
     pub fn has_last_value(&self, topic: &TopicName) -> bool {
-        topic.private_session().is_none() && self.latest.iter().any(|it| it.matches(topic))
+        topic.private_session().is_none()
+            && self.latest.iter().any(|pattern| pattern.matches(topic))
     }
 
     /// Returns the position from which a new reader of a topic reads: the end of what was `applied`, or before

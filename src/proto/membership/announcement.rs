@@ -179,11 +179,11 @@ mod tests {
             change(&mut announcement);
             announcement.check()
         };
-        let many = |it: &mut Announcement| {
-            it.tags = (0..9).map(|tag| (tag.to_string(), "x".to_owned())).collect();
+        let many = |announcement: &mut Announcement| {
+            announcement.tags = (0..9).map(|tag| (tag.to_string(), "x".to_owned())).collect();
         };
         assert_eq!(with(many), Err(InvalidAnnouncement::TooManyTags));
-        let word = with(|it| it.role = Some("a b".into()));
+        let word = with(|announcement| announcement.role = Some("a b".into()));
         assert_eq!(word, Err(InvalidAnnouncement::Word("a b".into())));
         for url in ["a.example", "ftp://a", "http://", "http://a/b", "http://a b", "http://u@a"] {
             let announcement = Announcement { url: Some(url.into()), ..announcement() };
@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn read(entries: &[(&str, String)]) -> Announcement {
-        let entry = |key: &str| entries.iter().find(|(it, _)| *it == key);
+        let entry = |key: &str| entries.iter().find(|(name, _)| *name == key);
         Announcement::read(|key| entry(key).map(|(_, value)| &**value))
     }
 

@@ -54,7 +54,11 @@ impl EventQueue {
         let is_full = self.drops.len() >= MAX_KINDS;
         match self.drops.iter_mut().find(is_it) {
             Some((.., count)) => *count += 1,
-            None if is_full => self.drops.last_mut().into_iter().for_each(|it| it.2 += 1),
+            None if is_full => {
+                if let Some((_, _, count)) = self.drops.last_mut() {
+                    *count += 1;
+                }
+            }
             None => self.drops.push((topic.clone(), ending, 1)),
         }
     }

@@ -191,7 +191,7 @@ impl MemberEvent {
         let there = after.members().iter().flat_map(|member| {
             let known = before.get(member.id);
             let joined = known.is_none().then(|| Self::Joined(member.clone()));
-            let was_draining = known.is_some_and(|it| it.state() == MemberState::Draining);
+            let was_draining = known.is_some_and(|member| member.state() == MemberState::Draining);
             let drains = member.state() == MemberState::Draining && !was_draining;
             joined.into_iter().chain(drains.then(|| Self::Draining(member.clone())))
         });

@@ -168,7 +168,9 @@ impl Inbox {
             return false;
         };
         match self.runs.get(epoch) {
-            Some(run) => run.next < *number || run.missing.first().is_some_and(|it| it < number),
+            Some(run) => {
+                run.next < *number || run.missing.first().is_some_and(|missing| missing < number)
+            }
             None => *number > 1,
         }
     }

@@ -155,7 +155,9 @@ impl Watches {
         let waiting = self.laggards.range((session, from)..);
         let waiting = waiting.take_while(|(laggard, _)| *laggard == session);
         let keys: Vec<_> = waiting.map(|&(_, key)| key).collect();
-        keys.into_iter().for_each(|key| self.look_for_laggard(key, replica));
+        for key in keys {
+            self.look_for_laggard(key, replica);
+        }
     }
 
     /// Checks the watches of the messages that a peer has stored between `before` and `have`.
@@ -172,14 +174,18 @@ impl Watches {
             let at = |seq| WatchKey { id: MessageId::new(origin, seq), number: 0 };
             let news = self.storing.range(at(before.get(origin))..at(next));
             let keys: Vec<_> = news.map(|(&key, _)| key).collect();
-            keys.into_iter().for_each(|key| self.look_for_nodes(key, peers));
+            for key in keys {
+                self.look_for_nodes(key, peers);
+            }
         }
     }
 
     /// Checks the watches that wait for nodes, after a node has become reachable or unreachable.
     pub(in crate::proto) fn handle_nodes(&mut self, peers: &Peers) {
         let keys: Vec<_> = self.storing.keys().copied().collect();
-        keys.into_iter().for_each(|key| self.look_for_nodes(key, peers));
+        for key in keys {
+            self.look_for_nodes(key, peers);
+        }
     }
 
     /// Checks the watches that wait for the disk, after it has stored more or has failed.

@@ -188,7 +188,9 @@ impl Attachment {
 
     /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
     pub(in crate::proto) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
-        let reads = |topic| self.readers.iter().any(|it| it.topic == topic && it.until.is_none());
+        let reads = |topic| {
+            self.readers.iter().any(|reader| reader.topic == topic && reader.until.is_none())
+        };
         topic.is_none_or(reads) && entry.to().include(self.session)
     }
 
@@ -205,13 +207,14 @@ impl Attachment {
         &self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
     ) -> impl Iterator<Item = TopicKey> {
-        let has_more = move |it: &&Reader| topic(it.topic).log.read(it.log.cursor).is_some();
-        self.readers.iter().filter(has_more).map(|it| it.topic)
+        let has_more =
+            move |reader: &&Reader| topic(reader.topic).log.read(reader.log.cursor).is_some();
+        self.readers.iter().filter(has_more).map(|reader| reader.topic)
     }
 
     /// Returns whether unread messages were lost.
     pub(in crate::proto) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
-        self.readers.iter().any(|it| !it.log.given.includes(topic(it.topic).log.lost()))
+        self.readers.iter().any(|reader| !reader.log.given.includes(topic(reader.topic).log.lost()))
     }
 
     /// Adds the next messages to `batch`, up to `budget`. If `only_told` is set, reads only the
@@ -225,8 +228,9 @@ impl Attachment {
     ) {
         let mut left = budget;
         let count = self.readers.len();
-        let is_joined =
-            |gap: &mut Box<Gap>| self.readers.iter().any(|it| topic(it.topic).name == gap.topic);
+        let is_joined = |gap: &mut Box<Gap>| {
+            self.readers.iter().any(|reader| topic(reader.topic).name == gap.topic)
+        };
         batch.gaps.extend(self.missed.take_if(is_joined).map(|gap| *gap));
         for at in (0..count).map(|step| (self.first + step) % count) {
             let reader = &mut self.readers[at];
@@ -249,7 +253,7 @@ impl Attachment {
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
         if !self.fleeting.is_empty() {
-            batch.fleeting.extend(self.fleeting.take(&mut left).map(|it| it.entry));
+            batch.fleeting.extend(self.fleeting.take(&mut left).map(|fleeting| fleeting.entry));
         }
         batch.more |= !left.has_room();
     }

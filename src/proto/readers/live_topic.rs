@@ -123,7 +123,7 @@ impl<W: Clone> LiveTopic<W> {
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
         if unread.len() > 0 {
             self.unrecorded += unread.len() as u64;
-            batch.entries.extend(unread.map(|it| Arc::clone(&it.entry)));
+            batch.entries.extend(unread.map(|recent| Arc::clone(&recent.entry)));
             reader.next = end;
             self.waiting.push(waiter.clone());
         }
@@ -144,7 +144,7 @@ impl<W: Clone> LiveTopic<W> {
 
     /// Returns when the message that is `back` places before the newest was supplied.
     pub fn supplied_at(&self, back: usize) -> Option<Instant> {
-        self.messages.iter().nth_back(back).map(|it| it.at)
+        self.messages.iter().nth_back(back).map(|recent| recent.at)
     }
 
     /// Returns how many messages were read here that the core has not counted yet.

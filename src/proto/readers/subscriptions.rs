@@ -149,9 +149,9 @@ impl Subscriptions {
 
     /// Makes a new subscription exclusive. It waits for its turn.
     pub(in crate::proto) fn make_exclusive(&mut self, key: SubscriptionKey) {
-        if let Some(it) = self.all.get_mut(&key) {
-            let handled = it.given.clone();
-            it.exclusive =
+        if let Some(subscription) = self.all.get_mut(&key) {
+            let handled = subscription.given.clone();
+            subscription.exclusive =
                 Some(Exclusivity { handled, is_ours: false, is_first: true, has_read: false });
         }
     }
@@ -159,14 +159,14 @@ impl Subscriptions {
     /// Makes an exclusive subscription wait, because another one reads. It will resume at another position.
     pub(in crate::proto) fn wait(&mut self, key: SubscriptionKey) {
         self.wake(key); // A reader must learn that its turn is over.
-        if let Some(it) = self.all.get_mut(&key)
-            && let Some(exclusive) = &mut it.exclusive
+        if let Some(subscription) = self.all.get_mut(&key)
+            && let Some(exclusive) = &mut subscription.exclusive
         {
             (exclusive.is_ours, exclusive.is_first) = (false, false);
             // It may have begun before it knew the record, and have skipped what the other one has not read.
-            exclusive.has_read &= !it.is_from_now;
-            it.gaps.clear();
-            it.missing.clear();
+            exclusive.has_read &= !subscription.is_from_now;
+            subscription.gaps.clear();
+            subscription.missing.clear();
         }
     }
 
@@ -177,18 +177,23 @@ impl Subscriptions {
         mut from: Position,
         replica: &Replica,
     ) {
-        let Some(it) = self.all.get_mut(&key) else { return };
-        let Some(before) = it.exclusive.take() else { return };
+        let Some(subscription) = self.all.get_mut(&key) else { return };
+        let Some(before) = subscription.exclusive.take() else { return };
         if before.has_read {
             from.merge(&before.handled);
         }
         if !before.is_first || before.handled != from {
-            let is_waiting = it.is_waiting;
-            *it = Subscription::new(it.topics.clone(), &StartAt::Position(from), replica, None);
-            it.is_waiting = is_waiting;
+            let is_waiting = subscription.is_waiting;
+            *subscription = Subscription::new(
+                subscription.topics.clone(),
+                &StartAt::Position(from),
+                replica,
+                None,
+            );
+            subscription.is_waiting = is_waiting;
         }
-        let handled = it.given.clone();
-        it.exclusive =
+        let handled = subscription.given.clone();
+        subscription.exclusive =
             Some(Exclusivity { handled, is_ours: true, is_first: false, has_read: true });
         self.wake(key);
     }
@@ -206,16 +211,16 @@ impl Subscriptions {
 
     /// Stops delivering to an exclusive subscription. Returns `None` if it is not the active reader.
     pub(in crate::proto) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
-        let it = self.all.get_mut(&key)?;
-        let exclusive = it.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
-        exclusive.handled.clone_from(&it.given);
-        it.is_waiting = true;
+        let subscription = self.all.get_mut(&key)?;
+        let exclusive = subscription.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
+        exclusive.handled.clone_from(&subscription.given);
+        subscription.is_waiting = true;
         Some(Vec::new())
     }
 
     /// Returns whether a subscriber waits for more, which implies that it has handled everything.
     pub(in crate::proto) fn is_waiting(&self, key: SubscriptionKey) -> bool {
-        self.all.get(&key).is_some_and(|it| it.is_waiting)
+        self.all.get(&key).is_some_and(|subscription| subscription.is_waiting)
     }
 
     /// Wakes the subscribers of a topic that has new messages, or has lost some.
@@ -224,21 +229,24 @@ impl Subscriptions {
             return;
         }
         let Some(topic) = topics.try_get(key) else { return };
-        for subscription in self.of(key, &topic.name) {
-            if let Some(it) = self.all.get_mut(&subscription) {
-                it.grown.insert(key);
+        for reader in self.of(key, &topic.name) {
+            if let Some(subscription) = self.all.get_mut(&reader) {
+                subscription.grown.insert(key);
             }
-            self.wake(subscription);
+            self.wake(reader);
         }
     }
 
     /// Notifies subscriptions that other nodes have dropped messages of a topic that is not open here.
     pub(in crate::proto) fn handle_missing(&mut self, topic: &TopicName, before: &Position) {
-        for (key, it) in &mut self.all {
-            let is_waiting = it.exclusive.as_ref().is_some_and(|it| !it.is_ours && !it.is_first);
-            if it.topics.includes(topic) && !is_waiting {
-                it.missing.push((topic.clone(), before.clone()));
-                if std::mem::take(&mut it.is_waiting) {
+        for (key, subscription) in &mut self.all {
+            let is_waiting = subscription
+                .exclusive
+                .as_ref()
+                .is_some_and(|lease| !lease.is_ours && !lease.is_first);
+            if subscription.topics.includes(topic) && !is_waiting {
+                subscription.missing.push((topic.clone(), before.clone()));
+                if std::mem::take(&mut subscription.is_waiting) {
                     self.wakes.push(*key);
                 }
             }
@@ -248,10 +256,9 @@ impl Subscriptions {
     /// If a topic is idle, notifies its subscriptions that it is about to be closed.
     pub(in crate::proto) fn close_if_idle(&mut self, key: TopicKey, topics: &Topics) {
         let Some(topic) = topics.try_get(key).filter(|topic| topic.is_idle()) else { return };
-        for subscription in self.of(key, &topic.name) {
-            let it = self.all.get_mut(&subscription);
-            if it.is_some_and(|it| it.handle_closed(key, topic)) {
-                self.wake(subscription);
+        for reader in self.of(key, &topic.name) {
+            if self.all.get_mut(&reader).is_some_and(|found| found.handle_closed(key, topic)) {
+                self.wake(reader);
             }
         }
     }
@@ -308,7 +315,9 @@ impl Subscriptions {
     /// Wakes all subscribers that wait.
     pub(in crate::proto) fn wake_all(&mut self) {
         let keys: Vec<_> = self.all.keys().copied().collect();
-        keys.into_iter().for_each(|key| self.wake(key));
+        for key in keys {
+            self.wake(key);
+        }
     }
 
     /// Lowers `settled`, the position up to which all sessions have a topic's messages, to what all
@@ -319,8 +328,8 @@ impl Subscriptions {
         name: &TopicName,
         mut settled: Option<Position>,
     ) -> Option<Position> {
-        for it in self.of(key, name).iter().filter_map(|it| self.all.get(it)) {
-            if let Some(held) = it.holds(key) {
+        for subscription in self.of(key, name).iter().filter_map(|id| self.all.get(id)) {
+            if let Some(held) = subscription.holds(key) {
                 settled.get_or_insert_with(|| held.clone()).meet(held);
             }
         }
@@ -329,7 +338,7 @@ impl Subscriptions {
 
     /// Updates all positions after origins were retired.
     pub(in crate::proto) fn retire(&mut self, retired: &Retired<'_>, topics: &Topics) {
-        self.all.values_mut().for_each(|it| it.retire(retired, topics));
+        self.all.values_mut().for_each(|subscription| subscription.retire(retired, topics));
     }
 
     pub(in crate::proto) fn len(&self) -> usize {
@@ -341,20 +350,22 @@ impl Subscriptions {
         if self.all.is_empty() {
             return Vec::new();
         }
-        let reads = |subscription: &&SubscriptionKey| {
-            let it = self.all.get(subscription);
-            it.is_some_and(|it| it.cursors.contains_key(&key) || it.topics.includes(name))
+        let reads = |reader: &&SubscriptionKey| {
+            let subscription = self.all.get(reader);
+            subscription.is_some_and(|found| {
+                found.cursors.contains_key(&key) || found.topics.includes(name)
+            })
         };
         let named = self.named.get(name).into_iter().flatten();
         named.chain(self.patterns.iter().filter(reads)).copied().collect()
     }
 
     fn wake(&mut self, key: SubscriptionKey) {
-        let reads = |it: &&mut Subscription| {
-            it.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_ours)
+        let reads = |subscription: &&mut Subscription| {
+            subscription.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_ours)
         };
-        let it = self.all.get_mut(&key).filter(reads);
-        if it.is_some_and(|it| std::mem::take(&mut it.is_waiting)) {
+        let subscription = self.all.get_mut(&key).filter(reads);
+        if subscription.is_some_and(|subscription| std::mem::take(&mut subscription.is_waiting)) {
             self.wakes.push(key);
         }
     }

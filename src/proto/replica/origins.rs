@@ -115,7 +115,9 @@ impl Replica {
         let mut in_order = origins.to_vec();
         in_order
             .sort_by_key(|origin| self.origins.active.iter().position(|active| active == origin));
-        in_order.into_iter().for_each(|origin| self.note_retired(origin));
+        for origin in in_order {
+            self.note_retired(origin);
+        }
         self.topics.retire(origins)
     }
 
@@ -171,7 +173,8 @@ impl Replica {
 
     /// Returns the place of an origin in the order of retirement, if it is retired.
     pub(in crate::proto) fn retired_as(&self, origin: NodeId) -> Option<usize> {
-        self.is_retired(origin).then(|| self.origins.order.iter().rposition(|&it| it == origin))?
+        self.is_retired(origin)
+            .then(|| self.origins.order.iter().rposition(|&known| known == origin))?
     }
 
     /// Removes the retired origins from a position, because nothing more will come from them.

@@ -79,7 +79,7 @@ impl Records {
     /// Merges what another node knows of a record. Returns whether that changed anything.
     pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
         self.last_number = self.last_number.max(record.number);
-        let order = |it: &Record| (it.number, it.by.origin);
+        let order = |kept: &Record| (kept.number, kept.by.origin);
         if let Some(known) = self.known.get_mut(name)
             && order(&record) <= order(known)
         {
@@ -133,8 +133,8 @@ impl Records {
     ) -> impl Iterator<Item = (&str, &Record, &Bytes)> + use<'_> {
         let first = format!("{kind}{after}");
         let later = self.known.range::<str, _>((Bound::Excluded(&*first), Bound::Unbounded));
-        let of_kind = later.map_while(move |(name, it)| Some((name.strip_prefix(kind)?, it)));
-        of_kind.filter_map(|(name, it)| Some((name, it, it.value.as_ref()?)))
+        let of_kind = later.map_while(move |(name, kept)| Some((name.strip_prefix(kind)?, kept)));
+        of_kind.filter_map(|(name, kept)| Some((name, kept, kept.value.as_ref()?)))
     }
 
     /// Returns the version number for a record that is set now. It skips `UPDATES` numbers, so that it also wins
@@ -146,7 +146,7 @@ impl Records {
     /// Returns the version number for an update of a record. An unknown record gets the lowest number, so that
     /// the update loses against a concurrent set on another node.
     pub(in crate::proto) fn next_update(&self, name: &str) -> u64 {
-        self.known.get(name).map_or(1, |it| it.number.saturating_add(1))
+        self.known.get(name).map_or(1, |kept| kept.number.saturating_add(1))
     }
 
     /// Returns whether there is room for another scheduled message of this size.
@@ -167,8 +167,8 @@ impl Records {
             let all = self.known.range::<str, _>((Bound::Included(SUBSCRIPTION), Bound::Unbounded));
             let all = all.take_while(|(name, _)| name.starts_with(SUBSCRIPTION));
             let is_unused =
-                |it: &Record| now.saturating_duration_since(it.since) >= Self::UNUSED_FOR;
-            let unused = all.filter(|(_, it)| is_unused(it)).map(|(name, _)| Arc::clone(name));
+                |kept: &Record| now.saturating_duration_since(kept.since) >= Self::UNUSED_FOR;
+            let unused = all.filter(|(_, kept)| is_unused(kept)).map(|(name, _)| Arc::clone(name));
             expired = unused.collect();
             expired.iter().for_each(|name| self.forget(name));
         }
@@ -177,7 +177,7 @@ impl Records {
 
     /// Drops a tombstone, unless the record was set again since.
     fn forget_removal(&mut self, since: Instant, name: &Arc<str>) {
-        if self.known.get(name).is_some_and(|it| it.value.is_none() && it.since <= since) {
+        if self.known.get(name).is_some_and(|kept| kept.value.is_none() && kept.since <= since) {
             self.forget(name);
         }
     }
@@ -189,7 +189,7 @@ impl Records {
         named: &BTreeSet<Arc<str>>,
         knew: impl Fn(MessageId) -> bool,
     ) -> Vec<Arc<str>> {
-        let gone = self.iter().filter(|(name, it)| !named.contains(*name) && knew(it.by));
+        let gone = self.iter().filter(|(name, kept)| !named.contains(*name) && knew(kept.by));
         let gone: Vec<_> = gone.map(|(name, _)| Arc::clone(name)).collect();
         gone.iter().for_each(|name| self.forget(name));
         gone

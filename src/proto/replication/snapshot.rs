@@ -321,7 +321,7 @@ mod tests {
         };
         let lost = |origins: u64| SnapshotPart::Lost {
             topic: TopicName::parse("/a").unwrap(),
-            before: (1..=origins).map(|it| (NodeId::from_bits(it), Seq::new(9))).collect(),
+            before: (1..=origins).map(|node| (NodeId::from_bits(node), Seq::new(9))).collect(),
         };
         let takes = |part, limit| {
             let mut arriving = Arriving::new(1, start());

@@ -55,7 +55,9 @@ impl Attributes {
             }
         }
         while self.0.len() > Self::MAX_NAMES {
-            let age = |(_, it): &(&Arc<str>, &Attribute)| (it.value.is_some(), it.number, it.node);
+            let age = |(_, attribute): &(&Arc<str>, &Attribute)| {
+                (attribute.value.is_some(), attribute.number, attribute.node)
+            };
             let oldest = self.0.iter().min_by_key(age).map(|(name, _)| Arc::clone(name));
             self.0.remove(&oldest.expect("there are many"));
         }
@@ -91,8 +93,8 @@ impl Attributes {
 
     /// Returns how much memory the contents take, in bytes.
     pub(in crate::proto) fn cost(&self) -> usize {
-        let cost = |(name, it): (&Arc<str>, &Attribute)| {
-            size_of::<Row>() + name.len() + it.value.as_ref().map_or(0, |value| value.len())
+        let cost = |(name, attribute): (&Arc<str>, &Attribute)| {
+            size_of::<Row>() + name.len() + attribute.value.as_ref().map_or(0, |value| value.len())
         };
         self.0.iter().map(cost).sum()
     }
@@ -110,7 +112,9 @@ impl From<Vec<Row>> for Attributes {
 
 impl From<Attributes> for Vec<Row> {
     fn from(attributes: Attributes) -> Self {
-        let row = |(name, it): (Arc<str>, Attribute)| (name, it.number, it.node, it.value);
+        let row = |(name, attribute): (Arc<str>, Attribute)| {
+            (name, attribute.number, attribute.node, attribute.value)
+        };
         attributes.0.into_iter().map(row).collect()
     }
 }
@@ -139,7 +143,7 @@ mod tests {
                 attributes.merge(&sets[(first + at) % sets.len()]);
             }
             assert_eq!(
-                (attributes.get("a").map(|it| &**it), attributes.get("b")),
+                (attributes.get("a").map(|value| &**value), attributes.get("b")),
                 (Some("3"), None)
             );
             assert!(sets.iter().all(|old| !attributes.merge(old)));

@@ -148,7 +148,9 @@ impl Attendance {
                 Identity::Session(_) => None,
             },
             sessions: self.sessions.iter().take(at_most).copied().collect(),
-            attributes: attributes.map(|(name, it)| (name.clone(), it.clone())).collect(),
+            attributes: attributes
+                .map(|(name, attribute)| (name.clone(), attribute.clone()))
+                .collect(),
         }
     }
 }
@@ -235,7 +237,8 @@ impl Audiences {
     pub(in crate::proto) fn take_watched(&mut self, key: AudienceKey) -> Vec<(Principal, bool)> {
         let Some(watch) = self.watches.get_mut(&key) else { return Vec::new() };
         let audience = self.audiences.get(&watch.audience);
-        let is_here = |it: &Principal| audience.is_some_and(|audience| audience.has(it));
+        let is_here =
+            |principal: &Principal| audience.is_some_and(|audience| audience.has(principal));
         let changed = std::mem::take(&mut watch.changed).into_iter();
         changed.map(|principal| (principal.clone(), is_here(&principal))).collect()
     }
@@ -421,7 +424,7 @@ mod tests {
             audiences.update(key, &seen(session, name, true, now), true, now);
         }
         assert_eq!(audiences.take_watched(watch), [(bob.clone(), true)]);
-        let here = audiences.watched(watch).into_iter().map(|it| it.principal);
+        let here = audiences.watched(watch).into_iter().map(|person| person.principal);
         assert_eq!(here.collect::<Vec<_>>(), [Some(bob)]);
         assert_eq!(std::mem::take(&mut audiences.changed), [key, watch, elsewhere].into());
         audiences.update(key, &seen(2, Some("cid"), false, now), true, now);

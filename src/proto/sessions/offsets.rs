@@ -43,7 +43,8 @@ pub(crate) fn in_order(entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
         }
         // Two topics may interleave two nodes' messages differently. Each node's journal order wins then.
         if sorted.len() == before {
-            let find = |topic: &VecDeque<_>| topic.iter().position(|it| is_next(it, &expected));
+            let find =
+                |topic: &VecDeque<_>| topic.iter().position(|entry| is_next(entry, &expected));
             let found = topics.iter().enumerate().find_map(|(n, topic)| Some((n, find(topic)?)));
             let (topic, at) = found.expect("a topic has the next message of each node");
             sorted.extend(take(&mut topics[topic], at, &mut expected));

@@ -177,7 +177,8 @@ impl SessionState {
             let until = member.until.as_ref().map_or(0, Position::cost);
             topic.as_str().len() + size_of_val(member) + member.acknowledged.cost() + until
         });
-        let left = self.departed.iter().map(|it| it.0.as_str().len() + size_of_val(it));
+        let left =
+            self.departed.iter().map(|departed| departed.0.as_str().len() + size_of_val(departed));
         let claims = self.session.holder.principal.as_ref().and_then(Principal::claims_json);
         let own = self.session.path.len() + self.attributes.cost() + claims.map_or(0, str::len);
         own + joined.chain(left).sum::<usize>()
@@ -473,9 +474,13 @@ mod tests {
     #[test]
     fn a_holder_admits_only_its_own_principal_and_browser() {
         let principals = [None, Some("alice"), Some("bob")];
-        let principals = principals.map(|it| it.map(|name| Principal::new(name).unwrap()));
-        let browsers = [None, Some(1), Some(2)].map(|it| it.map(BrowserId::from_bits));
-        let all = || principals.iter().flat_map(|it| browsers.map(|browser| (it.clone(), browser)));
+        let principals = principals.map(|name| name.map(|name| Principal::new(name).unwrap()));
+        let browsers = [None, Some(1), Some(2)].map(|bits| bits.map(BrowserId::from_bits));
+        let all = || {
+            principals
+                .iter()
+                .flat_map(|principal| browsers.map(|browser| (principal.clone(), browser)))
+        };
         for (principal, browser) in all() {
             let holder = Holder::new(principal.clone(), browser);
             for (shown, by) in all() {

@@ -140,7 +140,7 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     fn find(&self, key: &K) -> (usize, Result<usize, usize>) {
         let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
         let chunk = later.partition_point(|chunk| chunk.from <= *key);
-        (chunk, self.chunks[chunk].entries.binary_search_by(|(it, _)| it.cmp(key)))
+        (chunk, self.chunks[chunk].entries.binary_search_by(|(other, _)| other.cmp(key)))
     }
 
     fn iter_from(&self, chunk: usize, at: usize) -> impl Iterator<Item = (&K, &V)> + Clone {

@@ -80,7 +80,7 @@ impl EngineQuery {
             return Err(Fault::UnknownSession);
         }
         // Some clients send the time in seconds as `t`, which does not identify a request.
-        let is_name = |turn: &str| turn.contains(|it: char| it != '.' && !it.is_ascii_digit());
+        let is_name = |turn: &str| turn.contains(|c: char| c != '.' && !c.is_ascii_digit());
         let turn = value("t").filter(|turn| is_name(turn)).map(|turn| turn.into_owned());
         match value("eio").as_deref() {
             Some("4") => Ok(Self { is_socket, sid, turn }),

@@ -109,7 +109,8 @@ impl Dialect {
         self.postman.as_ref()?;
         let Attached { session, resumed, .. } = *feed.attached();
         let series = feed.series.map(|series| format!("{series:016x}"));
-        let left = holder.principal.as_ref().and_then(|it| it.time_left(clock::calendar()));
+        let left =
+            holder.principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
         let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
         let node = feed.hub().id();
         let hello = FromNode::Hello { session, node, resumed, series, expires, answers: true };
@@ -118,7 +119,9 @@ impl Dialect {
 
     /// Passes the presence, gaps and messages of a batch to `write`, in the order in which they are sent.
     pub(in crate::server) fn write(&self, batch: &Batch, mut write: impl FnMut(&Bytes)) {
-        if let Some(presence) = batch.presence.as_ref().and_then(|it| self.notice("presence", it)) {
+        if let Some(presence) =
+            batch.presence.as_ref().and_then(|people| self.notice("presence", people))
+        {
             write(&presence);
         }
         batch.fleeting.iter().for_each(|entry| write(self.message(entry)));

@@ -226,7 +226,9 @@ impl Dialogue {
 
     /// Closes all sessions of the stream, because the client ended it.
     fn close(&mut self) {
-        std::mem::take(&mut self.subscriptions).into_values().for_each(|it| it.feed.close());
+        std::mem::take(&mut self.subscriptions)
+            .into_values()
+            .for_each(|subscription| subscription.feed.close());
     }
 }
 

@@ -30,7 +30,9 @@ impl Dispatcher {
         &self,
         mut subscriptions: impl Iterator<Item = &'a GrpcSubscription>,
     ) -> bool {
-        self.hub.with(|core, _| subscriptions.any(|it| core.is_taking_over(it.feed.session())))
+        self.hub.with(|core, _| {
+            subscriptions.any(|subscription| core.is_taking_over(subscription.feed.session()))
+        })
     }
 
     /// Attaches the session that a SUBSCRIBE message names, or a new one. Each topic has a session

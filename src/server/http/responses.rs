@@ -239,7 +239,7 @@ pub(crate) fn allows_all(origins: &[String]) -> bool {
 /// allowed.
 pub(crate) fn is_listed(headers: &HeaderMap, origins: &[String]) -> bool {
     let origin = headers.get(header::ORIGIN);
-    origin.is_some_and(|origin| origins.iter().any(|it| is_named(origin.as_bytes(), it)))
+    origin.is_some_and(|origin| origins.iter().any(|allowed| is_named(origin.as_bytes(), allowed)))
 }
 
 /// Returns true if `allowed` is this origin, or is this origin with `*` as its port.
@@ -270,7 +270,9 @@ pub(crate) fn name_position<B>(response: &mut Response<B>, token: &str) {
 pub(crate) fn is_event_source<B>(request: &Request<B>) -> bool {
     let negotiation = Negotiation::read(request.uri(), request.headers());
     request.method() == Method::GET
-        && negotiation.is_ok_and(|it| it.uses(Transport::EventStream) && !it.postman)
+        && negotiation.is_ok_and(|negotiation| {
+            negotiation.uses(Transport::EventStream) && !negotiation.postman
+        })
 }
 
 /// Returns the `ETag` of a file, which differs for each version of its text.
@@ -290,7 +292,7 @@ pub(crate) fn is_known(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let tag = tag.to_str().unwrap_or_default().trim_end_matches('"');
     let is_this = |known: &str| {
         let appended = known.strip_prefix("W/").unwrap_or(known).strip_prefix(tag);
-        appended.is_some_and(|it| !it.starts_with(|first: char| first.is_ascii_alphanumeric()))
+        appended.is_some_and(|rest| !rest.starts_with(|first: char| first.is_ascii_alphanumeric()))
     };
     list(headers, header::IF_NONE_MATCH).any(|known| known == "*" || is_this(known))
 }

@@ -181,7 +181,7 @@ where
     let mut conversation = Conversation { connection, handover, rest: None };
     let pause = drive(
         Pin::new(&mut conversation),
-        |it| Pin::new(&mut it.get_mut().connection).graceful_shutdown(),
+        |conversation| Pin::new(&mut conversation.get_mut().connection).graceful_shutdown(),
         context,
     )
     .await?;

@@ -289,7 +289,7 @@ impl LongPoll {
 /// whitespace. They would not report such an answer, but old ones then assume that the connection
 /// was lost.
 fn is_blank(answer: &[u8]) -> bool {
-    let is_space = |it: char| it.is_whitespace() && it != '\u{85}' || it == '\u{feff}';
+    let is_space = |c: char| c.is_whitespace() && c != '\u{85}' || c == '\u{feff}';
     str::from_utf8(answer).is_ok_and(|text| text.chars().all(is_space))
 }
 

@@ -206,7 +206,9 @@ impl Poller {
         let older = state.parked.take();
         drop(state);
         let is_back = older.is_some();
-        older.into_iter().for_each(Waker::wake);
+        if let Some(waker) = older {
+            waker.wake();
+        }
         Begun { ticket, is_back }
     }
 
@@ -222,7 +224,8 @@ impl Poller {
     /// Acknowledges the last answer, unless the client may not have received it.
     fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), Lost> {
         if let Some(mark) = given.mark {
-            let is_dropped = given.connection.is_some_and(|it| it.strong_count() == 0);
+            let is_dropped =
+                given.connection.is_some_and(|connection| connection.strong_count() == 0);
             let has_arrived = match at {
                 Some(at) => self.feed.has_reached_mark(&self.path, at),
                 None => !given.is_incomplete && !is_dropped,
@@ -401,9 +404,9 @@ impl Series {
     /// Reads `<name>.<had>`.
     pub(in crate::server) fn read(text: &str) -> Option<Self> {
         let (name, had) = text.split_once('.')?;
-        let is_name = name.len() == 16 && name.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_name = name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         let name = u64::from_str_radix(name, 16).ok().filter(|_| is_name);
-        let had = had.parse().ok().filter(|_| had.bytes().all(|it| it.is_ascii_digit()));
+        let had = had.parse().ok().filter(|_| had.bytes().all(|byte| byte.is_ascii_digit()));
         Some(Self { name: name?, had: had? })
     }
 }

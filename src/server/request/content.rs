@@ -29,7 +29,7 @@ pub(in crate::server) fn read(
     limit_bytes: usize,
 ) -> Result<Message, ContentError> {
     let body = decompress(headers, body, limit_bytes)?;
-    let content_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let mut pieces = content_type.unwrap_or_default().split(';').map(str::trim);
     if pieces.next().is_some_and(|kind| kind.eq_ignore_ascii_case("application/octet-stream")) {
         return Ok(Message::binary(body));

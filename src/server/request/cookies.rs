@@ -64,7 +64,8 @@ impl Cookies {
     /// Returns the browser that sent these headers, if they have a valid cookie of this cluster.
     pub(crate) fn read(&self, headers: &HeaderMap) -> Option<BrowserId> {
         let cookies = headers.get_all(header::COOKIE).into_iter();
-        let mut pairs = cookies.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(';'));
+        let mut pairs =
+            cookies.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
         pairs.find_map(|pair| {
             let (name, value) = pair.trim().split_once('=')?;
             self.seals.iter().find(|seal| seal.name == name)?.open(value)

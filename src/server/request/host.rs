@@ -24,7 +24,8 @@ impl Hosts {
     /// Returns the host if it is invalid.
     pub(crate) fn allow(&mut self, host: String) -> Result<(), String> {
         let name = host.strip_prefix('.').unwrap_or(&host);
-        let is_name = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
+        let is_name =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         if host != "*" && (name.is_empty() || !is_name) {
             return Err(host);
         }

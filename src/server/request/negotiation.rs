@@ -385,8 +385,8 @@ impl Purpose {
 
 /// Returns true if a request asks for a WebSocket, even if it is invalid.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    list(headers, header::CONNECTION).any(|it| it.eq_ignore_ascii_case("upgrade"))
-        && list(headers, header::UPGRADE).any(|it| it.eq_ignore_ascii_case("websocket"))
+    list(headers, header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"))
+        && list(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
 }
 
 #[cfg(test)]

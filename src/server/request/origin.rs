@@ -29,7 +29,7 @@ impl Origin {
         };
         let origin = origin.to_str().ok().and_then(|text| text.parse::<Uri>().ok());
         let Some((scheme, page)) =
-            origin.as_ref().and_then(|it| it.scheme_str().zip(it.authority()))
+            origin.as_ref().and_then(|origin| origin.scheme_str().zip(origin.authority()))
         else {
             return Self::Foreign; // This includes `null`, which a sandboxed page sends.
         };

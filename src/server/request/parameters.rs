@@ -44,10 +44,13 @@ impl<'a> Parameters<'a> {
     fn raw(self, name: &str) -> Option<Cow<'a, str>> {
         // A request has few headers, and a lookup by text would parse and hash the name first.
         let mut headers = self.headers.iter();
-        if let Some((_, value)) = headers.find(|(it, _)| it.as_str().eq_ignore_ascii_case(name)) {
+        if let Some((_, value)) =
+            headers.find(|(header, _)| header.as_str().eq_ignore_ascii_case(name))
+        {
             return Some(String::from_utf8_lossy(value.as_bytes()));
         }
-        let mut pairs = self.query.split('&').map(|it| it.split_once('=').unwrap_or((it, "")));
+        let mut pairs =
+            self.query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let (_, value) = pairs.find(|(found, _)| decode(found).eq_ignore_ascii_case(name))?;
         Some(decode(value))
     }
@@ -76,7 +79,7 @@ pub(crate) fn check_head(request: &Parts) -> Result<(), AmbiguousHead> {
     let headers = &request.headers;
     if headers.contains_key(header::TRANSFER_ENCODING) {
         let encoding = once(headers, header::TRANSFER_ENCODING).ok().flatten();
-        if encoding.is_none_or(|it| !it.eq_ignore_ascii_case(b"chunked")) {
+        if encoding.is_none_or(|encoding| !encoding.eq_ignore_ascii_case(b"chunked")) {
             return Err(AmbiguousHead::Coding);
         }
     }

@@ -24,7 +24,7 @@ pub(in crate::server) fn answer_preflight(asked: &HeaderMap) -> Response<Body> {
     allowed.insert(header::ACCESS_CONTROL_MAX_AGE, MAX_AGE_SECONDS);
     let usual = allowed.get(header::ACCESS_CONTROL_ALLOW_METHODS);
     let mut usual =
-        usual.into_iter().flat_map(|methods| methods.as_bytes().split(|&it| it == b','));
+        usual.into_iter().flat_map(|methods| methods.as_bytes().split(|&byte| byte == b','));
     let is_usual = usual.any(|usual| usual.trim_ascii() == method.as_bytes());
     if !is_usual && Method::from_bytes(method.as_bytes()).is_ok() {
         allowed.append(header::ACCESS_CONTROL_ALLOW_METHODS, method.clone());

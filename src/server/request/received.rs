@@ -259,7 +259,7 @@ mod tests {
     where
         B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
     {
-        super::receive(body, limit_bytes, patience, &Pool::new(100)).await.map(|it| it.body)
+        super::receive(body, limit_bytes, patience, &Pool::new(100)).await.map(|posted| posted.body)
     }
 
     fn pieces(

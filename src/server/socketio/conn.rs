@@ -297,7 +297,8 @@ impl Conn {
         Box::new(move |payload| {
             let Some(conn) = conn.upgrade() else { return };
             // A client that has connected to the namespace again may use the id for another event.
-            let current = conn.state.lock().channel_in(&namespace).map(|it| it.feed.session());
+            let current =
+                conn.state.lock().channel_in(&namespace).map(|channel| channel.feed.session());
             if current.is_none_or(|current| current == session) {
                 conn.push(&namespace, DirectPacket { is_event: false, id, payload });
             }
@@ -334,7 +335,7 @@ impl Conn {
             return None;
         }
         let id = self.endpoint.fresh_ack_id();
-        let channel = state.channel_of(session).filter(|it| it.feed.ended().is_none())?;
+        let channel = state.channel_of(session).filter(|channel| channel.feed.ended().is_none())?;
         let namespace = channel.namespace.clone();
         let (sender, answer) = oneshot::channel();
         state.asked.insert(id, sender);
@@ -463,13 +464,15 @@ impl State {
     }
 
     fn remove(&mut self, namespace: &str) -> Option<Channel> {
-        let at = self.channels.iter().position(|it| it.namespace == namespace)?;
+        let at = self.channels.iter().position(|channel| channel.namespace == namespace)?;
         Some(self.channels.remove(at))
     }
 
     /// Wakes the task that writes to the client.
     pub(super) fn wake(&mut self) {
-        self.writer.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.writer.take() {
+            waker.wake();
+        }
     }
 
     /// Queues a ping if one is due, and checks all timeouts. Returns false if the client counts as gone.

@@ -98,7 +98,7 @@ pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
     for end in [&mut first, &mut last] {
         end[..SID_OPEN_BYTES].copy_from_slice(&bytes[..SID_OPEN_BYTES]);
     }
-    let [first, last] = [first, last].map(|it| SessionId::from_bits(u128::from_be_bytes(it)));
+    let [first, last] = [first, last].map(|half| SessionId::from_bits(u128::from_be_bytes(half)));
     Some(first..=last)
 }
 

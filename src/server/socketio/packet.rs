@@ -175,8 +175,10 @@ fn prefix(namespace: &str) -> [&str; 2] {
 
 /// Encodes the part of an event that all readers share: its JSON, then its attachments, each length-prefixed.
 pub(super) fn encode_shared(Outline { json, attachments }: &Outline<'_>) -> Bytes {
-    let parts = [json.as_bytes()].into_iter().chain(attachments.iter().map(|it| &it[..]));
-    let mut shared = Vec::with_capacity(parts.clone().map(|it| size_of::<u64>() + it.len()).sum());
+    let parts =
+        [json.as_bytes()].into_iter().chain(attachments.iter().map(|attachment| &attachment[..]));
+    let mut shared =
+        Vec::with_capacity(parts.clone().map(|part| size_of::<u64>() + part.len()).sum());
     for part in parts {
         shared.put_u64(part.len() as u64);
         shared.put_slice(part);
@@ -267,7 +269,7 @@ fn events_in(post: &str) -> Result<Vec<Emitted>, Malformed> {
     let mut events = Vec::new();
     for text in post.split(SEPARATOR) {
         let packet = decode(&LIMITS, &parser, parse(text)?)?;
-        if let Some(Event(value, _) | BinaryEvent(value, _)) = packet.map(|it| it.inner) {
+        if let Some(Event(value, _) | BinaryEvent(value, _)) = packet.map(|packet| packet.inner) {
             events.push(read_event(value)?);
         }
     }

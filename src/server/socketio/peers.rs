@@ -310,7 +310,7 @@ impl Endpoint {
                 self.find(&request).map(|conn| conn.handle_lost_poll())
             }
             PeerQuestion::Post { request, body } => return self.post_of_peer(&request, body).await,
-            PeerQuestion::Probe { request } => self.find(&request).and_then(|it| it.probe()),
+            PeerQuestion::Probe { request } => self.find(&request).and_then(|conn| conn.probe()),
             PeerQuestion::ForgetProbe { request } => {
                 self.find(&request).map(|conn| conn.forget_probe())
             }
@@ -354,7 +354,7 @@ impl Endpoint {
     /// Returns whether a WebSocket has attached this session, but does not serve it yet.
     fn is_upgrading(&self, session: SessionId) -> bool {
         let connection = self.hub.connection_of(session);
-        connection.is_some_and(|it| it.transport == Transport::SocketIoWebSocket)
+        connection.is_some_and(|connection| connection.transport == Transport::SocketIoWebSocket)
             && self.by_session.lock().get(&session).is_none_or(|conn| conn.strong_count() == 0)
     }
 

@@ -70,7 +70,7 @@ impl LastAnswer {
     /// Returns the stored response if `poll` is a retry of the last poll.
     fn repeat(last: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
         let Some(same) =
-            last.as_mut().filter(|it| poll.is_some_and(|poll| poll.name == it.poll.name))
+            last.as_mut().filter(|answer| poll.is_some_and(|poll| poll.name == answer.poll.name))
         else {
             *last = None;
             return None;
@@ -285,7 +285,9 @@ impl Conn {
     pub(super) fn acknowledge_all(&self, marks: Vec<(AttachmentKey, Mark)>) {
         if !marks.is_empty() {
             self.endpoint.hub.with(|core, _| {
-                marks.into_iter().for_each(|(key, mark)| core.acknowledge(key, mark));
+                for (key, mark) in marks {
+                    core.acknowledge(key, mark);
+                }
             });
         }
     }

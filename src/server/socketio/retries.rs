@@ -78,7 +78,9 @@ impl Retried {
 
     /// Returns the next acknowledgement that can be written.
     fn take_due(&mut self) -> Option<(i64, Payload)> {
-        let is_due = |it: &&mut KeyedEvent| it.id.is_some() && it.is_stored && it.answer.is_some();
+        let is_due = |event: &&mut KeyedEvent| {
+            event.id.is_some() && event.is_stored && event.answer.is_some()
+        };
         let sent = self.0.iter_mut().find(is_due)?;
         // Keep the answer, because the client may retry the event.
         Some((sent.id.take()?, sent.answer.clone()?))
@@ -181,7 +183,9 @@ impl Channel {
 
     /// Records `entry` if it is a handler's answer to a keyed event. Returns whether it is.
     pub(super) fn take_answer(&mut self, entry: &Entry) -> bool {
-        let Some((cause, answer)) = entry.cause().and_then(|it| Some((it, it.as_answer()?))) else {
+        let Some((cause, answer)) =
+            entry.cause().and_then(|cause| Some((cause, cause.as_answer()?)))
+        else {
             return false;
         };
         let payload = match answer {

@@ -169,7 +169,7 @@ impl Endpoint {
         out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
         for MovedChannel { namespace, session, offset, greeting, asides, retried, auth } in channels
         {
-            let offset = offset.and_then(|it| Position::parse_token(&it).ok());
+            let offset = offset.and_then(|token| Position::parse_token(&token).ok());
             let path = super::path_of(&namespace).map_err(|_| Refused)?;
             let client = conn.client.with_auth(auth.as_deref().unwrap_or("{}"));
             let resumed = match self.front.admit(&client, &path, Intent::Move).await {
@@ -185,7 +185,9 @@ impl Endpoint {
             let mut channel = Channel::new(namespace, feed, knows_events, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
-            asides.into_iter().for_each(|direct| channel.push(direct.into()));
+            for direct in asides {
+                channel.push(direct.into());
+            }
             conn.add(channel);
         }
         self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.

@@ -280,7 +280,8 @@ mod tests {
         assert!(lived > HEARTBEAT * 3 && lived <= HEARTBEAT * 3 + CLOSE_PATIENCE, "{lived:?}");
         let mut written = Vec::new();
         client.read_to_end(&mut written).await.unwrap();
-        let pings = written.windows(11).filter(|it| it[..] == *b"\x89\x09exosphere").count();
+        let pings =
+            written.windows(11).filter(|window| window[..] == *b"\x89\x09exosphere").count();
         assert_eq!(pings, 2);
         assert!(matches!(line.say(Saying::Ping(Bytes::new())).await, Err(Over)));
         assert_eq!(*notes.told.lock(), ["Closed(Lost)"]);
@@ -297,7 +298,7 @@ mod tests {
             tokio::time::sleep(HEARTBEAT * 3 / 2).await; // The client is busy.
             let mut latest = vec![0; 4096];
             let read = client.read(&mut latest).await.unwrap();
-            let pinged = latest[..read].windows(2).rposition(|it| it[0] == 0x89).unwrap();
+            let pinged = latest[..read].windows(2).rposition(|window| window[0] == 0x89).unwrap();
             let payload = &latest[pinged + 2..read];
             let pong = [&[0x8a, 0x80 | payload.len() as u8, 0, 0, 0, 0], payload].concat();
             client.write_all(&pong).await.unwrap();

@@ -106,7 +106,9 @@ pub(in crate::server) fn serve<IO: Io>(
     let dialect = Dialect::new(negotiation, path);
     let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
     let hello = dialect.hello(&feed, &negotiation.holder);
-    greeting.into_iter().chain(hello).for_each(|frame| socket.push(frame));
+    for frame in greeting.into_iter().chain(hello) {
+        socket.push(frame);
+    }
     let every = negotiation.heartbeat.or(feed.hub().heartbeat());
     let heartbeat = Heartbeat {
         every,

@@ -87,7 +87,8 @@ impl Core {
 
     /// Restores the next part of a snapshot, if it is time.
     pub(in crate::proto::core) fn continue_restoration(&mut self, now: Instant) {
-        let Some(mut restoration) = self.restoring.take_if(|it| it.due <= now) else {
+        let Some(mut restoration) = self.restoring.take_if(|restoration| restoration.due <= now)
+        else {
             return;
         };
         self.queues.note_news(); // Clients may wait for their sessions.
@@ -165,7 +166,9 @@ impl Core {
         // restore.
         self.peers.wake(Lane::Progress, None);
         self.peers.wake(Lane::Journal, None);
-        pushed.into_iter().for_each(|session| self.tell_of_pushes(session));
+        for session in pushed {
+            self.tell_of_pushes(session);
+        }
         for (id, op, encoded) in held {
             self.handle_op(id, op, encoded, now);
         }

@@ -86,7 +86,7 @@ impl Core {
     }
 
     fn confirm_posted(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
-        if self.attachments.get(key).is_some_and(|it| it.series == Some(series)) {
+        if self.attachments.get(key).is_some_and(|attachment| attachment.series == Some(series)) {
             self.acknowledge(key, mark);
             self.attachments.wake(key); // It may have another mark to be confirmed.
         }

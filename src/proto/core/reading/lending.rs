@@ -39,10 +39,10 @@ impl Core {
     /// Ends a loan, and records what the reader has read. Does nothing if the loan has ended.
     pub fn take_back<W: Clone>(&mut self, loan: Loan, live: &mut LiveTopic<W>) {
         let Some((reader, read)) = live.progress(loan) else { return };
-        let given = read.clone().map(|it| (it.entry.id(), it.micros));
+        let given = read.clone().map(|recent| (recent.entry.id(), recent.micros));
         self.flight.give_at(reader.session, (reader.key.number(), reader.mark.get()), given);
         if let Some(attachment) = self.attachments.get_mut(reader.key) {
-            attachment.take_back(&reader, read.map(|it| it.entry.id()));
+            attachment.take_back(&reader, read.map(|recent| recent.entry.id()));
         }
         self.attachments.end_loan(reader.key, live.topic);
         live.dismiss(loan);
@@ -58,7 +58,9 @@ impl Core {
             return if has_grown { live.take_waiting() } else { Vec::new() };
         }
         let waiting = live.take_waiting();
-        live.loans().into_iter().for_each(|loan| self.take_back(loan, live));
+        for loan in live.loans() {
+            self.take_back(loan, live);
+        }
         waiting
     }
 }

@@ -37,7 +37,8 @@ fn cost_of_a_message(count: u64) -> [f64; 2] {
 /// each message to all others, ten nodes would send twice as many frames.
 #[test]
 fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
-    let for_each_further = |count: u64| cost_of_a_message(count).map(|it| it / (count - 1) as f64);
+    let for_each_further =
+        |count: u64| cost_of_a_message(count).map(|cost| cost / (count - 1) as f64);
     let of_three = for_each_further(3);
     for count in [4, 5, 7, 10, 20] {
         let found = for_each_further(count);

@@ -25,7 +25,7 @@ fn say(nodes: &mut Nodes, id: u64, text: &str) {
 /// Returns the next messages of a subscription.
 fn read(nodes: &mut Nodes, id: u64, key: SubscriptionKey) -> Vec<String> {
     let read = nodes.get(id).read_subscription(key, ALL).unwrap().into_iter();
-    let texts = read.map(|it| match it {
+    let texts = read.map(|reading| match reading {
         Reading::Message { entry, .. } => entry.message().as_text().unwrap().to_owned(),
         gap => format!("{gap:?}"),
     });
@@ -42,7 +42,9 @@ fn a_leaving_exclusive_reader_hands_over_exactly_the_unhandled_messages() {
         (id, key)
     });
     nodes.pass(Duration::from_secs(1), STEP);
-    ["1", "2", "3"].into_iter().for_each(|text| say(&mut nodes, 1, text));
+    for text in ["1", "2", "3"] {
+        say(&mut nodes, 1, text);
+    }
     let first: Vec<_> = keys.iter().map(|&(id, key)| read(&mut nodes, id, key)).collect();
     let reader = first.iter().position(|read| !read.is_empty()).unwrap();
     assert_eq!((&first[reader][..], first[1 - reader].len()), (&["1".to_owned()][..], 0));
@@ -69,7 +71,9 @@ fn the_next_subscription_of_a_node_continues_where_the_last_one_ended() {
         nodes.get(1).subscribe_exclusively("a", selection, &StartAt::Now, now).0
     };
     let [first, second] = [subscribe(&mut nodes), subscribe(&mut nodes)];
-    ["1", "2"].into_iter().for_each(|text| say(&mut nodes, 1, text));
+    for text in ["1", "2"] {
+        say(&mut nodes, 1, text);
+    }
     assert_eq!(read(&mut nodes, 1, first), ["1"]);
     assert!(read(&mut nodes, 1, second).is_empty());
     nodes.get(1).unsubscribe(first);
@@ -241,12 +245,15 @@ fn a_joining_session_gets_the_latest_message_whatever_its_age() {
         nodes.get(id).set_history(vec![("/*".parse().unwrap(), history)], now);
         nodes.get(id).set_latest(vec!["/a".parse().unwrap()]);
     }
-    ["1", "2", "3"].into_iter().for_each(|text| say(&mut nodes, 1, text));
+    for text in ["1", "2", "3"] {
+        say(&mut nodes, 1, text);
+    }
     nodes.pass(Duration::from_secs(3_600), Duration::from_secs(10));
     let (key, now) = (nodes.attach(2), nodes.now);
     nodes.get(2).join(session(), &topic(), now).unwrap();
     nodes.settle();
     let batch = nodes.get(2).read(key, ALL);
-    let texts: Vec<_> = batch.entries.iter().map(|it| it.message().as_text().unwrap()).collect();
+    let texts: Vec<_> =
+        batch.entries.iter().map(|entry| entry.message().as_text().unwrap()).collect();
     assert_eq!((&texts[..], batch.gaps.len()), (&["3"][..], 0));
 }

@@ -179,7 +179,8 @@ fn the_session_that_has_been_detached_longest_is_evicted_first() {
     }
     for left in [&[1, 3][..], &[3], &[3]] {
         core.give_up_longest_gone(now);
-        let sessions: Vec<_> = core.view().sessions_after(None).map(|it| it.id.to_bits()).collect();
+        let sessions: Vec<_> =
+            core.view().sessions_after(None).map(|session| session.id.to_bits()).collect();
         assert_eq!(sessions, left);
     }
 }

@@ -9,7 +9,9 @@ fn read(core: &mut Core, key: AttachmentKey) -> Vec<String> {
     loop {
         let batch = core.read(key, ALL);
         read.extend(batch.gaps.iter().map(|_| "gap".to_owned()));
-        read.extend(batch.entries.iter().map(|it| it.message().as_text().unwrap().to_owned()));
+        read.extend(
+            batch.entries.iter().map(|entry| entry.message().as_text().unwrap().to_owned()),
+        );
         if !batch.more {
             return read;
         }
@@ -40,7 +42,7 @@ fn a_gap_reported_by_a_bridge_is_delivered_once_and_in_order() {
     nodes.get(1).acknowledge(key, mark);
     for (id, key) in subscribed {
         let read = nodes.get(id).read_subscription(key, ALL).unwrap();
-        let read = read.iter().map(|it| match it {
+        let read = read.iter().map(|reading| match reading {
             Reading::Message { .. } => "m",
             Reading::Missed { .. } => "missed",
             Reading::Gap { .. } => "gap",

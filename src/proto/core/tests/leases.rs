@@ -24,7 +24,7 @@ fn subscribe(nodes: &mut Nodes, id: u64, name: &str) -> SubscriptionKey {
 fn read(nodes: &mut Nodes, id: u64, key: SubscriptionKey) -> (usize, usize) {
     let next = || nodes.get(id).read_subscription(key, ALL).filter(|read| !read.is_empty());
     let all: Vec<_> = std::iter::from_fn(next).flatten().collect();
-    let messages = all.iter().filter(|it| matches!(it, Reading::Message { .. })).count();
+    let messages = all.iter().filter(|reading| matches!(reading, Reading::Message { .. })).count();
     (messages, all.len() - messages)
 }
 

@@ -45,7 +45,7 @@ impl Nodes {
         self.settle();
         match &std::mem::take(self.get(id).outputs().posted)[..] {
             [(_, Posted::Stored(stored))] => {
-                assert!(stored.iter().all(|it| it.nodes > 1), "{stored:?}");
+                assert!(stored.iter().all(|push| push.nodes > 1), "{stored:?}");
                 Some(stored.len())
             }
             [(_, Posted::Later)] => None,

@@ -195,7 +195,8 @@ impl View<'_> {
     fn knows_all_of(&self, session: SessionId) -> bool {
         let mut events = self.flight.of(session).map(|event| &event.happened);
         self.replica.session(session).is_some()
-            || events.any(|it| matches!(it, Happened::Step(What::Attached { resumed: false, .. })))
+            || events
+                .any(|event| matches!(event, Happened::Step(What::Attached { resumed: false, .. })))
     }
 
     /// Returns whether a session's connection was given this message, or has read past it.
@@ -227,7 +228,9 @@ impl View<'_> {
         if let Some(delivered) = self.flight.delivered(query.session, query.message) {
             tell(delivered.given, if delivered.is_withheld { What::Withheld } else { What::Given });
             let confirmed = delivered.confirmed.filter(|_| !delivered.is_withheld);
-            confirmed.into_iter().for_each(|at| tell(at, What::Confirmed));
+            if let Some(at) = confirmed {
+                tell(at, What::Confirmed);
+            }
         }
         steps.sort_by_key(|&(at, _)| at);
         let mut spare = steps.len().saturating_sub(Testimony::MAX_STEPS);
@@ -319,7 +322,7 @@ impl View<'_> {
         };
         let members = self.replica.topics().get(key).members.iter();
         let sessions =
-            members.filter(|(it, member)| to.include(**it) && member.reaches(id)).count();
+            members.filter(|(session, member)| to.include(**session) && member.reaches(id)).count();
         let mut lacking = self.replica.lacking(key, &to, id, SessionId::from_bits(0)).fuse();
         let waiting: Vec<_> = lacking.by_ref().take(Pending::MAX_WAITING).collect();
         let acknowledged = sessions - waiting.len() - lacking.count();

@@ -73,116 +73,117 @@ impl Lent {
 
 #[test]
 fn the_core_continues_after_what_a_lent_reader_has_read() {
-    let mut it = Lent::new(CoreLimits::default());
-    let before = it.core.view().deliveries().given;
-    it.now += Duration::from_secs(1);
-    let (first, given_at) = (it.publish(Recipients::Everyone), it.now);
-    assert_eq!((it.read(), it.read()), (Some(vec![first]), Some(vec![])));
-    assert_eq!((it.live.unrecorded(), it.core.view().deliveries().given), (1, before));
-    it.now += Duration::from_secs(1);
-    let second = it.publish(Recipients::Everyone);
-    let batch = it.read_core();
+    let mut lent = Lent::new(CoreLimits::default());
+    let before = lent.core.view().deliveries().given;
+    lent.now += Duration::from_secs(1);
+    let (first, given_at) = (lent.publish(Recipients::Everyone), lent.now);
+    assert_eq!((lent.read(), lent.read()), (Some(vec![first]), Some(vec![])));
+    assert_eq!((lent.live.unrecorded(), lent.core.view().deliveries().given), (1, before));
+    lent.now += Duration::from_secs(1);
+    let second = lent.publish(Recipients::Everyone);
+    let batch = lent.read_core();
     assert_eq!(batch.entries.iter().map(|entry| entry.id()).collect::<Vec<_>>(), [second]);
-    assert!(it.live.is_empty() && it.live.messages.is_empty());
-    assert_eq!(it.read(), None);
+    assert!(lent.live.is_empty() && lent.live.messages.is_empty());
+    assert_eq!(lent.read(), None);
 
-    let mark = it.core.mark(it.key).unwrap();
-    it.core.acknowledge(it.key, mark);
-    let counted = it.core.view().deliveries();
+    let mark = lent.core.mark(lent.key).unwrap();
+    lent.core.acknowledge(lent.key, mark);
+    let counted = lent.core.view().deliveries();
     assert_eq!((counted.given, counted.confirmed), (before + 2, before + 2));
-    let steps = it.core.view().testify(first, SESSION, None, |at| u64::from(at == given_at)).steps;
+    let steps =
+        lent.core.view().testify(first, SESSION, None, |at| u64::from(at == given_at)).steps;
     let time_of = |what| steps.iter().find(|step| step.what == what).map(|step| step.at_ms);
     assert_eq!((time_of(What::Given), time_of(What::Confirmed)), (Some(1), Some(0)));
-    assert_eq!(it.core.busy_topic(it.key), None, "a slow topic has a mark after each message");
+    assert_eq!(lent.core.busy_topic(lent.key), None, "a slow topic has a mark after each message");
 }
 
 #[test]
 fn a_live_topic_leaves_each_unusual_case_to_the_core() {
     type Case = fn(&mut Lent);
     let cases: [(&str, Case); 7] = [
-        ("for others", |it| _ = it.publish(Recipients::except([SESSION]))),
-        ("gap", |it| _ = it.core.publish_gap(&topic(), "key", it.now)),
-        ("late", |it| it.now += 2 * MAX_AGE),
-        ("interrupted", |it| it.live.interrupt(it.loan)),
-        ("direct", |it| _ = it.core.send(SESSION, "m".into(), None, it.now)),
-        ("left", |it| it.core.leave(SESSION, &topic(), it.now).unwrap()),
-        ("long", |it| (0..MAX_READ).for_each(|_| _ = it.publish(Recipients::Everyone))),
+        ("for others", |lent| _ = lent.publish(Recipients::except([SESSION]))),
+        ("gap", |lent| _ = lent.core.publish_gap(&topic(), "key", lent.now)),
+        ("late", |lent| lent.now += 2 * MAX_AGE),
+        ("interrupted", |lent| lent.live.interrupt(lent.loan)),
+        ("direct", |lent| _ = lent.core.send(SESSION, "m".into(), None, lent.now)),
+        ("left", |lent| lent.core.leave(SESSION, &topic(), lent.now).unwrap()),
+        ("long", |lent| (0..MAX_READ).for_each(|_| _ = lent.publish(Recipients::Everyone))),
     ];
     for (name, case) in cases {
-        let mut it = Lent::new(CoreLimits::default());
-        let unread = it.publish(Recipients::Everyone);
-        case(&mut it);
-        it.drive();
-        assert_eq!(it.read(), None, "{name}");
-        assert!(it.read_core().entries.iter().any(|entry| entry.id() == unread), "{name}");
+        let mut lent = Lent::new(CoreLimits::default());
+        let unread = lent.publish(Recipients::Everyone);
+        case(&mut lent);
+        lent.drive();
+        assert_eq!(lent.read(), None, "{name}");
+        assert!(lent.read_core().entries.iter().any(|entry| entry.id() == unread), "{name}");
     }
 }
 
 #[test]
 fn a_lent_reader_does_not_get_a_withdrawn_message() {
-    let mut it = Lent::new(CoreLimits::default());
-    let id = it.publish(Recipients::Everyone);
-    it.core.withdraw(&topic(), id, Recipients::Everyone, it.now).unwrap();
-    it.drive();
-    assert_eq!(it.read(), None);
-    assert!(it.read_core().is_empty());
+    let mut lent = Lent::new(CoreLimits::default());
+    let id = lent.publish(Recipients::Everyone);
+    lent.core.withdraw(&topic(), id, Recipients::Everyone, lent.now).unwrap();
+    lent.drive();
+    assert_eq!(lent.read(), None);
+    assert!(lent.read_core().is_empty());
 }
 
 #[test]
 fn a_lent_reader_gets_fleeting_messages() {
-    let mut it = Lent::new(CoreLimits::default());
+    let mut lent = Lent::new(CoreLimits::default());
     let message = Fleeting::new(None, topic(), Recipients::Everyone, "m".into());
-    it.core.publish_fleeting(&message).unwrap();
-    assert!(it.drive());
-    assert_eq!(it.read_core().fleeting.len(), 1);
+    lent.core.publish_fleeting(&message).unwrap();
+    assert!(lent.drive());
+    assert_eq!(lent.read_core().fleeting.len(), 1);
 }
 
 #[test]
 fn a_reader_that_stalls_makes_a_live_topic_keep_nothing_for_long() {
-    let mut it = Lent::new(CoreLimits::default());
-    (0..=MAX_KEPT).for_each(|_| _ = it.publish(Recipients::Everyone));
-    assert!(it.live.is_empty());
-    assert_eq!(it.read_core().entries.len(), MAX_KEPT + 1);
+    let mut lent = Lent::new(CoreLimits::default());
+    (0..=MAX_KEPT).for_each(|_| _ = lent.publish(Recipients::Everyone));
+    assert!(lent.live.is_empty());
+    assert_eq!(lent.read_core().entries.len(), MAX_KEPT + 1);
 
-    let mut it = Lent::new(CoreLimits::default());
-    it.publish(Recipients::Everyone);
-    it.now += CoreLimits::default().log.unread_for;
-    it.core.handle_timeout(it.now);
-    it.drive();
-    assert!(it.live.is_empty());
-    assert_eq!(it.read_core().gaps.len(), 1);
+    let mut lent = Lent::new(CoreLimits::default());
+    lent.publish(Recipients::Everyone);
+    lent.now += CoreLimits::default().log.unread_for;
+    lent.core.handle_timeout(lent.now);
+    lent.drive();
+    assert!(lent.live.is_empty());
+    assert_eq!(lent.read_core().gaps.len(), 1);
 }
 
 /// Goal: the core lags behind a lent reader, and must not take that for a slow client.
 #[test]
 fn a_lent_reader_that_keeps_up_is_not_closed_as_slow() {
     let limits = CoreLimits { slow_consumers: SlowConsumers::Close, ..CoreLimits::default() };
-    let mut it = Lent::new(limits);
-    it.core.take_back(it.loan, &mut it.live);
-    it.core.send(SESSION, "m".into(), None, it.now).unwrap(); // So that two topics lose messages.
-    it.core.read(it.key, ALL);
-    it.core.outputs().wakes.clear();
-    it.loan = it.core.lend(it.key, &mut it.live, ()).unwrap();
-    let id = it.publish(Recipients::Everyone);
-    assert_eq!(it.read(), Some(vec![id]));
-    it.now += limits.log.unread_for;
-    it.core.handle_timeout(it.now);
-    it.drive();
-    assert_eq!(it.core.session_of(it.key), Some(SESSION));
-    assert!(it.read_core().is_empty());
+    let mut lent = Lent::new(limits);
+    lent.core.take_back(lent.loan, &mut lent.live);
+    lent.core.send(SESSION, "m".into(), None, lent.now).unwrap(); // So that two topics lose messages.
+    lent.core.read(lent.key, ALL);
+    lent.core.outputs().wakes.clear();
+    lent.loan = lent.core.lend(lent.key, &mut lent.live, ()).unwrap();
+    let id = lent.publish(Recipients::Everyone);
+    assert_eq!(lent.read(), Some(vec![id]));
+    lent.now += limits.log.unread_for;
+    lent.core.handle_timeout(lent.now);
+    lent.drive();
+    assert_eq!(lent.core.session_of(lent.key), Some(SESSION));
+    assert!(lent.read_core().is_empty());
 }
 
 /// Goal: a client that is about to be closed gets nothing more. Its offset would pass the messages that it lacks.
 #[test]
 fn a_slow_consumer_in_one_topic_is_not_lent_to_another() {
     let limits = CoreLimits { slow_consumers: SlowConsumers::Close, ..CoreLimits::default() };
-    let mut it = Lent::new(limits);
-    it.core.take_back(it.loan, &mut it.live);
-    it.core.send(SESSION, "m".into(), None, it.now).unwrap();
-    it.core.read(it.key, ALL);
+    let mut lent = Lent::new(limits);
+    lent.core.take_back(lent.loan, &mut lent.live);
+    lent.core.send(SESSION, "m".into(), None, lent.now).unwrap();
+    lent.core.read(lent.key, ALL);
     for _ in 0..=limits.log.messages.get() {
-        it.core.send(SESSION, "m".into(), None, it.now).unwrap();
+        lent.core.send(SESSION, "m".into(), None, lent.now).unwrap();
     }
-    assert!(it.core.read(it.key, ALL).is_empty());
-    assert_eq!(it.core.lend(it.key, &mut it.live, ()), None);
+    assert!(lent.core.read(lent.key, ALL).is_empty());
+    assert_eq!(lent.core.lend(lent.key, &mut lent.live, ()), None);
 }

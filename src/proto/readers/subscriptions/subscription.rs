@@ -192,7 +192,9 @@ impl Subscription {
                 replica.strip(&mut self.given);
                 if self.grown.is_empty() {
                     self.is_waiting = read.is_empty();
-                    read.iter_mut().last().into_iter().for_each(|last| last.move_to(&self.given));
+                    if let Some(last) = read.iter_mut().last() {
+                        last.move_to(&self.given);
+                    }
                     break;
                 }
                 self.begin_round(topics, applied);

@@ -66,7 +66,8 @@ async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
         assert!(lived <= HEARTBEAT * patience + CLOSE_PATIENCE, "{asked}: {lived:?}");
         let mut written = Vec::new();
         client.read_to_end(&mut written).await.unwrap();
-        let count = |frame: &[u8]| written.windows(frame.len()).filter(|it| *it == frame).count();
+        let count =
+            |frame: &[u8]| written.windows(frame.len()).filter(|window| *window == frame).count();
         assert_eq!((count(b"\x81\x01X"), count(b"\x89\x08")), (texts, 2), "{asked}");
     }
 }
@@ -159,7 +160,9 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
         tokio::time::sleep(Duration::from_millis(1)).await; // In paused time: until all tasks are idle.
     };
     exchange("no task runs").await;
-    tasks.into_iter().for_each(|task| hub.tasks().spawn(tracing::Span::none(), task));
+    for task in tasks {
+        hub.tasks().spawn(tracing::Span::none(), task);
+    }
     exchange(&"more than a socket takes".repeat(4)).await;
     exchange("one of these").await;
     exchange("has a lone mark").await;
