@@ -52,7 +52,7 @@ const GOAL: f64 = 1.2;
 const IDLE: Duration = Duration::from_secs(5);
 
 /// How long nodes may take to find each other, and to know everybody once all have entered.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The room that all enter.
 const ROOM: &str = "/chat/all";
@@ -217,7 +217,7 @@ impl Cluster {
                 if is_enough(people, nodes) {
                     break;
                 }
-                if began.elapsed() > PATIENCE {
+                if began.elapsed() > TIMEOUT {
                     return Err(format!("a node knows {people} people and {nodes} nodes").into());
                 }
                 sleep(Duration::from_millis(100)).await;

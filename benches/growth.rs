@@ -28,7 +28,7 @@ use tokio::runtime::{self, Runtime};
 const MEASURED: Duration = Duration::from_secs(4);
 
 /// How long anything may take that the benchmark waits for.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Measures what a cluster costs as it grows.
 #[derive(Debug, Parser)]
@@ -141,7 +141,7 @@ fn publish(
         machines[0].runtime.block_on(topic.publish(format!("{:127}!", 0)))?;
         planned.push(at);
     }
-    planned.into_iter().map(|at| Ok(arrivals.recv_timeout(PATIENCE)? - at)).collect()
+    planned.into_iter().map(|at| Ok(arrivals.recv_timeout(TIMEOUT)? - at)).collect()
 }
 
 /// Connects a client that reads an event stream.
@@ -161,7 +161,7 @@ fn cluster(home: &Path, count: usize) -> Result<Vec<Machine>, Failure> {
 fn until(is_so: impl Fn() -> bool) -> Result<(), Failure> {
     let began = Instant::now();
     while !is_so() {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > TIMEOUT {
             return Err("the nodes do not get there in time".into());
         }
         thread::sleep(Duration::from_millis(10));

@@ -28,7 +28,7 @@ const GOALS: [(usize, Duration); 2] =
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// How long the nodes may take to find each other.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The topic of the messages, which is the path of the clients.
 const TOPIC: &str = "/chat/all";
@@ -137,7 +137,7 @@ async fn measure(arguments: &Arguments) -> Result<(), Failure> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, met).await?;
+    tokio::time::timeout(TIMEOUT, met).await?;
 
     let count = (arguments.rate * arguments.seconds) as usize;
     let warm_up = (WARM_UP.as_secs_f64() * f64::from(arguments.rate)) as usize;

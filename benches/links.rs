@@ -37,7 +37,7 @@ const WINDOW: usize = 16_384;
 const LOOK_EVERY: usize = 512;
 
 /// How long the nodes may take to find each other.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The topic of the messages, which nobody reads.
 const TOPIC: &str = "/chat/all";
@@ -158,7 +158,7 @@ async fn measure(arguments: &Arguments) -> Result<(), Failure> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, met).await?;
+    tokio::time::timeout(TIMEOUT, met).await?;
     let bare = connect(other.bare, made.cert.der().clone()).await?;
 
     let Arguments { bytes, seconds, rounds, .. } = *arguments;

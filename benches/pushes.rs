@@ -28,7 +28,7 @@ const CLIENTS: [usize; 3] = [1, 16, 128];
 const NODES: usize = 3;
 
 /// How long the nodes may take to find each other.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where clients push.
 const PATH: &str = "/push";
@@ -127,7 +127,7 @@ async fn be_node(cluster: &str, home: &Path, stored: Stored, number: usize) -> R
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, met).await?;
+    tokio::time::timeout(TIMEOUT, met).await?;
     println!("met");
     tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await??;
     Ok(())

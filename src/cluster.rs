@@ -43,5 +43,5 @@ pub use discovery::{Discover, Discovery};
 pub(crate) use mesh::{Mesh, MeshConfig, MeshError};
 pub use network::Socket as DatagramSocket;
 pub use questions::AskError;
-pub(crate) use questions::PATIENCE as ASK_PATIENCE;
+pub(crate) use questions::TIMEOUT as ASK_TIMEOUT;
 pub(crate) use warden::{Denied, Permit};

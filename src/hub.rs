@@ -18,7 +18,7 @@ mod statistics;
 pub(crate) mod traces;
 
 pub(crate) use self::{
-    application::{Bare, Front},
+    application::{Application, Bare},
     arrival::Arrival,
     fan_out::FanOutTarget,
     filters::{Filters, Named},
@@ -32,11 +32,11 @@ pub(crate) use self::{
         WantedMark, Watching,
     },
     mailbox::{
-        Call, Callee, Callees, Fault, Full, Handlers, Mailbox, Word, because, current_push,
+        Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox, because, current_push,
         current_question, next_cause, set_answered,
     },
     scribe::Scribe,
-    socket_queue::{Happening, Line, Over, Saying, Subprotocol},
+    socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
 };
 pub use self::{
     filters::{Filter, FilterError, FilterInfo, Refusal},

@@ -27,7 +27,7 @@
 //! [`Position`], [`Op`], [`TopicLog`], [`SessionRecord`], [`Replica`], [`Core`]; then [`wire`].
 
 mod core;
-#[cfg(any(feature = "client", feature = "sim"))]
+#[cfg(any(test, feature = "client", feature = "sim"))]
 pub mod dice;
 mod duties;
 mod explain;

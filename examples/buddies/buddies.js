@@ -19,7 +19,7 @@ const WATCH_EVERY_MS = 60_000;
 const TOKEN_FRESH_MS = 86_400_000;
 const SEEN_AFTER_MS = 150;
 // A message waits as long as the database is away.
-const PATIENCE_MS = 3_600_000;
+const TIMEOUT_MS = 3_600_000;
 const ATTEMPTS = 5;
 const TRANSPORTS = { websocket: "WebSocket", sse: "an event stream", "long-polling": "long polls" };
 
@@ -106,7 +106,7 @@ function follow(state, why) {
 
 /** Asks the node. Rejects with the reason if it refuses. */
 async function ask(question) {
-  const answer = await client.ask(question, { timeout: PATIENCE_MS });
+  const answer = await client.ask(question, { timeout: TIMEOUT_MS });
   view.showNotice("");
   return JSON.parse(String(answer));
 }

@@ -27,7 +27,7 @@ use crate::network::{Cut, Network};
 const PATH: &str = "/chat/torture";
 
 /// How long nodes may take to start, and to find each other.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the nodes are left alone once they know each other, to hand over what they lack.
 const CATCH_UP: Duration = Duration::from_millis(500);
@@ -113,8 +113,8 @@ impl Cluster {
     pub(crate) async fn drain(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
         let node = &mut self.nodes[node];
         kill_process(node.pid, Signal::TERM)?;
-        let told = || format!("a node that was told to end does not within {PATIENCE:?}");
-        let status = timeout(PATIENCE, node.process.wait()).await.map_err(|_| told())??;
+        let told = || format!("a node that was told to end does not within {TIMEOUT:?}");
+        let status = timeout(TIMEOUT, node.process.wait()).await.map_err(|_| told())??;
         match status.success() {
             true => Ok(()),
             false => Err(format!("a node that was told to end has failed: {status}").into()),
@@ -163,8 +163,8 @@ impl Cluster {
                 }
             }
         };
-        let told = || format!("the nodes do not find each other within {PATIENCE:?}");
-        timeout(PATIENCE, known).await.map_err(|_| told())?;
+        let told = || format!("the nodes do not find each other within {TIMEOUT:?}");
+        timeout(TIMEOUT, known).await.map_err(|_| told())?;
         sleep(CATCH_UP).await;
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Cluster {
         let log = keep(process.stderr.take().ok_or("a process has no standard error")?);
         let stdout = process.stdout.take().ok_or("a process has no standard output")?;
         let mut lines = BufReader::new(stdout).lines();
-        let said = timeout(PATIENCE, lines.next_line()).await??.unwrap_or_default();
+        let said = timeout(TIMEOUT, lines.next_line()).await??.unwrap_or_default();
         if !said.starts_with("listening ") {
             let log = log.lock().unwrap_or_else(PoisonError::into_inner);
             return Err(format!("a node does not start: {said:?} {log:?}").into());
@@ -259,7 +259,7 @@ async fn describe(http: SocketAddr) -> Result<Value, Box<dyn Error>> {
         stream.read_to_string(&mut answer).await?;
         Ok::<_, io::Error>(answer)
     };
-    let answer = timeout(PATIENCE, asked).await??;
+    let answer = timeout(TIMEOUT, asked).await??;
     let (_, body) = answer.split_once("\r\n\r\n").ok_or("a node's answer has no body")?;
     Ok(serde_json::from_str(body)?)
 }

@@ -107,7 +107,7 @@ impl Fault {
 }
 
 /// How long what is on its way may take to arrive once nothing is done any more.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long a stopped node is stopped.
 const STOPPED_FOR: Duration = Duration::from_secs(4);
@@ -272,8 +272,8 @@ async fn settle(publishers: Vec<Publisher>, subscribers: &[Subscriber], notes: &
             clients.push(publisher.finish().await);
         }
     };
-    if timeout(PATIENCE, all_acknowledged).await.is_err() {
-        println!("not everything was acknowledged within {PATIENCE:?}");
+    if timeout(TIMEOUT, all_acknowledged).await.is_err() {
+        println!("not everything was acknowledged within {TIMEOUT:?}");
     }
     has_all(subscribers, &notes.all_acknowledged(), notes).await;
 }
@@ -287,9 +287,9 @@ async fn has_all(subscribers: &[Subscriber], counts: &HashMap<usize, u64>, notes
             }
         }
     };
-    let in_time = timeout(PATIENCE, all_received).await.is_ok();
+    let in_time = timeout(TIMEOUT, all_received).await.is_ok();
     if !in_time {
-        println!("not everything was received within {PATIENCE:?}");
+        println!("not everything was received within {TIMEOUT:?}");
     }
     in_time
 }

@@ -20,8 +20,8 @@ use crate::{
     app::{members::Members, session::Session, websocket::WebSocket},
     base::Tasks,
     hub::{
-        Applicant, Bare, Callees, CountedSocket, Denial, Front, GatedMailbox, Hub, Intent, Line,
-        Mailbox, Pass, RouteGuards, Subject,
+        Applicant, Application, Bare, Callees, CountedSocket, Denial, GatedMailbox, Hub, Intent,
+        Mailbox, Pass, RouteGuards, SocketQueue, Subject,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Dismissal, SessionRecord},
@@ -141,7 +141,7 @@ impl Callees for Routes {
     }
 }
 
-impl Front for Routes {
+impl Application for Routes {
     fn has_route(&self, path: &str) -> bool {
         self.table().sessions_at(path).is_some()
     }
@@ -221,21 +221,21 @@ impl Front for Routes {
         let found = self.table().at(pass.topic())?;
         let Route::WebSockets(_, handler) = found.value else { return None };
         let hub = &self.directory.hub;
-        let line = Arc::new(Line::new());
+        let queue = Arc::new(SocketQueue::new());
         let params = Params::new(&found.params);
         let path = pass.topic().clone();
         let socket = WebSocket::new(
             path,
             params,
             pass.principal().cloned(),
-            Arc::clone(&line),
+            Arc::clone(&queue),
             Arc::clone(hub),
         );
-        let bound = BoundSocket::new(&self.directory, socket, handler, &line, pass);
+        let bound = BoundSocket::new(&self.directory, socket, handler, &queue, pass);
         let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
         let mailbox = GatedMailbox::new(mailbox, pass, None, hub);
         let counted = CountedSocket::new(Arc::clone(hub));
-        Some(Bare { mailbox, line, whole_bytes: handler.whole_bytes(), counted })
+        Some(Bare { mailbox, queue, whole_bytes: handler.whole_bytes(), counted })
     }
 
     #[cfg(feature = "socketio")]

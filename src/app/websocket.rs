@@ -16,7 +16,7 @@ use crate::{
         route::Params,
         topic::{PublishError, Receipt, Topic},
     },
-    hub::{Hub, Line, Over, Saying, Subprotocol},
+    hub::{Hub, QueueClosed, SocketQueue, SocketWrite, Subprotocol},
     id::{Principal, TopicName},
     message::Message,
     proto::CloseCode,
@@ -43,7 +43,7 @@ struct Inner {
     params: Params,
     principal: Option<Principal>,
     subprotocol: OnceLock<Subprotocol>,
-    line: Arc<Line>,
+    queue: Arc<SocketQueue>,
     hub: Arc<Hub>,
 }
 
@@ -52,11 +52,11 @@ impl WebSocket {
         path: TopicName,
         params: Params,
         principal: Option<Principal>,
-        line: Arc<Line>,
+        queue: Arc<SocketQueue>,
         hub: Arc<Hub>,
     ) -> Self {
         let subprotocol = OnceLock::new();
-        Self { inner: Arc::new(Inner { path, params, principal, subprotocol, line, hub }) }
+        Self { inner: Arc::new(Inner { path, params, principal, subprotocol, queue, hub }) }
     }
 
     /// Returns the path that the client requested, decoded.
@@ -83,7 +83,7 @@ impl WebSocket {
 
     /// Returns whether messages can still be sent, as far as this node knows.
     pub fn is_open(&self) -> bool {
-        self.inner.line.is_open()
+        self.inner.queue.is_open()
     }
 
     /// Publishes a message to a topic, as [`Topic::publish`] does.
@@ -117,7 +117,7 @@ impl WebSocket {
     ///
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn send(&self, message: impl Into<Message>) -> Result<(), SendError> {
-        Ok(self.inner.line.say(Saying::Message(message.into())).await?)
+        Ok(self.inner.queue.push(SocketWrite::Message(message.into())).await?)
     }
 
     /// Sends a ping to the client, with a payload of at most 125 bytes. [`WebSocketHandler::pong`] receives
@@ -137,7 +137,7 @@ impl WebSocket {
         if payload.len() > MAX_PING_BYTES {
             return Err(SendError::LongPing { bytes: payload.len() });
         }
-        Ok(self.inner.line.say(Saying::Ping(payload)).await?)
+        Ok(self.inner.queue.push(SocketWrite::Ping(payload)).await?)
     }
 
     /// Closes the socket, after everything that was sent before. Harmless if the socket is closed already.
@@ -151,7 +151,7 @@ impl WebSocket {
     pub fn close(&self, code: u16, reason: impl Into<Cow<'static, str>>) {
         let is_valid = CloseCode::may_be_sent(code) || code == CloseCode::NONE;
         assert!(is_valid, "{code} is not a valid close code for a WebSocket");
-        self.inner.line.close(code, reason.into());
+        self.inner.queue.close(code, reason.into());
     }
 }
 
@@ -176,8 +176,8 @@ pub enum SendError {
     Over,
 }
 
-impl From<Over> for SendError {
-    fn from(_: Over) -> Self {
+impl From<QueueClosed> for SendError {
+    fn from(_: QueueClosed) -> Self {
         Self::Over
     }
 }

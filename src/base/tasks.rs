@@ -206,15 +206,15 @@ impl Tasks {
         self.shared.token.cancel();
     }
 
-    /// Asks every task to end, and waits until all have, for `patience` at most.
-    pub(crate) async fn shutdown(&self, patience: Duration) {
+    /// Asks every task to end, and waits until all have, for `timeout` at most.
+    pub(crate) async fn shutdown(&self, timeout: Duration) {
         self.shared.token.cancel();
         self.shared.tracker.close();
-        if tokio::time::timeout(patience, self.shared.tracker.wait()).await.is_err() {
+        if tokio::time::timeout(timeout, self.shared.tracker.wait()).await.is_err() {
             let left = self.shared.tracker.len();
             warn!(
                 left,
-                "shutdown: some tasks still run after {patience:?}; continuing without them"
+                "shutdown: some tasks still run after {timeout:?}; continuing without them"
             );
         }
     }

@@ -253,7 +253,7 @@ async fn pull(
     consumer.request_batch(request, inbox.into()).await?;
     let mut read = Vec::new();
     while read.len() < wanted {
-        let message = timeout(PULL_EXPIRY + task.patience(), answers.next())
+        let message = timeout(PULL_EXPIRY + task.timeout(), answers.next())
             .await?
             .ok_or("the consumer has ended")?;
         let description = message.description.as_deref().unwrap_or_default();
@@ -411,7 +411,7 @@ fn code(error: &PublishError) -> Option<ErrorCode> {
 }
 
 fn context(task: &BridgeTask, client: &Client) -> Context {
-    ContextBuilder::new().timeout(task.patience()).build(client.clone())
+    ContextBuilder::new().timeout(task.timeout()).build(client.clone())
 }
 
 /// How long the server waits for an acknowledgement before it redelivers a message. When a node dies, its

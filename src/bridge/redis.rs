@@ -48,7 +48,7 @@ type Streams = Option<Vec<(String, Entries)>>;
 /// Carries messages to or from a stream, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let (mut client, driver) = redis.client().await?;
-    client.set_response_timeout(task.patience());
+    client.set_response_timeout(task.timeout());
     let carrying = async {
         // A server that becomes a replica later refuses the next write.
         check_role(&mut client).await?;

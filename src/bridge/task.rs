@@ -261,8 +261,8 @@ impl BridgeTask {
 
     /// Returns the timeout for the broker's responses. It doubles after each timeout, so that large messages get
     /// through.
-    pub(super) fn patience(&self) -> Duration {
-        PATIENCE * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
+    pub(super) fn timeout(&self) -> Duration {
+        TIMEOUT * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
     }
 
     /// Returns whether this node has forwarded any message over this bridge.
@@ -383,9 +383,9 @@ fn shorten(position: &mut Position, applied: &Position) {
 const MANY_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 
 /// The initial timeout for a response from the broker.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many times the broker timeout `PATIENCE` may double, which caps it at about a minute.
+/// How many times the broker timeout `TIMEOUT` may double, which caps it at about a minute.
 const MAX_DOUBLINGS: u32 = 5;
 
 /// How often a node releases the held messages that were sent. They are kept that much longer than needed.

@@ -28,7 +28,7 @@ use super::{
     backoff::{Backoff, Renewal},
     inbox::{ConnectionNumber, Event, ReceiveQueue, Received, ReceivedMark},
     outbox::{Acknowledgement, Outbox, Ticket},
-    questions::Questions,
+    questions::ClientQuestions,
 };
 use crate::{
     id::{NodeId, PushKey, SessionId},
@@ -47,7 +47,7 @@ pub(super) struct Machine {
     connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
     pub(super) outbox: Outbox,
-    pub(super) questions: Questions,
+    pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) takes_questions: bool,
     /// True if the node is of an earlier version, which answers no questions.
@@ -140,7 +140,7 @@ impl Machine {
             connection: 0,
             session: None,
             outbox: Outbox::new(config.ack_interval, &mut dice),
-            questions: Questions::new(&mut dice),
+            questions: ClientQuestions::new(&mut dice),
             takes_questions: false,
             is_old_node: false,
             inbox: ReceiveQueue::new(config.is_push_only),

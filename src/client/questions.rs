@@ -25,7 +25,7 @@ pub(super) type Answer = Result<Option<Message>, AnswerError>;
 
 /// A client's outgoing and incoming questions.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct ClientQuestions {
     epoch: u64,
     asked: u64,
     /// The questions that wait for an answer. The value is true once a node has stored the question.
@@ -37,7 +37,7 @@ pub(super) struct Questions {
     incoming: VecDeque<(String, Message)>,
 }
 
-impl Questions {
+impl ClientQuestions {
     /// How many questions to the client may wait. Further ones are refused.
     const MAX_INCOMING: usize = 64;
 
@@ -162,7 +162,7 @@ impl fmt::Debug for Answering {
 mod tests {
     use super::*;
 
-    fn sent(questions: &mut Questions) -> Vec<String> {
+    fn sent(questions: &mut ClientQuestions) -> Vec<String> {
         let next = || match questions.poll_transmit()? {
             FromClient::Push { message, .. } => message.as_text().map(str::to_owned),
             FromClient::Confirm(_) | FromClient::Fleeting { .. } => None,
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_question_is_sent_on_each_connection_until_it_is_stored_and_answered_once() {
-        let mut questions = Questions::new(&mut Dice::new(7));
+        let mut questions = ClientQuestions::new(&mut Dice::new(7));
         let (first, second) = (questions.ask("a".into()), questions.ask("b".into()));
         assert_eq!(sent(&mut questions), ["a", "b"]);
         questions.handle_acknowledged(&first);
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_question_that_is_given_up_is_not_sent_any_more() {
-        let mut questions = Questions::new(&mut Dice::new(7));
+        let mut questions = ClientQuestions::new(&mut Dice::new(7));
         let given_up = questions.ask("a".into());
         questions.forget(&given_up);
         assert!(sent(&mut questions).is_empty());
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_too_long_becomes_a_refusal() {
-        let mut questions = Questions::default();
+        let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("x".repeat(MAX_MESSAGE_BYTES).into()));
         let Some(FromClient::Push { key, message }) = questions.poll_transmit() else {
             panic!("nothing is sent")
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_refused_answer_is_not_sent_again() {
-        let mut questions = Questions::default();
+        let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("a".into()));
         let refused = AnswerError::Refused { reason: "413".to_owned() };
         questions.handle_answer(&PushKey::answer("1.2", false), Err(refused));

@@ -87,7 +87,7 @@ async fn towards_seeds(resolver: Resolver, bound: IpAddr, seeds: &[Seed]) -> Opt
             known => Poll::Ready(known),
         }
     });
-    timeout(LOOKUP_PATIENCE, first).await.ok().flatten()
+    timeout(LOOKUP_TIMEOUT, first).await.ok().flatten()
 }
 
 /// Returns the address from which a socket bound to all addresses would send to `to`. Sends nothing.
@@ -120,7 +120,7 @@ pub(super) fn is_dialable(addr: SocketAddr) -> bool {
 
 /// How long a starting node waits for the address of a seed. A resolver takes five seconds until it asks
 /// the second name server, and must have time for that.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(8);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A choice of this machine's network interfaces.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -217,13 +217,13 @@ mod tests {
             towards_seeds(names, ANY, &seeds.collect::<Vec<_>>()).await;
             (clock::now() - start).as_secs()
         };
-        assert_eq!(took(&["1000", "no-number", "1001"]).await, LOOKUP_PATIENCE.as_secs());
+        assert_eq!(took(&["1000", "no-number", "1001"]).await, LOOKUP_TIMEOUT.as_secs());
         assert_eq!(took(&["no-number"]).await, 0);
         // A machine without a route to others has no address to send from.
         let is_connected = source(ANY, ([192, 0, 2, 1], 1).into()).is_some();
         assert_eq!(
             took(&["1000", "5"]).await,
-            if is_connected { 5 } else { LOOKUP_PATIENCE.as_secs() }
+            if is_connected { 5 } else { LOOKUP_TIMEOUT.as_secs() }
         );
     }
 

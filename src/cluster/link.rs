@@ -16,7 +16,7 @@ use super::{
     gossip::{Gossip, MAX_MESSAGE_BYTES},
     lanes,
     lanes::{Frames, LinkError},
-    questions::{Questions, read_to_end},
+    questions::{PeerQuestions, read_to_end},
     warnings::{Offence, Warnings},
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// How long a peer may take to say hello.
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The code with which a node that leaves closes its connections.
 pub(super) const LEFT: u32 = 0x10;
@@ -61,7 +61,7 @@ pub(super) struct LocalNode {
     pub(super) addr: SocketAddr,
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
-    pub(super) questions: Questions,
+    pub(super) questions: PeerQuestions,
     pub(super) warnings: Arc<Warnings>,
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn greet(
     let have = local.hub.with_when_free(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
     let own = own.speaking(local.protocol);
-    let greeting = tokio::time::timeout(HELLO_PATIENCE, exchange(&connection, &own)).await;
+    let greeting = tokio::time::timeout(HELLO_TIMEOUT, exchange(&connection, &own)).await;
     let greeting = greeting.map_or(Err(GreetError::Silent), |said| Ok(said?));
     let (control_out, control_in, hello) = greeting.inspect_err(|error| {
         if !matches!(error, GreetError::Link(LinkError::Connection(_))) {

@@ -46,7 +46,7 @@ use super::{
     link,
     link::{FAILED, LEFT, LocalNode},
     network::{Network, OwnSocket},
-    questions::Questions,
+    questions::PeerQuestions,
     seeds,
     seeds::{FIRST_PORT, InvalidSeed, Seed, Source},
     thread::PeerRuntime,
@@ -62,7 +62,7 @@ use crate::{
 };
 
 /// How long a starting node waits for its first peer.
-const FIRST_PEER_PATIENCE: Duration = Duration::from_millis(400);
+const FIRST_PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The address that a node tries first by default.
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), FIRST_PORT);
@@ -318,7 +318,7 @@ impl Mesh {
             addr,
             protocol: announcement.protocol,
             gossip,
-            questions: Questions::new(),
+            questions: PeerQuestions::new(),
             warnings: scout.warnings,
         });
         if let Some(files) = files {
@@ -370,7 +370,7 @@ impl Mesh {
     }
 
     /// Returns the handle for requests to and from peers.
-    pub(crate) fn questions(&self) -> &Questions {
+    pub(crate) fn questions(&self) -> &PeerQuestions {
         &self.local.questions
     }
 
@@ -407,18 +407,18 @@ impl Mesh {
     }
 
     /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves.
-    /// The last two steps each time out after `patience`.
-    pub(crate) async fn leave(&self, patience: Duration) {
+    /// The last two steps each time out after `timeout`.
+    pub(crate) async fn leave(&self, timeout: Duration) {
         let view = self.local.hub.with(|core, _| {
             core.begin_leaving();
             core.replica().applied().clone()
         });
         let handed_over = self.local.hub.until(|core| core.has_handed_over(&view));
-        if tokio::time::timeout(patience, handed_over).await.is_err() {
+        if tokio::time::timeout(timeout, handed_over).await.is_err() {
             warn!("shutdown: replication incomplete; some operations are on no other live node");
         }
         self.local.hub.with(|core, _| core.say_goodbye());
-        let _ = tokio::time::timeout(patience, self.local.gossip.leave()).await;
+        let _ = tokio::time::timeout(timeout, self.local.gossip.leave()).await;
     }
 
     /// Closes every connection at once, because the node has failed. Peers take over its sessions.
@@ -436,7 +436,7 @@ impl Mesh {
 
     /// Waits until peers have learned that every connection was closed, but only for a moment.
     pub(crate) async fn closed(&self) {
-        let _ = tokio::time::timeout(FIRST_PEER_PATIENCE, self.local.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(FIRST_PEER_TIMEOUT, self.local.endpoint.wait_idle()).await;
         self.plane.lock().take();
     }
 }
@@ -485,7 +485,7 @@ fn scout(
 
 /// Gives a starting node a moment to find its cluster.
 async fn wait_for_a_peer(roster: &mut watch::Receiver<Roster>) {
-    if tokio::time::timeout(FIRST_PEER_PATIENCE, roster.changed()).await.is_err() {
+    if tokio::time::timeout(FIRST_PEER_TIMEOUT, roster.changed()).await.is_err() {
         debug!("no peer found during startup; continuing alone while discovery goes on");
     }
 }

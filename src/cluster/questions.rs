@@ -14,7 +14,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use crate::id::NodeId;
 
 /// How long a node waits for an answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest question, in bytes after [`QUESTION`]. It has room for a message plus the request that carries it.
 pub(super) const MAX_QUESTION_BYTES: usize = 2 << 20;
@@ -38,13 +38,13 @@ const NOBODY: u32 = 0x40;
 pub(crate) type Answerer = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// Sends requests ("questions") to peers, and answers theirs.
-pub(crate) struct Questions {
+pub(crate) struct PeerQuestions {
     answerer: OnceLock<Answerer>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
     answering: Semaphore,
 }
 
-impl Questions {
+impl PeerQuestions {
     pub(super) fn new() -> Self {
         let answering = Semaphore::new(MAX_ANSWERING);
         Self { answerer: OnceLock::new(), links: Mutex::default(), answering }
@@ -79,7 +79,7 @@ impl Questions {
             return Err(AskError::TooLong);
         }
         let link = self.links.lock().get(&peer).cloned().ok_or(AskError::NoLink)?;
-        timeout(PATIENCE, exchange(&link, question)).await.map_err(|_| AskError::Late)?
+        timeout(TIMEOUT, exchange(&link, question)).await.map_err(|_| AskError::Late)?
     }
 
     /// Answers the question that a peer asks on a stream.
@@ -91,7 +91,7 @@ impl Questions {
             let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
             return Ok(());
         };
-        let read = timeout(PATIENCE, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
+        let read = timeout(TIMEOUT, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
         let question = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
         if question.first() != Some(&QUESTION) {
             let _ = send.reset(NOBODY.into()); // A later version sent it.

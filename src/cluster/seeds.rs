@@ -86,9 +86,9 @@ async fn run(source: Source, resolver: Resolver, scout: Scout) {
 async fn look_up(source: &Source, resolver: Resolver, scout: &Scout) {
     let found = match source {
         Source::Seed(seed) | Source::Dns(seed) => {
-            timeout(RESOLVER_PATIENCE, addrs_of(seed, resolver)).await
+            timeout(RESOLVER_TIMEOUT, addrs_of(seed, resolver)).await
         }
-        Source::Own(own) => timeout(OWN_PATIENCE, Arc::clone(own).addresses()).await,
+        Source::Own(own) => timeout(OWN_TIMEOUT, Arc::clone(own).addresses()).await,
     };
     match found.map_err(Into::into).flatten() {
         Ok(found) => {
@@ -270,10 +270,10 @@ const WITH_PEERS: Duration = Duration::from_secs(60);
 
 /// How long the lookup of a name may take. Resolvers ask each of up to three name servers twice, and wait for
 /// five seconds each time. They may do so for several names, if the system has a list of domains to search.
-const RESOLVER_PATIENCE: Duration = Duration::from_secs(60);
+const RESOLVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the application's own discovery may take.
-const OWN_PATIENCE: Duration = Duration::from_secs(5);
+const OWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many addresses of one source are used at most.
 const MAX_ADDRS: usize = 64;
@@ -328,7 +328,7 @@ mod tests {
         assert_eq!(sighting().await, "127.0.0.9:7");
         assert_eq!(clock::now(), began, "the other seed does not wait");
         while sighting().await != "127.0.0.7:7" {}
-        assert!(clock::now() - began < RESOLVER_PATIENCE);
+        assert!(clock::now() - began < RESOLVER_TIMEOUT);
     }
 
     #[tokio::test]

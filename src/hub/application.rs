@@ -1,4 +1,4 @@
-//! [`Front`]: how transports reach the application. Whatever concerns a topic takes a [`Pass`] of the gate.
+//! [`Application`]: how transports reach the application. Whatever concerns a topic takes a [`Pass`] of the gate.
 
 use std::sync::Arc;
 
@@ -6,11 +6,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 
-use super::{Applicant, CountedSocket, Denial, GatedMailbox, Happening, Intent, Line, Pass};
+use super::{
+    Applicant, CountedSocket, Denial, GatedMailbox, Intent, Pass, SocketCall, SocketQueue,
+};
 use crate::id::{SessionId, TopicName};
 
 /// The gate and the handlers of a node.
-pub(crate) trait Front: Send + Sync {
+pub(crate) trait Application: Send + Sync {
     /// Returns whether there is a handler of sessions for `path`.
     fn has_route(&self, path: &str) -> bool;
 
@@ -72,11 +74,11 @@ pub(crate) trait Front: Send + Sync {
     ) -> Option<(String, crate::message::Message)>;
 }
 
-/// The parts of a bare WebSocket: the mailbox for what comes in, and the line for what goes out.
+/// The parts of a bare WebSocket: the mailbox for what comes in, and the queue for what goes out.
 #[derive(Debug)]
 pub(crate) struct Bare {
-    pub(crate) mailbox: GatedMailbox<Happening>,
-    pub(crate) line: Arc<Line>,
+    pub(crate) mailbox: GatedMailbox<SocketCall>,
+    pub(crate) queue: Arc<SocketQueue>,
     /// The longest message, in bytes, that the handler receives as a whole.
     pub(crate) whole_bytes: usize,
     /// Counts the WebSocket as open until it is dropped.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             identify                 admit
-//!   request ----------> Applicant -------------> Pass ---> Hub::attach, Front::mailbox, Front::request, ...
+//!   request ----------> Applicant -------------> Pass ---> Hub::attach, Application::mailbox, Application::request, ...
 //!                |                       |
 //!                +-------> Denial <------+
 //! ```

@@ -130,7 +130,7 @@ struct State {
     watchers: BTreeMap<WatchKey, oneshot::Sender<Verdict>>,
     /// Callers that wait for the outcome of a post.
     posters: BTreeMap<PostKey, oneshot::Sender<Posted>>,
-    questions: questions::Questions,
+    questions: questions::OpenQuestions,
     /// For each audience in use, notified when a person joins or leaves.
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
     /// The presence state that is sent to clients, by topic.
@@ -237,7 +237,7 @@ impl Hub {
                 topics => note_opened(topics),
             }
             if self.counters.is_on() {
-                state.samples.look_at_published(&mut state.core, now);
+                state.samples.sample_published(&mut state.core, now);
             }
             value
         })
@@ -483,11 +483,11 @@ impl Hub {
         self.scribe.get()
     }
 
-    /// Flushes and closes the store. Waits for `patience` at most.
-    pub(crate) async fn close_store(&self, patience: Duration) {
+    /// Flushes and closes the store. Waits for `timeout` at most.
+    pub(crate) async fn close_store(&self, timeout: Duration) {
         if let Some(scribe) = self.scribe.get() {
             self.with(|core, now| core.flush_progress(now));
-            scribe.close(patience).await;
+            scribe.close(timeout).await;
         }
     }
 

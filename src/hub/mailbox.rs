@@ -64,7 +64,7 @@ pub(crate) enum Call {
 }
 
 /// A call that a mailbox can queue.
-pub(crate) trait Word: Send + 'static {
+pub(crate) trait HandlerCall: Send + 'static {
     /// Returns how many bytes of messages it has.
     fn bytes(&self) -> usize;
 
@@ -81,7 +81,7 @@ pub(crate) trait Word: Send + 'static {
     }
 }
 
-impl Word for Call {
+impl HandlerCall for Call {
     fn bytes(&self) -> usize {
         match self {
             Self::Message(message) => message.len(),
@@ -135,9 +135,9 @@ impl Word for Call {
 /// A handler, bound to one session or to one bare WebSocket.
 ///
 /// A panic of the handler ends that session or WebSocket, and nothing else.
-pub(crate) trait Callee<W = Call>: Send + Sync {
+pub(crate) trait Callee<C = Call>: Send + Sync {
     /// Calls the handler.
-    fn call(&self, call: W) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>>;
+    fn call(&self, call: C) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>>;
 
     /// Ends the session or the WebSocket, because the handler returned an error or panicked.
     fn end(&self, close: Close);
@@ -164,17 +164,17 @@ pub(crate) enum Fault<'a> {
 /// The error of a full mailbox, with the call that was not queued. Wait for [`Mailbox::poll_room`],
 /// and try again.
 #[derive(Debug)]
-pub(crate) struct Full<W = Call>(pub(crate) W);
+pub(crate) struct Full<C = Call>(pub(crate) C);
 
 /// The queue of calls to the handler of a session, or of a bare WebSocket.
-pub(crate) struct Mailbox<W = Call> {
-    callee: Box<dyn Callee<W>>,
+pub(crate) struct Mailbox<C = Call> {
+    callee: Box<dyn Callee<C>>,
     tasks: Tasks,
-    queue: Mutex<Queue<W>>,
+    queue: Mutex<Queue<C>>,
 }
 
-struct Queue<W> {
-    letters: VecDeque<Letter<W>>,
+struct Queue<C> {
+    calls: VecDeque<QueuedCall<C>>,
     bytes: usize,
     running: bool,
     /// Why the session ends, if the handler has ended it. The handler then receives only the last call.
@@ -183,23 +183,23 @@ struct Queue<W> {
     waiting: Vec<Waker>,
 }
 
-struct Letter<W> {
-    call: W,
+struct QueuedCall<C> {
+    call: C,
     answer: Option<oneshot::Sender<Result<(), Close>>>,
 }
 
-impl<W: Word> Mailbox<W> {
-    pub(crate) fn new(callee: impl Callee<W> + 'static, tasks: Tasks) -> Self {
+impl<C: HandlerCall> Mailbox<C> {
+    pub(crate) fn new(callee: impl Callee<C> + 'static, tasks: Tasks) -> Self {
         Self { callee: Box::new(callee), tasks, queue: Mutex::default() }
     }
 
     /// Queues a call even if there is no room. This is for calls that cannot be refused.
-    pub(crate) fn post(self: &Arc<Self>, call: W) {
-        self.put(Letter { call, answer: None }, &Span::current());
+    pub(crate) fn post(self: &Arc<Self>, call: C) {
+        self.put(QueuedCall { call, answer: None }, &Span::current());
     }
 
     /// Queues a call, if there is room.
-    pub(crate) fn try_post(self: &Arc<Self>, call: W) -> Result<(), Full<W>> {
+    pub(crate) fn try_post(self: &Arc<Self>, call: C) -> Result<(), Full<C>> {
         let has_room = self.queue.lock().has_room();
         if !has_room {
             return Err(Full(call));
@@ -215,14 +215,14 @@ impl<W: Word> Mailbox<W> {
     ///
     /// If the future is dropped before there is room, nothing is queued. After that, the handler is
     /// called all the same.
-    pub(crate) async fn ask(self: &Arc<Self>, call: W) -> Result<(), Close> {
+    pub(crate) async fn ask(self: &Arc<Self>, call: C) -> Result<(), Close> {
         poll_fn(|cx| self.poll_room(cx)).await;
         let (answer, answered) = oneshot::channel();
-        let letter = Letter { call, answer: Some(answer) };
+        let queued = QueuedCall { call, answer: Some(answer) };
         if self.try_start() {
-            self.open_here(letter);
+            self.open_here(queued);
         } else {
-            self.put(letter, &Span::current());
+            self.put(queued, &Span::current());
         }
         let going = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
         answered.await.unwrap_or_else(|_| going())
@@ -244,18 +244,18 @@ impl<W: Word> Mailbox<W> {
     #[cfg(feature = "socketio")]
     pub(crate) fn has_reserve(&self) -> bool {
         let queue = self.queue.lock();
-        queue.letters.len() < 64 * MAX_WAITING && queue.bytes < 8 * MAX_WAITING_BYTES
+        queue.calls.len() < 64 * MAX_WAITING && queue.bytes < 8 * MAX_WAITING_BYTES
     }
 
     /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is
     /// empty.
-    fn put(self: &Arc<Self>, letter: Letter<W>, span: &Span) {
+    fn put(self: &Arc<Self>, queued: QueuedCall<C>, span: &Span) {
         let mut queue = self.queue.lock();
-        if letter.call.join(queue.letters.iter_mut().map(|waiting| &mut waiting.call)) {
+        if queued.call.join(queue.calls.iter_mut().map(|waiting| &mut waiting.call)) {
             return;
         }
-        queue.bytes += letter.call.bytes();
-        queue.letters.push_back(letter);
+        queue.bytes += queued.call.bytes();
+        queue.calls.push_back(queued);
         if !std::mem::replace(&mut queue.running, true) {
             drop(queue);
             let mailbox = Arc::clone(self);
@@ -264,12 +264,12 @@ impl<W: Word> Mailbox<W> {
     }
 
     async fn run(self: Arc<Self>) {
-        while let Some(letter) = self.take() {
-            self.open(letter).await;
+        while let Some(queued) = self.take() {
+            self.open(queued).await;
         }
     }
 
-    async fn open(&self, Letter { call, answer }: Letter<W>) {
+    async fn open(&self, QueuedCall { call, answer }: QueuedCall<C>) {
         let ended = self.queue.lock().ended.clone();
         let said = match ended {
             Some(close) if !call.is_last() => Err(close),
@@ -282,7 +282,7 @@ impl<W: Word> Mailbox<W> {
 
     /// Calls the handler. After a panic, or an error that ends the session, the handler receives
     /// only the last call.
-    async fn tell(&self, call: W) -> Result<(), Close> {
+    async fn tell(&self, call: C) -> Result<(), Close> {
         let is_last = call.is_last();
         let said = AssertUnwindSafe(async { self.callee.call(call).await }).catch_unwind().await;
         // Handlers run under the application's own subscriber, which may panic.
@@ -314,14 +314,14 @@ impl<W: Word> Mailbox<W> {
     }
 
     /// Dequeues the next call. If the queue is empty, marks the mailbox as idle.
-    fn take(&self) -> Option<Letter<W>> {
+    fn take(&self) -> Option<QueuedCall<C>> {
         let mut queue = self.queue.lock();
-        let letter = queue.letters.pop_front();
-        match &letter {
-            Some(letter) => queue.bytes -= letter.call.bytes(),
+        let queued = queue.calls.pop_front();
+        match &queued {
+            Some(queued) => queue.bytes -= queued.call.bytes(),
             None => {
                 queue.running = false;
-                queue.letters = VecDeque::new();
+                queue.calls = VecDeque::new();
             }
         }
         let waiting =
@@ -330,29 +330,23 @@ impl<W: Word> Mailbox<W> {
         for waker in waiting {
             waker.wake();
         }
-        letter
+        queued
     }
 }
 
-impl<W> Default for Queue<W> {
+impl<C> Default for Queue<C> {
     fn default() -> Self {
-        Self {
-            letters: VecDeque::new(),
-            bytes: 0,
-            running: false,
-            ended: None,
-            waiting: Vec::new(),
-        }
+        Self { calls: VecDeque::new(), bytes: 0, running: false, ended: None, waiting: Vec::new() }
     }
 }
 
-impl<W> Queue<W> {
+impl<C> Queue<C> {
     fn has_room(&self) -> bool {
-        self.letters.len() < MAX_WAITING && self.bytes < MAX_WAITING_BYTES
+        self.calls.len() < MAX_WAITING && self.bytes < MAX_WAITING_BYTES
     }
 }
 
-impl<W> fmt::Debug for Mailbox<W> {
+impl<C> fmt::Debug for Mailbox<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailbox").finish_non_exhaustive()
     }
@@ -430,7 +424,7 @@ impl Handlers {
     pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
         let Some((callees, span)) = self.0.get() else { return };
         if let Some(mailbox) = callees.upgrade().and_then(|callees| callees.mailbox_of(session)) {
-            mailbox.put(Letter { call, answer: None }, span);
+            mailbox.put(QueuedCall { call, answer: None }, span);
         }
     }
 
@@ -512,10 +506,10 @@ mod tests {
             let topic = TopicName::parse(["/a", "/b"][seq as usize % 2]).unwrap();
             mailbox.post(Call::Gap(Gap { topic, from: upto(seq), to: upto(seq + 1) }));
         }
-        let waiting = mailbox.queue.lock().letters.len();
+        let waiting = mailbox.queue.lock().calls.len();
         assert!(waiting <= 3, "{waiting}");
         let queue = mailbox.queue.lock();
-        let Some(Letter { call: Call::Gap(last), .. }) = queue.letters.back() else { panic!() };
+        let Some(QueuedCall { call: Call::Gap(last), .. }) = queue.calls.back() else { panic!() };
         assert!(last.to == upto(999) || last.to == upto(1_000), "{last:?}");
     }
 

@@ -96,14 +96,14 @@ impl Scribe {
         self.status.state()
     }
 
-    /// Flushes queued records, and releases the directory. Waits for `patience` at most.
-    pub(super) async fn close(&self, patience: Duration) {
+    /// Flushes queued records, and releases the directory. Waits for `timeout` at most.
+    pub(super) async fn close(&self, timeout: Duration) {
         self.status.is_closing.store(true, Ordering::Release);
         self.wake();
         let mut has_ended = self.status.has_ended.subscribe();
         let closed = has_ended.wait_for(|has_ended| *has_ended);
-        if tokio::time::timeout(patience, closed).await.is_err() {
-            warn!("shutdown: the store did not finish writing within {patience:?}");
+        if tokio::time::timeout(timeout, closed).await.is_err() {
+            warn!("shutdown: the store did not finish writing within {timeout:?}");
         }
     }
 }

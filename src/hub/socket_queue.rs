@@ -1,4 +1,4 @@
-//! The outgoing queue (`Line`) of a bare WebSocket, and the events that its handler receives.
+//! The outgoing queue (`SocketQueue`) of a bare WebSocket, and the events that its handler receives.
 
 use std::{
     borrow::Cow,
@@ -12,12 +12,12 @@ use http::Request;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::mailbox::Word;
+use super::mailbox::HandlerCall;
 use crate::message::Message;
 
 /// Something to write to a bare WebSocket.
 #[derive(Debug)]
-pub(crate) enum Saying {
+pub(crate) enum SocketWrite {
     Message(Message),
     /// A ping with a payload of at most 125 bytes.
     Ping(Bytes),
@@ -28,7 +28,7 @@ pub(crate) enum Saying {
     },
 }
 
-impl Saying {
+impl SocketWrite {
     fn bytes(&self) -> usize {
         match self {
             Self::Message(message) => message.len(),
@@ -40,32 +40,32 @@ impl Saying {
     /// Returns how many bytes of the queue's capacity this item takes. A message larger than the capacity
     /// takes all of it.
     fn cost(&self) -> u32 {
-        (SAYING_BYTES + self.bytes()).min(Line::LIMIT_BYTES) as u32
+        (WRITE_BYTES + self.bytes()).min(SocketQueue::LIMIT_BYTES) as u32
     }
 }
 
-/// The error of a [`Line`] that has ended: the item was not queued, and no later one will be.
+/// The error of a [`SocketQueue`] that has ended: the item was not queued, and no later one will be.
 #[derive(Debug)]
-pub(crate) struct Over;
+pub(crate) struct QueueClosed;
 
 /// The queue of what is to be written to a bare WebSocket. Senders wait until it has room.
 #[derive(Debug)]
-pub(crate) struct Line {
-    /// One permit for each byte of free capacity. Closed once the line has ended.
+pub(crate) struct SocketQueue {
+    /// One permit for each byte of free capacity. Closed once the queue has ended.
     room: Semaphore,
     queue: Mutex<Queue>,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    sayings: VecDeque<Saying>,
-    /// True once the line was closed or the connection is gone. Nothing more is queued then.
+    sayings: VecDeque<SocketWrite>,
+    /// True once the queue was closed or the connection is gone. Nothing more is queued then.
     is_over: bool,
     /// The task that writes.
     writer: Option<Waker>,
 }
 
-impl Line {
+impl SocketQueue {
     /// How many bytes may wait to be written. At the limit, senders wait. A single message may be longer.
     pub(crate) const LIMIT_BYTES: usize = 64 * 1024;
 
@@ -78,20 +78,20 @@ impl Line {
     ///
     /// # Errors
     ///
-    /// [`Over`] if the connection is over, or ends while there is no room.
+    /// [`QueueClosed`] if the connection is over, or ends while there is no room.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped before it is ready, nothing was queued.
-    pub(crate) async fn say(&self, saying: Saying) -> Result<(), Over> {
-        let room = self.room.acquire_many(saying.cost()).await.map_err(|_| Over)?;
+    pub(crate) async fn push(&self, write: SocketWrite) -> Result<(), QueueClosed> {
+        let room = self.room.acquire_many(write.cost()).await.map_err(|_| QueueClosed)?;
         let writer = {
             let mut queue = self.queue.lock();
             if queue.is_over {
-                return Err(Over);
+                return Err(QueueClosed);
             }
             room.forget();
-            queue.sayings.push_back(saying);
+            queue.sayings.push_back(write);
             queue.writer.take()
         };
         if let Some(waker) = writer {
@@ -100,14 +100,14 @@ impl Line {
         Ok(())
     }
 
-    /// Ends the line with a close frame after all that was queued. Does nothing if the line has
+    /// Ends the queue with a close frame after all that was queued. Does nothing if the queue has
     /// already ended.
     pub(crate) fn close(&self, code: u16, reason: Cow<'static, str>) {
         let mut queue = self.queue.lock();
         if mem::replace(&mut queue.is_over, true) {
             return;
         }
-        queue.sayings.push_back(Saying::Close { code, reason });
+        queue.sayings.push_back(SocketWrite::Close { code, reason });
         let writer = queue.writer.take();
         drop(queue);
         self.room.close();
@@ -117,9 +117,9 @@ impl Line {
     }
 
     /// Removes and returns what is to be written next.
-    pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<Saying> {
+    pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<SocketWrite> {
         let mut queue = self.queue.lock();
-        let Some(saying) = queue.sayings.pop_front() else {
+        let Some(write) = queue.sayings.pop_front() else {
             queue.writer = Some(cx.waker().clone());
             return Poll::Pending;
         };
@@ -127,11 +127,11 @@ impl Line {
             queue.sayings = VecDeque::new(); // An idle connection keeps no buffer.
         }
         drop(queue);
-        self.room.add_permits(saying.cost() as usize);
-        Poll::Ready(saying)
+        self.room.add_permits(write.cost() as usize);
+        Poll::Ready(write)
     }
 
-    /// Ends the line because the connection is gone, and drops all that was not written.
+    /// Ends the queue because the connection is gone, and drops all that was not written.
     pub(crate) fn end(&self) {
         self.room.close();
         *self.queue.lock() = Queue { is_over: true, ..Queue::default() };
@@ -144,11 +144,11 @@ impl Line {
 }
 
 /// The cost of each queued item, in addition to its bytes.
-const SAYING_BYTES: usize = 64;
+const WRITE_BYTES: usize = 64;
 
 /// A call to the handler of a bare WebSocket.
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum SocketCall {
     Opened(Request<()>),
     Message(Message),
     /// A piece of a message that is too long to be handed over as a whole.
@@ -162,11 +162,11 @@ pub(crate) enum Happening {
 }
 
 /// The subprotocol that a client and a node have agreed on for a WebSocket. It is among the extensions of the
-/// request in [`Happening::Opened`]. It is not logged, because it may be a client's credential.
+/// request in [`SocketCall::Opened`]. It is not logged, because it may be a client's credential.
 #[derive(Clone)]
 pub(crate) struct Subprotocol(pub(crate) Box<str>);
 
-impl Word for Happening {
+impl HandlerCall for SocketCall {
     fn bytes(&self) -> usize {
         match self {
             Self::Message(message) | Self::Piece { piece: message, .. } => message.len(),
@@ -221,65 +221,65 @@ mod tests {
 
     use super::*;
 
-    fn message(bytes: usize) -> Saying {
-        Saying::Message(Message::binary(vec![0; bytes]))
+    fn message(bytes: usize) -> SocketWrite {
+        SocketWrite::Message(Message::binary(vec![0; bytes]))
     }
 
-    fn next(line: &Line) -> Option<Saying> {
-        match line.poll_next(&Context::from_waker(&noop_waker())) {
-            Poll::Ready(saying) => Some(saying),
+    fn next(queue: &SocketQueue) -> Option<SocketWrite> {
+        match queue.poll_next(&Context::from_waker(&noop_waker())) {
+            Poll::Ready(write) => Some(write),
             Poll::Pending => None,
         }
     }
 
     #[tokio::test]
     async fn a_sender_waits_while_the_line_is_full() {
-        let line = Line::new();
-        line.say(message(Line::LIMIT_BYTES / 2)).await.unwrap();
-        let mut long = pin!(line.say(message(4 * Line::LIMIT_BYTES)));
+        let queue = SocketQueue::new();
+        queue.push(message(SocketQueue::LIMIT_BYTES / 2)).await.unwrap();
+        let mut long = pin!(queue.push(message(4 * SocketQueue::LIMIT_BYTES)));
         assert!(poll!(&mut long).is_pending(), "a long message waits for all of the room");
-        let mut short = pin!(line.say(message(1)));
+        let mut short = pin!(queue.push(message(1)));
         assert!(poll!(&mut short).is_pending(), "no message overtakes one that waits");
-        assert!(next(&line).is_some() && poll!(&mut long).is_ready());
+        assert!(next(&queue).is_some() && poll!(&mut long).is_ready());
         assert!(poll!(&mut short).is_pending());
-        assert!(next(&line).is_some() && poll!(&mut short).is_ready());
-        assert!(next(&line).is_some() && next(&line).is_none());
+        assert!(next(&queue).is_some() && poll!(&mut short).is_ready());
+        assert!(next(&queue).is_some() && next(&queue).is_none());
     }
 
     #[tokio::test]
     async fn only_the_first_close_frame_is_queued_and_nothing_follows_it() {
-        let line = Line::new();
-        line.say(message(1)).await.unwrap();
-        line.close(4000, "first".into());
-        line.close(4001, "second".into());
-        assert!(line.say(message(1)).await.is_err() && !line.is_open());
-        assert!(matches!(next(&line), Some(Saying::Message(_))));
-        assert!(matches!(next(&line), Some(Saying::Close { code: 4000, .. })));
-        assert!(next(&line).is_none());
+        let queue = SocketQueue::new();
+        queue.push(message(1)).await.unwrap();
+        queue.close(4000, "first".into());
+        queue.close(4001, "second".into());
+        assert!(queue.push(message(1)).await.is_err() && !queue.is_open());
+        assert!(matches!(next(&queue), Some(SocketWrite::Message(_))));
+        assert!(matches!(next(&queue), Some(SocketWrite::Close { code: 4000, .. })));
+        assert!(next(&queue).is_none());
     }
 
     #[tokio::test]
     async fn waiting_senders_get_an_error_when_the_connection_ends() {
-        let line = Arc::new(Line::new());
-        line.say(message(Line::LIMIT_BYTES)).await.unwrap();
+        let queue = Arc::new(SocketQueue::new());
+        queue.push(message(SocketQueue::LIMIT_BYTES)).await.unwrap();
         let mut waiting = Vec::new();
         for _ in 0..3 {
-            waiting.push(Box::pin(line.say(message(1))));
+            waiting.push(Box::pin(queue.push(message(1))));
         }
         for waiting in &mut waiting {
             assert!(poll!(waiting).is_pending());
         }
-        line.end();
+        queue.end();
         assert!(join_all(waiting).await.iter().all(Result::is_err));
-        assert!(next(&line).is_none(), "what was not written is dropped");
+        assert!(next(&queue).is_none(), "what was not written is dropped");
     }
 
     #[tokio::test]
     async fn the_waiting_writer_task_is_woken_when_there_is_something_to_write() {
-        let line = Line::new();
-        let (said, ()) = tokio::join!(poll_fn(|cx| line.poll_next(cx)), async {
+        let queue = SocketQueue::new();
+        let (said, ()) = tokio::join!(poll_fn(|cx| queue.poll_next(cx)), async {
             tokio::task::yield_now().await;
-            line.say(message(3)).await.unwrap();
+            queue.push(message(3)).await.unwrap();
         });
         assert_eq!(said.bytes(), 3);
     }

@@ -34,7 +34,7 @@ use crate::{
     },
     base::{Tasks, clock, logging},
     cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
-    hub::{Front, Gate, Hub, Named},
+    hub::{Application, Gate, Hub, Named},
     license::{License, PublicKey},
     proto,
     proto::{Durability, FlightLimits, SlowConsumers},
@@ -481,10 +481,10 @@ impl Builder {
         let partial = self.admission.partial.clone();
         #[cfg(feature = "grpc")]
         let grpc = crate::server::Grpc::new(hub.clone(), routes.clone(), clients.clone(), partial);
-        let front = Arc::clone(&routes) as Arc<dyn Front>;
+        let app = Arc::clone(&routes) as Arc<dyn Application>;
         let admission = self.admission;
         let server =
-            Server::new(hub.clone(), front, clients.clone(), admission, reception, span.clone());
+            Server::new(hub.clone(), app, clients.clone(), admission, reception, span.clone());
         let inner = Inner {
             hub,
             mesh,

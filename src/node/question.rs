@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{Inner, Node, steering::NodeChange};
 use crate::{
-    cluster::{ASK_PATIENCE, AskError},
+    cluster::{ASK_TIMEOUT, AskError},
     id::{MessageId, NodeId, Principal, SessionId, TopicName},
 };
 
@@ -81,7 +81,7 @@ impl Node {
         question: &Question,
     ) -> Result<T, AskError> {
         let answered: Answered = if node == self.id() {
-            let answer = tokio::time::timeout(ASK_PATIENCE, self.answer(question.clone()));
+            let answer = tokio::time::timeout(ASK_TIMEOUT, self.answer(question.clone()));
             answer.await.map_err(|_| AskError::Late)?
         } else {
             let question = serde_json::to_vec(question).map_err(|_| AskError::Malformed)?;

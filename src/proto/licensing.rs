@@ -48,7 +48,11 @@ pub const LOOK: Duration = Duration::from_secs(1);
 pub const PROBATION: Duration = Duration::from_secs(1);
 
 /// How long after its start a node puts off its steps for members whose claims it has not heard.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The released name of [`TIMEOUT`].
+#[deprecated(note = "use `TIMEOUT`")]
+pub const PATIENCE: Duration = TIMEOUT;
 
 /// How long the place of a lost node is kept. A node that announces its departure frees its place at once.
 pub const HOLD: Duration = Duration::from_secs(60);
@@ -158,7 +162,7 @@ impl Licensing {
             standing: Standing::Discovering,
             since: now,
             is_expecting: false,
-            patient_until: now + PATIENCE,
+            patient_until: now + TIMEOUT,
             over_since: None,
             others: BTreeMap::new(),
         }

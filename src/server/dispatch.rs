@@ -31,14 +31,14 @@ use super::{
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Applicant, Denial, Front, Hub, Intent, Pass, connection::Transport},
+    hub::{Applicant, Application, Denial, Hub, Intent, Pass, connection::Transport},
     id::{SessionId, TopicName, path, path::InvalidPath},
     proto::Parting,
     server::{Greeting, http::is_kept},
 };
 
 /// How long a client may take for the body of a request.
-const BODY_PATIENCE: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The path at which load balancers ask whether this node accepts clients, unless the application
 /// has a route there.
@@ -50,7 +50,7 @@ type Answer = Result<Response<Body>, Response<Body>>;
 /// The HTTP service of a node.
 pub(crate) struct Server {
     hub: Arc<Hub>,
-    front: Arc<dyn Front>,
+    application: Arc<dyn Application>,
     tasks: Tasks,
     admission: Admission,
     reception: Arc<Reception>,
@@ -61,7 +61,7 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new(
         hub: Arc<Hub>,
-        front: Arc<dyn Front>,
+        application: Arc<dyn Application>,
         tasks: Tasks,
         admission: Admission,
         reception: Arc<Reception>,
@@ -73,8 +73,8 @@ impl Server {
         let essential = hub.tasks().essential("polls");
         essential.spawn(span.clone(), async move { swept.sweep(&ending).await });
         #[cfg(feature = "socketio")]
-        admission.socket_io.start(&hub, &front, &tasks, &span);
-        Self { hub, front, tasks, admission, reception, polls, span }
+        admission.socket_io.start(&hub, &application, &tasks, &span);
+        Self { hub, application, tasks, admission, reception, polls, span }
     }
 
     /// Returns true if JSONP is enabled, for pages of other origins.
@@ -124,7 +124,7 @@ impl Server {
         let is_asked = match (&parts.method, parts.uri.path()) {
             (&Method::OPTIONS, "/" | "*") => true,
             (&Method::GET | &Method::HEAD | &Method::OPTIONS, HEALTH) => {
-                !self.front.has_route(HEALTH) && !self.front.is_bare(HEALTH)
+                !self.application.has_route(HEALTH) && !self.application.is_bare(HEALTH)
             }
             _ => false,
         };
@@ -169,7 +169,7 @@ impl Server {
         }
         #[cfg(feature = "socketio")]
         if let Some(settings) = self.admission.socket_io.of_script(parts.uri.path())
-            && !self.front.has_route(parts.uri.path())
+            && !self.application.has_route(parts.uri.path())
         {
             return Ok(socketio::client_script(settings));
         }
@@ -177,8 +177,8 @@ impl Server {
             InvalidPath::Root => responses::not_found(),
             invalid => responses::error(StatusCode::BAD_REQUEST, &invalid.to_string()),
         })?;
-        let is_bare = self.front.is_bare(path.as_str());
-        if !is_bare && !self.front.has_route(path.as_str()) {
+        let is_bare = self.application.is_bare(path.as_str());
+        if !is_bare && !self.application.has_route(path.as_str()) {
             let script = script::answer(&parts.method, path.as_str(), &parts.headers);
             return Err(script.unwrap_or_else(responses::not_found));
         }
@@ -200,11 +200,11 @@ impl Server {
         }
         match parts.method {
             Method::GET if is_upgrade(&parts.headers) => {
-                let pass = self.front.admit(&applicant, &path, Intent::Connect).await?;
+                let pass = self.application.admit(&applicant, &path, Intent::Connect).await?;
                 self.attach(upgrade, negotiation, &pass).await
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
-                let pass = self.front.admit(&applicant, &path, Intent::Read).await?;
+                let pass = self.application.admit(&applicant, &path, Intent::Read).await?;
                 self.suspend(&negotiation, &pass).await
             }
             _ => self.take(&negotiation, &applicant, &path, body).await,
@@ -218,7 +218,7 @@ impl Server {
         path: Option<&TopicName>,
         added: &mut HeaderMap,
     ) -> Result<Applicant, Denial> {
-        self.front.identify(self.reception.receive(parts), path, added).await
+        self.application.identify(self.reception.receive(parts), path, added).await
     }
 
     /// Returns the [session](Self::session_of) that a request names. Waits briefly for replication,
@@ -276,7 +276,7 @@ impl Server {
     /// Attaches the requested session, unless the session limit is reached or the handler rejects it.
     async fn open(&self, negotiation: &Negotiation, pass: &Pass) -> Result<Feed, Response<Body>> {
         self.check_room(negotiation, pass)?;
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, negotiation, pass).await;
+        let feed = Feed::open(&self.hub, &*self.application, &self.tasks, negotiation, pass).await;
         match feed.ended() {
             Some(close) => Err(responses::ended(close)),
             None => Ok(feed),
@@ -319,7 +319,7 @@ impl Server {
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         self.count_client(parts);
         let slot = parts.extensions.get().cloned();
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, &negotiation, pass).await;
+        let feed = Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, pass).await;
         let session = feed.session().to_string();
         let span = debug_span!(parent: &self.span, "session", id = &session[..8]);
         let memory = self.admission.partial.reservation();
@@ -335,7 +335,7 @@ impl Server {
         path: &TopicName,
         upgrade: Option<OnUpgrade>,
     ) -> Answer {
-        let pass = self.front.admit(applicant, path, Intent::Connect).await?;
+        let pass = self.application.admit(applicant, path, Intent::Connect).await?;
         let parts = applicant.head();
         let mut response = websocket::accept(parts)?;
         let selected = self.admission.subprotocols.answer(&mut response, &parts.headers);
@@ -345,7 +345,7 @@ impl Server {
         begun.map_err(|denial| gate.refusals().refuse(&pass.subject(None), denial))?;
         let time_left =
             pass.principal().and_then(|principal| principal.time_left(clock::calendar()));
-        let bare = self.front.bare(&pass).expect("a handler serves the path");
+        let bare = self.application.bare(&pass).expect("a handler serves the path");
         let mut request = Request::from_parts(parts.clone(), ());
         request.extensions_mut().clear();
         if let Some(subprotocol) = selected {

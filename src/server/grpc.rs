@@ -56,7 +56,7 @@ use self::{
 use super::{Body, Pool, Slot, http::responses, lasting};
 use crate::{
     base::Tasks,
-    hub::{Applicant, Denial, Front, Hub, Intent},
+    hub::{Applicant, Application, Denial, Hub, Intent},
     proto::wire::MAX_MESSAGE_BYTES,
 };
 
@@ -76,7 +76,12 @@ type Route = Box<dyn Fn(Request<GrpcBody>) -> Answering + Send + Sync>;
 type Answering = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 impl Grpc {
-    pub(crate) fn new(hub: Arc<Hub>, front: Arc<dyn Front>, tasks: Tasks, partial: Pool) -> Self {
+    pub(crate) fn new(
+        hub: Arc<Hub>,
+        application: Arc<dyn Application>,
+        tasks: Tasks,
+        partial: Pool,
+    ) -> Self {
         let health = HealthReporter::new();
         let set = health.set_service_status(SERVICE, ServingStatus::Serving).now_or_never();
         set.expect("nothing else holds the reporter yet, so this does not wait");
@@ -87,7 +92,12 @@ impl Grpc {
             (REFLECTION, route(descriptors().build_v1().expect(described))),
             (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(described))),
         ];
-        Self { dispatcher: Arc::new(Dispatcher { hub, front, tasks }), partial, health, others }
+        Self {
+            dispatcher: Arc::new(Dispatcher { hub, application, tasks }),
+            partial,
+            health,
+            others,
+        }
     }
 
     /// Sets the health status to `NOT_SERVING`, and notifies the clients that watch it.
@@ -142,9 +152,12 @@ impl Grpc {
         let (parts, body) = request.into_parts();
         let mut added = HeaderMap::new();
         let address = parts.extensions.get::<Slot>().map(|slot| slot.remote);
-        let front = &self.dispatcher.front;
+        let application = &self.dispatcher.application;
         let caller = Applicant::new(Arc::new(parts.clone()), address, None);
-        let caller = lasting(&front.identify(caller, None, &mut added).await?, front.has_guards());
+        let caller = lasting(
+            &application.identify(caller, None, &mut added).await?,
+            application.has_guards(),
+        );
         let request = Request::from_parts(parts, body);
         let calls = Calls { dispatcher: Arc::clone(&self.dispatcher), caller };
         let mut grpc = tonic::server::Grpc::new(Codec).max_decoding_message_size(MAX_REQUEST_BYTES);

@@ -56,7 +56,7 @@ use crate::base::{
 pub(crate) struct HttpLimits {
     /// How long a client may take for a TLS handshake, and for the head of a request, counted from
     /// its first byte. Defaults to 10 s.
-    pub(crate) head_patience: Duration,
+    pub(crate) head_timeout: Duration,
     /// The maximum size of a request's head in bytes. Defaults to 16 KiB; a longer one is answered
     /// with 431.
     pub(crate) head_bytes: usize,
@@ -66,17 +66,17 @@ pub(crate) struct HttpLimits {
     /// wait. 0 disables HTTP/2.
     pub(crate) streams: u32,
     /// How long open requests may continue once the node shuts down. Defaults to 10 s.
-    pub(crate) shutdown_patience: Duration,
+    pub(crate) shutdown_timeout: Duration,
 }
 
 impl Default for HttpLimits {
     fn default() -> Self {
         Self {
-            head_patience: Duration::from_secs(10),
+            head_timeout: Duration::from_secs(10),
             head_bytes: 16 * 1024,
             headers: 64,
             streams: 100,
-            shutdown_patience: Duration::from_secs(10),
+            shutdown_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -179,7 +179,7 @@ pub(crate) async fn serve<B: ResponseBody>(
     for _ in 0..BACKLOG {
         let Ok((stream, peer)) = listener.accept() else { return };
         let adopted = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
-        if let Some(stream) = adopted {
+        if let Ok(stream) = adopted {
             admit((stream, peer));
         }
     }
@@ -234,7 +234,7 @@ fn admit<B: ResponseBody>(
         let refuse = async |request: Request<Incoming>| Ok(responses::no_place(&request));
         let told = serve_stream(acceptor, stream, service_fn(refuse), context);
         tasks.spawn(span, async move {
-            let _ = tokio::time::timeout(REFUSAL_PATIENCE, told).await;
+            let _ = tokio::time::timeout(REFUSAL_TIMEOUT, told).await;
             drop(refusal);
         });
     }
@@ -259,16 +259,16 @@ struct Context {
 }
 
 impl Context {
-    /// Awaits `coming`, the client's next action, for at most `patience`. Returns `None` on timeout.
+    /// Awaits `coming`, the client's next action, for at most `timeout`. Returns `None` on timeout.
     ///
     /// When the node shuts down, this waits for a moment longer. Otherwise a request that a proxy
     /// has just sent would be lost.
-    async fn wait<F: Future>(&self, patience: Duration, coming: F) -> Option<F::Output> {
+    async fn wait<F: Future>(&self, timeout: Duration, coming: F) -> Option<F::Output> {
         let mut coming = pin!(coming);
         tokio::select! {
             biased;
             came = coming.as_mut() => return Some(came),
-            () = tokio::time::sleep(patience) => return None,
+            () = tokio::time::sleep(timeout) => return None,
             () = self.tasks.cancelled() => {}
         }
         tokio::time::timeout(LATE, coming).await.ok()
@@ -283,7 +283,7 @@ async fn serve_stream<B: ResponseBody>(
     service: impl Responder<B>,
     context: Context,
 ) {
-    let HttpLimits { head_patience, streams, .. } = context.limits;
+    let HttpLimits { head_timeout, streams, .. } = context.limits;
     let Some(acceptor) = acceptor else {
         let is_http2 = match streams {
             0 => Ok(false),
@@ -295,7 +295,7 @@ async fn serve_stream<B: ResponseBody>(
         };
     };
     let secure = async move {
-        match context.wait(head_patience, acceptor.accept(stream)).await {
+        match context.wait(head_timeout, acceptor.accept(stream)).await {
             Some(Ok(stream)) => {
                 let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::HTTP2);
                 serve_connection(stream, is_http2, service, context).await;
@@ -368,7 +368,7 @@ async fn serve_http2<B: ResponseBody>(
     };
     connection.as_mut().graceful_shutdown();
     if is_silent {
-        let last = tokio::time::timeout(context.limits.head_patience, connection).await;
+        let last = tokio::time::timeout(context.limits.head_timeout, connection).await;
         return last.ok().map(|served| served.map_err(Into::into));
     }
     let served = drive(connection, |_| {}, context).await;
@@ -392,7 +392,7 @@ async fn drive<F: Future>(
         return Some(done);
     }
     end(doing.as_mut());
-    tokio::time::timeout(limits.shutdown_patience, doing).await.ok()
+    tokio::time::timeout(limits.shutdown_timeout, doing).await.ok()
 }
 
 fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
@@ -402,7 +402,7 @@ fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
         .max_concurrent_streams(limits.streams)
         .max_header_list_size(u32::try_from(limits.head_bytes).unwrap_or(u32::MAX))
         .keep_alive_interval(HTTP2_PING_INTERVAL)
-        .keep_alive_timeout(HTTP2_PING_PATIENCE);
+        .keep_alive_timeout(HTTP2_PING_TIMEOUT);
     builder
 }
 
@@ -429,7 +429,7 @@ async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool>
             seen = stream.peek(&mut first).await?;
         }
     };
-    tokio::time::timeout(context.limits.head_patience, begins).await?
+    tokio::time::timeout(context.limits.head_timeout, begins).await?
 }
 
 /// Returns whether a connection has inherited its options from the listener, which saves six system calls.
@@ -485,12 +485,12 @@ const MAX_ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// The grace period at shutdown for requests that are already in flight.
 const LATE: Duration = Duration::from_millis(200);
 /// How long it may take to tell a client that the node is full, including the TLS handshake.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(2);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first bytes of an HTTP/2 connection. No HTTP/1 request can begin with them.
 const HTTP2_START: [u8; 4] = *b"PRI ";
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
-const HTTP2_PING_PATIENCE: Duration = Duration::from_secs(20);
+const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long sent data may stay unacknowledged by the client's TCP.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(30);

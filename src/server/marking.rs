@@ -26,10 +26,10 @@ impl Marking {
 
     /// Returns the earliest time at which a mark should be piggybacked on messages.
     pub(super) fn with_messages_from(&self) -> Instant {
-        let patience = self.within - self.within / 8; // Messages may come a little later than expected.
+        let timeout = self.within - self.within / 8; // Messages may come a little later than expected.
         let pause = match self.first {
-            None => patience,
-            Some(first) => (first + patience).saturating_duration_since(self.last) / 2,
+            None => timeout,
+            Some(first) => (first + timeout).saturating_duration_since(self.last) / 2,
         };
         self.last + pause
     }

@@ -12,21 +12,21 @@ use uuid::Uuid;
 use super::{Feed, Negotiation, presence};
 use crate::{
     base::{Tasks, clock, logging::debug},
-    hub::{Call, Front, Hub, Pass},
+    hub::{Application, Call, Hub, Pass},
     id::SessionId,
     proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
 /// that, and then the other nodes report what they know of the session.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait for a session's state to replicate from the node that it was just on.
-const NEWS_PATIENCE: Duration = Duration::from_millis(300);
+const NEWS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long an answer waits for the handler of `Ready`. After that the client is answered anyway,
 /// and what it sends waits for the handler.
-const READY_PATIENCE: Duration = Duration::from_secs(5);
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest life of a connection whose credential expires.
 const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
@@ -43,7 +43,7 @@ impl Feed {
     /// If no handler serves the topic of `pass`.
     pub(super) async fn open(
         hub: &Arc<Hub>,
-        front: &dyn Front,
+        application: &dyn Application,
         tasks: &Tasks,
         negotiation: &Negotiation,
         pass: &Pass,
@@ -71,19 +71,19 @@ impl Feed {
             hub.with(|core, _| core.resume_at(attached.session, path, position));
         }
         let mailbox =
-            front.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
+            application.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
         if feed.is_back(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }
-        let view = presence::View::of(&feed, front, negotiation, pass);
+        let view = presence::View::of(&feed, application, negotiation, pass);
         if !attached.ready_due {
             view.show();
             return feed;
         }
         // `ready` may refuse the client, which must not see who is present then.
-        match tokio::time::timeout(READY_PATIENCE, feed.mailbox().ask(Call::Ready)).await {
+        match tokio::time::timeout(READY_TIMEOUT, feed.mailbox().ask(Call::Ready)).await {
             Ok(Ok(())) => view.show(),
             Ok(Err(_)) => {}
             Err(_) => {
@@ -106,10 +106,10 @@ impl Feed {
         resumed && !ready_due && (was_gone || !negotiation.purpose.is_polled())
     }
 
-    /// Returns how the client left its previous node, if that node reports it within `NEWS_PATIENCE`.
+    /// Returns how the client left its previous node, if that node reports it within `NEWS_TIMEOUT`.
     pub(super) async fn parting(&self) -> Option<Parting> {
         let is_told = |core: &Core| !core.is_taking_over(self.session());
-        tokio::time::timeout(NEWS_PATIENCE, self.hub().until(is_told)).await.ok()?;
+        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until(is_told)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
     }
 }
@@ -129,7 +129,7 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     // Also wait for a snapshot that is being restored: none of its state counts as applied until it is
     // complete.
     let restored = hub.until(|core| !core.is_restoring());
-    wait(tasks, CATCH_UP_PATIENCE, restored).await;
+    wait(tasks, CATCH_UP_TIMEOUT, restored).await;
 }
 
 /// Waits until this node has everything that the client has received from other nodes. Otherwise
@@ -139,7 +139,7 @@ pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position)
         let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
         coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
     };
-    wait(tasks, CATCH_UP_PATIENCE, hub.until(is_here)).await;
+    wait(tasks, CATCH_UP_TIMEOUT, hub.until(is_here)).await;
 }
 
 async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
@@ -155,21 +155,21 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
         // it.
         let heard_of = hub.with(|core, _| core.heard_of());
         let news = hub.until(|core| core.replica().applied().includes(&heard_of));
-        wait(tasks, NEWS_PATIENCE, news).await;
+        wait(tasks, NEWS_TIMEOUT, news).await;
         return;
     }
     let unheard_of = async {
-        tokio::time::sleep(NEWS_PATIENCE).await;
+        tokio::time::sleep(NEWS_TIMEOUT).await;
         hub.until(Core::is_caught_up).await;
     };
     tokio::select! {
         biased;
-        () = wait(tasks, CATCH_UP_PATIENCE, hub.until(is_known)) => {}
+        () = wait(tasks, CATCH_UP_TIMEOUT, hub.until(is_known)) => {}
         () = unheard_of => {}
     }
 }
 
-/// Waits for `news`, until `patience` is over or the node shuts down.
-async fn wait(tasks: &Tasks, patience: Duration, news: impl Future<Output = ()>) {
-    tasks.until_cancelled(tokio::time::timeout(patience, news)).await;
+/// Waits for `news`, until `timeout` is over or the node shuts down.
+async fn wait(tasks: &Tasks, timeout: Duration, news: impl Future<Output = ()>) {
+    tasks.until_cancelled(tokio::time::timeout(timeout, news)).await;
 }

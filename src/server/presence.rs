@@ -13,7 +13,9 @@ use tracing::Span;
 
 use super::{Feed, Negotiation, Purpose, request::viewed::Viewed};
 use crate::{
-    hub::{Following, Front, Hub, LISTED, Pass, PresenceChange, Watching, connection::Transport},
+    hub::{
+        Application, Following, Hub, LISTED, Pass, PresenceChange, Watching, connection::Transport,
+    },
     id::{SessionId, TopicName},
     proto::{
         AttachmentKey, Person,
@@ -42,13 +44,19 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn of(feed: &Feed, front: &dyn Front, asked: &Negotiation, pass: &Pass) -> Self {
+    pub(super) fn of(
+        feed: &Feed,
+        application: &dyn Application,
+        asked: &Negotiation,
+        pass: &Pass,
+    ) -> Self {
         let can_read = match asked.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
             _ => asked.postman,
         };
         let viewed = if can_read { asked.presence.clone() } else { Viewed::Nobody };
-        let attributes = if viewed == Viewed::Nobody { None } else { front.shared_presence(pass) };
+        let attributes =
+            if viewed == Viewed::Nobody { None } else { application.shared_presence(pass) };
         Self {
             hub: Arc::clone(feed.hub()),
             key: feed.key(),

@@ -43,7 +43,7 @@ use self::{
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Applicant, Front, Hub, Payload},
+    hub::{Applicant, Application, Hub, Payload},
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{Core, wire::MAX_MESSAGE_BYTES},
 };
@@ -109,14 +109,14 @@ impl Mount {
     pub(in crate::server) fn start(
         &self,
         hub: &Arc<Hub>,
-        front: &Arc<dyn Front>,
+        application: &Arc<dyn Application>,
         tasks: &Tasks,
         span: &Span,
     ) {
         if let Some(settings) = self.settings.clone() {
             let hub = Arc::clone(hub);
-            let front = Arc::clone(front);
-            let endpoint = Endpoint::start(settings, hub, front, tasks.clone(), span.clone());
+            let application = Arc::clone(application);
+            let endpoint = Endpoint::start(settings, hub, application, tasks.clone(), span.clone());
             let _ = self.endpoint.set(endpoint); // Only a node's start calls this.
         }
     }
@@ -178,7 +178,7 @@ fn millis(duration: Duration) -> u64 {
 pub(crate) struct Endpoint {
     pub(in crate::server) settings: Settings,
     hub: Arc<Hub>,
-    front: Arc<dyn Front>,
+    application: Arc<dyn Application>,
     tasks: Tasks,
     peers: OnceLock<Arc<dyn Peers>>,
     /// The connections that later requests can look up, keyed by their secret `sid`.
@@ -209,16 +209,16 @@ const MOVED_FOR: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The timeout for each wait on the previous node of a resuming client.
-const WAIT_PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a new client waits at most for its session to be replicated.
-const REPLICATION_PATIENCE: Duration = Duration::from_secs(1);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Endpoint {
     pub(crate) fn start(
         settings: Settings,
         hub: Arc<Hub>,
-        front: Arc<dyn Front>,
+        application: Arc<dyn Application>,
         tasks: Tasks,
         span: Span,
     ) -> Arc<Self> {
@@ -226,7 +226,7 @@ impl Endpoint {
             next_ack_id: hub.id().to_bits().into(),
             settings,
             hub,
-            front,
+            application,
             tasks,
             peers: OnceLock::new(),
             conns: Mutex::default(),
@@ -320,7 +320,7 @@ impl Endpoint {
         &self,
         session: SessionId,
         payload: Payload,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Payload> {
         if let Ok(answer) = self.ask_local(session, payload.clone()) {
             return answer.await.ok();
@@ -329,7 +329,7 @@ impl Endpoint {
         let owner = self.hub.with(|core, _| owner(core)).filter(|owner| *owner != self.hub.id())?;
         let ask = |from, ticket| {
             let payload = payload.into();
-            PeerQuestion::Ask { session, payload, from, ticket, patience: Some(patience) }
+            PeerQuestion::Ask { session, payload, from, ticket, patience: Some(timeout) }
         };
         self.ask_for_answer(owner, ask).await.ok().map(Payload::from)
     }
@@ -395,12 +395,12 @@ impl Endpoint {
         let last = Seq::new(self.next_operation().get().saturating_sub(1));
         let last = MessageId::new(self.hub.id(), last);
         let stored = self.hub.watch(|core| core.watch_stored(last, usize::MAX));
-        let _ = tokio::time::timeout(REPLICATION_PATIENCE, stored).await; // A node may just have died.
+        let _ = tokio::time::timeout(REPLICATION_TIMEOUT, stored).await; // A node may just have died.
     }
 
     /// Waits until `is_so` returns true for the core, or for a few seconds.
     async fn wait_until(&self, is_so: impl Fn(&Core) -> bool) {
-        let until = clock::now() + WAIT_PATIENCE;
+        let until = clock::now() + WAIT_TIMEOUT;
         while !self.hub.with(|core, _| is_so(core)) && clock::now() < until {
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -30,7 +30,7 @@ pub(super) struct ClientState {
     pub(super) fleeting: Vec<Message>,
     /// The fleeting message that is to be pushed.
     pub(super) next_fleeting: Option<Message>,
-    pub(super) questions: Questions,
+    pub(super) questions: SimQuestions,
     ids: BTreeSet<MessageId>,
     causes: BTreeSet<Cause>,
     pub(super) gaps: usize,
@@ -124,7 +124,7 @@ pub(super) type Answering = Box<dyn FnMut(Message) -> Result<Message, String> + 
 
 /// The questions that a client asks, and those that it is asked.
 #[derive(Default)]
-pub(super) struct Questions {
+pub(super) struct SimQuestions {
     asked: u64,
     /// The client's questions that have no answer yet.
     open: BTreeSet<PushKey>,
@@ -141,7 +141,7 @@ struct Unstored {
     is_pushed: bool,
 }
 
-impl Questions {
+impl SimQuestions {
     pub(super) fn ask(&mut self, message: Message) {
         self.asked += 1;
         let key = PushKey::question(0, self.asked);

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
     base::Tasks,
-    hub::{Access, Front, Gate, Rates, Refusal},
+    hub::{Access, Application, Gate, Rates, Refusal},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, Durability, History, Holder},
 };

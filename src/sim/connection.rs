@@ -14,7 +14,7 @@ use super::{Client, client_state::ClientState, machine::Machine, network::Networ
 use crate::{
     hub,
     hub::{
-        Applicant, Call, Front, Hub, connection,
+        Applicant, Application, Call, Hub, connection,
         connection::{Evidence, Transport},
     },
     id::{SessionId, TopicName},
@@ -27,7 +27,7 @@ const CONNECTED: connection::Connection =
     connection::Connection { transport: Transport::WebSocket, evidence: Evidence::Client };
 
 /// How long a returning client may wait for a node to learn of its session.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a client waits before it connects again.
 const RETRY: Duration = Duration::from_millis(200);
@@ -180,7 +180,7 @@ async fn connect(
 async fn catch_up(hub: &Hub, asked: SessionId) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
     let news = hub.until(|core| is_known(core) || core.is_caught_up());
-    let _ = timeout(CATCH_UP_PATIENCE, news).await; // After that, the client begins a new session.
+    let _ = timeout(CATCH_UP_TIMEOUT, news).await; // After that, the client begins a new session.
 }
 
 /// Serves the client until the node ends the connection.

@@ -97,7 +97,7 @@ impl Socket {
         &self,
         event: &str,
         arguments: impl IntoArguments,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Arguments, AcknowledgeError> {
         let Arguments(mut payload) = arguments.into_arguments().map_err(EmitError::from)?;
         check(event)?;
@@ -105,7 +105,7 @@ impl Socket {
         let endpoint = self.started.get().and_then(Weak::upgrade);
         let endpoint: Arc<Endpoint> = endpoint.ok_or(AcknowledgeError::Disconnected)?;
         let asked =
-            tokio::time::timeout(patience, endpoint.ask(self.session.id(), payload, patience));
+            tokio::time::timeout(timeout, endpoint.ask(self.session.id(), payload, timeout));
         let answer = asked.await.map_err(|_| AcknowledgeError::Late)?;
         answer.map(Arguments).ok_or(AcknowledgeError::Disconnected)
     }

@@ -12,25 +12,12 @@ use crate::{
     message::Message,
     proto::{
         Entry, Op, Recipients,
+        dice::Dice,
         wire::{Encoded, Frame, SnapshotPart},
     },
 };
 
 const NODE: NodeId = NodeId::from_bits(7);
-
-/// Random numbers, which are the same for the same seed (splitmix64).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        for multiplier in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(multiplier);
-        }
-        (mixed ^ (mixed >> 31)) as usize % limit
-    }
-}
 
 fn topic() -> TopicName {
     TopicName::parse("/a").unwrap()
@@ -246,7 +233,7 @@ fn store_some(files: &FaultyFiles, from: u64, dice: &mut Dice) -> (u64, u64) {
 fn stored_messages_survive_every_failure() {
     for seed in 0..3_000 {
         let files = FaultyFiles::default();
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let mut from = 0;
         for life in 0..5 {
             let faults = [DiskFault::Broken, DiskFault::Full, DiskFault::SyncFails];
@@ -272,7 +259,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
     let mut restarts = 0;
     for seed in 0..2_000 {
         let files = FaultyFiles::default();
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let mut store = DiskStore::new(files.clone(), NODE).unwrap();
         let (mut handed, mut stored, mut has_failed) = (0, 0, false);
         for _ in 0..6 {
@@ -319,7 +306,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
 fn a_disk_that_ignores_syncs_loses_only_the_latest_records() {
     for seed in 0..1_000 {
         let files = FaultyFiles::default();
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let (first, _) = store_some(&files, 0, &mut dice);
         files.lie();
         let (handed, _) = store_some(&files, first, &mut dice);

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Client, PATIENCE, Place, get, post, publish, request, spawn, within};
+use crate::support::{Client, Place, TIMEOUT, get, post, publish, request, spawn, within};
 use axum::{
     Router,
     routing::{get as on_get, post as on_post},
@@ -45,7 +45,7 @@ async fn an_application_and_its_node_are_served_on_one_socket_until_the_node_end
     assert_eq!(client.text().await, "posted");
     assert_eq!(get(http, "/nothing").await.status, 404);
     node.shutdown().await;
-    within(PATIENCE, "serving ends", served).await.unwrap().unwrap();
+    within(TIMEOUT, "serving ends", served).await.unwrap().unwrap();
     assert!(TcpStream::connect(http).await.is_err());
 }
 
@@ -68,10 +68,10 @@ async fn the_limits_of_the_node_apply_to_the_whole_application() {
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("5")));
     client.cut();
     let again = async { while get(http, "/page").await.status != 200 {} };
-    within(PATIENCE, "a connection is free", again).await;
+    within(TIMEOUT, "a connection is free", again).await;
     let is_let_go = async {
         let mut silent = TcpStream::connect(http).await.unwrap();
         assert!(silent.read_u8().await.is_err());
     };
-    within(PATIENCE, "a silent connection is closed", is_let_go).await;
+    within(TIMEOUT, "a silent connection is closed", is_let_go).await;
 }

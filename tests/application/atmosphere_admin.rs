@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::support::{Client, PATIENCE, Place, Tower, encoded, publish, signed, until, within};
+use crate::support::{Client, Place, TIMEOUT, Tower, encoded, publish, signed, until, within};
 use exosphere::{Builder, Role, SessionId};
 use serde_json::{Value, json};
 
@@ -212,7 +212,7 @@ async fn events_use_the_terms_of_atmosphere() {
 
 /// Waits for an event of this kind whose field `about` has the value `subject`.
 async fn told(events: &mut Client, kind: &str, about: &str, subject: &str) -> Value {
-    within(PATIENCE, &format!("{kind} of {subject}"), async {
+    within(TIMEOUT, &format!("{kind} of {subject}"), async {
         loop {
             let event: Value = serde_json::from_str(&events.text().await).unwrap();
             if event["type"] == kind && event[about] == subject {

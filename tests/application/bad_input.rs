@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, RawSocket, Received, frame, post, publish, request,
+    self, Chat, Client, Mark, Place, RawSocket, Received, TIMEOUT, frame, post, publish, request,
     serve, spawn, within,
 };
 use exosphere::{
@@ -161,7 +161,7 @@ async fn a_session_with_10_001_unread_messages_gets_a_gap_and_the_newest_10_000(
     for n in 1..=10_000 {
         assert_eq!(client.text().await, n.to_string());
     }
-    let gap = within(PATIENCE, "the handler gets a gap", gaps.recv()).await.unwrap();
+    let gap = within(TIMEOUT, "the handler gets a gap", gaps.recv()).await.unwrap();
     assert_eq!(gap.topic.as_str(), "/chat");
     topic.publish("live").await.unwrap();
     assert_eq!(client.text().await, "live");
@@ -452,7 +452,7 @@ async fn the_total_size_of_concurrent_posts_is_limited() {
     let mut posts = Vec::new();
     for body in [vec![b'x'; MIB], b"012345678".to_vec()] {
         posts.push(spawn(async move { post(http, "/chat/room", &body).await }));
-        within(PATIENCE, "the handler is called", tells.recv()).await.unwrap();
+        within(TIMEOUT, "the handler is called", tells.recv()).await.unwrap();
     }
     let refused = post(http, "/chat/room", b"x").await;
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("5")), "{refused:?}");

@@ -429,7 +429,7 @@ async fn bad_options_and_a_missing_database_are_explained() {
             .args(["--http", "127.0.0.1:0"].iter().filter(|_| option[0] != "--http"))
             .args(option);
         process.env("HOME", place.dir()).stdin(Stdio::null()).kill_on_drop(true);
-        let output = support::within(support::PATIENCE, "it ends", process.output()).await.unwrap();
+        let output = support::within(support::TIMEOUT, "it ends", process.output()).await.unwrap();
         let why = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && why.contains(advice), "{option:?}: {why}");
         assert!(!why.contains("s3cret"), "{why}");

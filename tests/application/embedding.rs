@@ -4,7 +4,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Received, limit, meet, now, post, publish, sees, serve, spawn,
+    self, Client, Place, Received, TIMEOUT, limit, meet, now, post, publish, sees, serve, spawn,
     within,
 };
 use exosphere::{
@@ -71,7 +71,7 @@ impl Handler for Recorder {
 }
 
 async fn next(tells: &mut mpsc::UnboundedReceiver<Told>) -> Told {
-    within(PATIENCE, "the handler is called", tells.recv()).await.unwrap()
+    within(TIMEOUT, "the handler is called", tells.recv()).await.unwrap()
 }
 
 async fn ready(tells: &mut mpsc::UnboundedReceiver<Told>) -> Session {
@@ -166,7 +166,7 @@ async fn the_member_watch_reports_who_joins_and_leaves_in_time() {
     let mut members = first.members();
     assert_eq!(members.current().members().len(), 1);
     let second = chat(&place).await;
-    let roster = within(PATIENCE, "another node joins", members.changed()).await.unwrap();
+    let roster = within(TIMEOUT, "another node joins", members.changed()).await.unwrap();
     let mut ids: Vec<_> = roster.members().iter().map(|member| (member.id, member.this)).collect();
     let mut expected = [(first.id(), true), (second.id(), false)];
     ids.sort();
@@ -176,13 +176,13 @@ async fn the_member_watch_reports_who_joins_and_leaves_in_time() {
 
     let left = now();
     second.shutdown().await;
-    let roster = within(PATIENCE, "the other node leaves", members.changed()).await.unwrap();
+    let roster = within(TIMEOUT, "the other node leaves", members.changed()).await.unwrap();
     assert!(left.elapsed() < limit(Duration::from_secs(1)), "{:?}", left.elapsed());
     assert_eq!(roster.members().len(), 1);
     let late = first.members();
     assert_eq!(late.current(), roster);
     first.shutdown().await;
-    assert_eq!(within(PATIENCE, "the node ends", members.changed()).await, None);
+    assert_eq!(within(TIMEOUT, "the node ends", members.changed()).await, None);
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn a_new_member_watch_does_not_report_earlier_changes() {
             members.changed().await.unwrap();
         }
     };
-    within(PATIENCE, "both nodes are described", has_told).await;
+    within(TIMEOUT, "both nodes are described", has_told).await;
     let mut members = first.members();
     assert_eq!(members.current().members().len(), 2);
     assert!(timeout(QUIET, members.changed()).await.is_err(), "nothing has changed since");
@@ -268,9 +268,9 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     let first = chat(&place).await;
     let topic = first.topic("/chat/room").unwrap();
     let early = topic.publish("early").await.unwrap();
-    let stored = within(PATIENCE, "there is no other node", early.stored(1)).await;
+    let stored = within(TIMEOUT, "there is no other node", early.stored(1)).await;
     assert_eq!((stored.nodes, stored.short, stored.level), (0, true, Level::Local));
-    let settled = within(PATIENCE, "it has no recipients", early.settled()).await;
+    let settled = within(TIMEOUT, "it has no recipients", early.settled()).await;
     assert_eq!(settled, Some(Ending::Acknowledged));
 
     let second = chat(&place).await;
@@ -278,7 +278,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     let mut client = Client::new(serve(&second), "/chat/room").await;
     support::until("the session is known", || topic.members().len() == 1).await;
     let receipt = topic.publish("hello").await.unwrap();
-    let stored = within(PATIENCE, "the other node has it", receipt.stored(1)).await;
+    let stored = within(TIMEOUT, "the other node has it", receipt.stored(1)).await;
     assert_eq!((stored.nodes, stored.short, stored.level), (1, false, Level::Replicated));
     // This client acknowledges messages only while the test reads from it.
     assert!(timeout(QUIET, receipt.settled()).await.is_err(), "the client has not read yet");
@@ -291,7 +291,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     }
     assert_eq!(client.text().await, "hello");
     tokio::select! {
-        settled = within(PATIENCE, "the client has it", receipt.settled()) => {
+        settled = within(TIMEOUT, "the client has it", receipt.settled()) => {
             assert_eq!(settled, Some(Ending::Acknowledged));
         }
         other = client.next() => panic!("{other:?}"),
@@ -299,7 +299,7 @@ async fn a_receipt_reports_when_a_message_is_replicated_and_when_it_is_settled()
     // A receipt does not wait for a closed session.
     let receipt = topic.publish("late").await.unwrap();
     client.close().await;
-    within(PATIENCE, "no session is left", receipt.settled()).await;
+    within(TIMEOUT, "no session is left", receipt.settled()).await;
 }
 
 /// Goal: each node reports what became of every message, and the figures of all nodes can be added up.
@@ -318,7 +318,7 @@ async fn each_node_counts_what_became_of_every_message() {
         }
     }
     let last = last.unwrap();
-    within(PATIENCE, "both have it", last.stored(1)).await;
+    within(TIMEOUT, "both have it", last.stored(1)).await;
     let of_topic = topics[1].accounting();
     assert_eq!((of_topic.stored.pending, of_topic.published.pending), (6, 3));
 

@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{self, Client, PATIENCE, Place, get, post, request, serve, within};
+use crate::support::{self, Client, Place, TIMEOUT, get, post, request, serve, within};
 use axum::{Extension, Json, Router, routing};
 use bytes::Bytes;
 use exosphere::{
@@ -170,7 +170,7 @@ async fn a_handler_can_answer_http_methods_and_learns_of_resumed_sessions() {
     }
     assert_eq!(request(http, "PATCH", "/items/7", &[], b"x").await.status, 405);
     assert_eq!(post(http, "/items/7", b"posted").await.status, 200);
-    let mut next = async || within(PATIENCE, "the handler is called", tells.recv()).await.unwrap();
+    let mut next = async || within(TIMEOUT, "the handler is called", tells.recv()).await.unwrap();
     assert_eq!(next().await, "message posted");
     let client = Client::new(http, "/items/7").await;
     let id = client.id.clone();

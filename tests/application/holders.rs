@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Received, Stream, get, post, request, sees, serve, spawn, within,
+    self, Client, Place, Received, Stream, TIMEOUT, get, post, request, sees, serve, spawn, within,
 };
 use bytes::Bytes;
 use exosphere::{
@@ -149,7 +149,7 @@ async fn a_strangers_poll_takes_no_response_from_another_client() {
     assert_ne!(own, id);
     post(two.http[1], "/chat/a", b"hello").await;
     for stream in [&mut poll, &mut other] {
-        let read = within(PATIENCE, "an answer", stream.rest()).await;
+        let read = within(TIMEOUT, "an answer", stream.rest()).await;
         assert_eq!(read.trim(), "hello");
     }
 }
@@ -182,7 +182,7 @@ async fn a_stranger_cannot_post_as_another_client_or_end_its_session() {
     assert_eq!(get(two.http[1], &target).await.status, 200);
     assert_eq!(alice.closed().await, 1000);
     // Each post of a stranger has ended with a `disconnect` of its own.
-    while within(PATIENCE, "her session ends", two.ended.recv()).await.unwrap() != "alice" {}
+    while within(TIMEOUT, "her session ends", two.ended.recv()).await.unwrap() != "alice" {}
 }
 
 #[tokio::test]

@@ -4,8 +4,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Sequence, Stream, meet, now, publish, serve, spawn, until,
-    within,
+    self, Client, Place, Sequence, Stream, TIMEOUT, meet, now, publish, serve, spawn, until, within,
 };
 use exosphere::{
     Close, Handler, Message, Node, NodeId, Session, SessionId, TopicName,
@@ -53,10 +52,10 @@ async fn issue_1176_a_connecting_client_misses_no_message() {
         }
     };
     for _ in 0..CLIENTS {
-        within(PATIENCE, "a client gets its messages", client(http)).await;
+        within(TIMEOUT, "a client gets its messages", client(http)).await;
     }
     let _ = stop.send(()).await; // The publisher may have failed already, which the next line finds.
-    within(PATIENCE, "the publisher stops", publishing).await.unwrap();
+    within(TIMEOUT, "the publisher stops", publishing).await.unwrap();
 }
 
 /// A client whose connection breaks gets all that was published until it reconnects.
@@ -161,7 +160,7 @@ async fn issue_2444_a_session_is_the_same_over_any_connection() {
     let nodes = [start().await.unwrap(), start().await.unwrap()];
     meet(nodes.each_ref()).await;
     let http = [serve(&nodes[0]), serve(&nodes[1])];
-    let mut next = async || within(PATIENCE, "the handler is called", tells.recv()).await.unwrap();
+    let mut next = async || within(TIMEOUT, "the handler is called", tells.recv()).await.unwrap();
 
     let mut client = Client::new(http[0], ROOM).await;
     let (session, _) = next().await;
@@ -354,7 +353,7 @@ async fn issue_2262_concurrent_publishing_loses_nothing() {
         publishing.await.unwrap();
     }
     for listening in listening {
-        within(4 * PATIENCE, "a client has everything", listening).await.unwrap();
+        within(4 * TIMEOUT, "a client has everything", listening).await.unwrap();
     }
 }
 

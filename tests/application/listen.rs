@@ -2,7 +2,7 @@
 
 use std::{future::IntoFuture, net::SocketAddr};
 
-use crate::support::{Client, PATIENCE, Place, Received, meet, publish, sees, spawn, within};
+use crate::support::{Client, Place, Received, TIMEOUT, meet, publish, sees, spawn, within};
 use exosphere::{Node, NodeServer, ServeError};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -23,7 +23,7 @@ async fn serves_an_early_request(server: NodeServer) {
     let mut answer = String::new();
     tokio::select! {
         served = server => panic!("serving ended before the node: {served:?}"),
-        read = within(PATIENCE, "an answer", early.read_to_string(&mut answer)) => read.unwrap(),
+        read = within(TIMEOUT, "an answer", early.read_to_string(&mut answer)) => read.unwrap(),
     };
     assert!(answer.contains(" 200 OK\r\n"), "{answer}");
 }
@@ -60,7 +60,7 @@ async fn an_applications_listener_gets_a_backlog_for_hundreds_of_clients() {
     let mut clients = Vec::new();
     for _ in 0..300 {
         let connecting = TcpStream::connect(server.local_addr());
-        clients.push(within(PATIENCE, "room in the backlog", connecting).await.unwrap());
+        clients.push(within(TIMEOUT, "room in the backlog", connecting).await.unwrap());
     }
     serves_an_early_request(server).await;
 }
@@ -84,8 +84,8 @@ async fn a_signal_drains_the_node_and_ends_its_server() {
     let told = Received::Closed(1001, "go to https://b.example".to_owned());
     assert_eq!(client.next().await, told);
     while client.next().await != Received::Gone {}
-    within(PATIENCE, "serving ends", served).await.unwrap().unwrap();
+    within(TIMEOUT, "serving ends", served).await.unwrap().unwrap();
     assert!(TcpStream::connect(http).await.is_err());
     sees(&staying, 1).await;
-    within(PATIENCE, "the node has ended", leaving.ended()).await.unwrap();
+    within(TIMEOUT, "the node has ended", leaving.ended()).await.unwrap();
 }

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls};
 
 use crate::certificates::certify;
-use crate::support::{Broker, PATIENCE, Place, free_port, is_ci, spawn, within};
+use crate::support::{Broker, Place, TIMEOUT, free_port, is_ci, spawn, within};
 
 /// A server with an empty database. It ends when this is dropped.
 pub(crate) struct Postgres {
@@ -61,7 +61,7 @@ impl Postgres {
     /// Stops this server once its standby has everything, promotes that, and starts this one again as a standby.
     pub(crate) async fn fail_over(&mut self, standby: &Self) {
         self.signal(Signal::INT);
-        within(PATIENCE, "the database ends", self.server.wait()).await.unwrap();
+        within(TIMEOUT, "the database ends", self.server.wait()).await.unwrap();
         standby.answers().await.batch_execute("SELECT pg_promote()").await.unwrap();
         std::fs::write(self.dir.path().join("data/standby.signal"), "").unwrap();
         self.server = serve(&self.programs, self.dir.path(), self.port);
@@ -103,7 +103,7 @@ impl Postgres {
     /// Ends the server without a warning to its clients, and starts it again.
     pub(crate) async fn restart(&mut self) {
         self.quit();
-        within(PATIENCE, "the database ends", self.server.wait()).await.unwrap();
+        within(TIMEOUT, "the database ends", self.server.wait()).await.unwrap();
         self.server = serve(&self.programs, self.dir.path(), self.port);
         self.answers().await;
     }
@@ -121,7 +121,7 @@ impl Postgres {
                 }
             }
         };
-        within(PATIENCE, "the database answers", connected).await
+        within(TIMEOUT, "the database answers", connected).await
     }
 
     fn quit(&self) {

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{self, Client, PATIENCE, Place, Received, publish, serve, within};
+use crate::support::{self, Client, Place, Received, TIMEOUT, publish, serve, within};
 use exosphere::{Message, Node};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -123,13 +123,13 @@ async fn a_message_has_an_id_and_is_settled_once_the_client_confirms_it() {
     let silence = timeout(QUIET, client.next()).await;
     assert!(silence.is_err(), "one mark at a time: {silence:?}");
     client.confirm(&mark["mark"]).await;
-    within(PATIENCE, "the message is confirmed", text.settled()).await;
+    within(TIMEOUT, "the message is confirmed", text.settled()).await;
     let mark = client.next().await;
     assert_eq!(mark["mark"], 2);
     assert!(timeout(QUIET, bytes.settled()).await.is_err(), "it came after the first mark");
     client.confirm(&json!(3)).await; // The node has not sent this mark.
     client.confirm(&mark["mark"]).await;
-    within(PATIENCE, "the rest is confirmed", bytes.settled()).await;
+    within(TIMEOUT, "the rest is confirmed", bytes.settled()).await;
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn an_unconfirmed_message_is_redelivered_unless_the_client_resumes_after_i
     let mut client = Postman::new(http[0]).await;
     support::until("the client has joined", || topic.members().len() == 1).await;
     let first = topic.publish("first").await.unwrap();
-    within(PATIENCE, "the other node has it", first.stored(1)).await;
+    within(TIMEOUT, "the other node has it", first.stored(1)).await;
     assert_eq!(client.next().await["message"], "first");
     let position = client.next().await["position"].as_str().unwrap().to_owned();
 

@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use crate::support::{self, Chat, Mark, PATIENCE, Place, sees, until, within};
+use crate::support::{self, Chat, Mark, Place, TIMEOUT, sees, until, within};
 use exosphere::{Builder, Discover, Discovery, Node, Security, StartError};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
@@ -305,7 +305,7 @@ async fn a_peer_that_appears_after_a_node_started_is_found() {
     let second = away().await.unwrap();
     until("the register is asked again", || register.1.load(Ordering::Relaxed) >= 3).await;
     register.0.lock().unwrap().push(second.addr());
-    within(PATIENCE, "the nodes find each other", sees(&first, 2)).await;
+    within(TIMEOUT, "the nodes find each other", sees(&first, 2)).await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Client, PATIENCE, Place, Received, serve, until, within};
+use crate::support::{Client, Place, Received, TIMEOUT, serve, until, within};
 use exosphere::{Close, Gap, Handler, Message, Node, Session, SessionId, SlowConsumers};
 use tokio::sync::mpsc;
 
@@ -52,7 +52,7 @@ impl World {
 
     async fn connect(&mut self) -> (Client, Session) {
         let mut client = Client::new(self.http, "/room").await;
-        let told = within(PATIENCE, "the handler is called", self.told.recv()).await;
+        let told = within(TIMEOUT, "the handler is called", self.told.recv()).await;
         let Some(Told::Ready(session)) = told else { panic!("no session") };
         self.publish("first").await;
         assert_eq!(client.text().await, "first");
@@ -104,7 +104,7 @@ async fn a_slow_consumer_is_closed_under_the_close_policy() {
             }
         }
     };
-    assert_eq!(within(PATIENCE, "the handler gets a gap", gap).await, session.id());
+    assert_eq!(within(TIMEOUT, "the handler gets a gap", gap).await, session.id());
     let counted = world.node.statistics().unwrap();
     assert_eq!((counted.slow, counted.gaps), (1, 1), "the later gap does not count again");
 }

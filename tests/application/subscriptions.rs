@@ -9,7 +9,7 @@ use exosphere::{
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::{Client, PATIENCE, Place, get, meet, publish, serve, until, within};
+use crate::support::{Client, Place, TIMEOUT, get, meet, publish, serve, until, within};
 
 /// Returns the text of the next message.
 async fn text(subscription: &mut Subscription) -> String {
@@ -140,9 +140,9 @@ async fn a_pattern_subscription_includes_new_topics_and_ends_with_its_node() {
         node.topic(topic).unwrap().publish(said).await.unwrap();
     }
     let reads = async { [text(&mut rooms).await, text(&mut rooms).await] };
-    assert_eq!(within(PATIENCE, "both rooms", reads).await, ["1", "3"]);
+    assert_eq!(within(TIMEOUT, "both rooms", reads).await, ["1", "3"]);
     let ends = async { tokio::join!(node.shutdown(), rooms.next()).1 };
-    assert_eq!(within(PATIENCE, "the end", ends).await, None);
+    assert_eq!(within(TIMEOUT, "the end", ends).await, None);
 }
 
 /// Goal: a subscriber that pages through the history and then reads live messages gets every message
@@ -174,7 +174,7 @@ async fn live_messages_follow_the_history_without_a_gap_or_a_duplicate() {
     let old = pages.iter().rev().flat_map(|page| &page.messages);
     let mut all: Vec<_> = old.map(|it| it.message.as_text().unwrap().to_owned()).collect();
     for _ in 20..25 {
-        all.push(within(PATIENCE, "the next message", text(&mut live)).await);
+        all.push(within(TIMEOUT, "the next message", text(&mut live)).await);
     }
     assert_eq!(all, (0..25).map(|number| number.to_string()).collect::<Vec<_>>());
     let invalid = place.node().history("/chat/*", History { messages: 0, ..kept }).start().await;

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{self, PATIENCE, Place, Stream, example, post, request, within};
+use crate::support::{self, Place, Stream, TIMEOUT, example, post, request, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::TcpStream,
@@ -70,7 +70,7 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
     let nodes = ports.map(|port| start(place.dir(), port));
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let control = at(ports[0] + 1_000);
-    within(PATIENCE, "the three nodes find each other", async {
+    within(TIMEOUT, "the three nodes find each other", async {
         for port in ports.iter().flat_map(|port| [*port, port + 1_000]) {
             while TcpStream::connect(at(port)).await.is_err() {
                 sleep(Duration::from_millis(20)).await;

@@ -5,7 +5,7 @@
 // node while messages are in flight.
 
 import readline from "node:readline";
-import { check, PATIENCE, readArguments, run } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("buddies-kills.mjs URL_A URL_B URL_C [--chromium /usr/bin/chromium]", 3);
@@ -50,7 +50,7 @@ async function drive(context) {
 
 async function enter(context, url, name, room) {
   const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT);
   await page.goto(url);
   await page.fill("#name", name);
   await page.press("#name", "Enter");

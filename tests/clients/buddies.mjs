@@ -4,7 +4,7 @@
 import fs from "node:fs/promises";
 import { createRequire } from "node:module";
 import path from "node:path";
-import { check, PATIENCE, readArguments, run } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("buddies.mjs URL SCREENSHOT_DIR [--chromium /usr/bin/chromium]", 2);
@@ -89,7 +89,7 @@ async function drive(browser) {
 
   await pictures(ana, bob, too);
   await bob.context().close();
-  await ana.waitForSelector("#subtitle:has-text(\"offline\")", { timeout: PATIENCE });
+  await ana.waitForSelector("#subtitle:has-text(\"offline\")", { timeout: TIMEOUT });
   check(complaints.length === 0, complaints.slice(0, 5).join("; "));
   return { lines: numbers.length, screenshots: (await fs.readdir(shots)).sort() };
 }
@@ -116,7 +116,7 @@ async function pictures(ana, bob, too) {
 async function open(context, name, where) {
   const page = await context.newPage();
   await page.setViewportSize({ width: 1180, height: 760 });
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT);
   page.on("console", (message) => {
     // Chromium also logs expected failures: a refused name, or a POST that has to be repeated.
     const isExpected = /status of (400|409|503)/.test(message.text());

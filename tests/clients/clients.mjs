@@ -43,10 +43,10 @@ class RecordingWebSocket extends ws.WebSocket {
 
   /** Waits until the node has read the pong that acknowledges all messages so far. */
   async acknowledged() {
-    await until(() => this.#isPinged, PATIENCE, "the node pings after the last message");
+    await until(() => this.#isPinged, TIMEOUT, "the node pings after the last message");
     // The node reads in order, so it answers this ping only after it has read our pong.
     this.ping();
-    await within(PATIENCE, "the node answers a ping", once(this, "pong"));
+    await within(TIMEOUT, "the node answers a ping", once(this, "pong"));
   }
 
   static records = new Map();
@@ -109,7 +109,7 @@ export async function subscribe(generation, url, on = {}, more = {}, page = lega
   const message = (text) => on.message?.(text);
   const request = { ...REQUEST, ...more, url: target.href };
   const opening = generation === 5 ? subscribeFive(request, message, event) : subscribeLegacy(page, request, message, event);
-  const client = await within(PATIENCE, `${VERSIONS[generation]} opens ${url}`, opening);
+  const client = await within(TIMEOUT, `${VERSIONS[generation]} opens ${url}`, opening);
   return { ...client, record, generation, name: VERSIONS[generation] };
 }
 
@@ -179,7 +179,7 @@ export async function bare(url) {
     bytes.push(data);
     received.push(data.toString());
   });
-  await within(PATIENCE, `a bare WebSocket opens ${url}`, new Promise((resolve, reject) => {
+  await within(TIMEOUT, `a bare WebSocket opens ${url}`, new Promise((resolve, reject) => {
     socket.on("open", resolve);
     socket.on("error", reject);
   }));
@@ -304,7 +304,7 @@ export function brief(text) {
 }
 
 /** How long to wait for what normally takes almost no time: a busy machine needs longer. */
-export const PATIENCE = 60_000;
+export const TIMEOUT = 60_000;
 
 /** Splits the command line into positional arguments (`alone`) and `--name value` options (`named`). */
 export function readArguments(usage, least) {

@@ -2,7 +2,7 @@
 
 import { chromium } from "playwright-core";
 import { WebSocket } from "ws";
-import { check, PATIENCE, sleep } from "./clients.mjs";
+import { check, TIMEOUT, sleep } from "./clients.mjs";
 
 /** Launches Chromium from `path`, or from its default location. */
 export function launch(path) {
@@ -20,7 +20,7 @@ export async function openConsole(browser, control, complaints, options) {
   // Without a GPU, an animation keeps Chromium busy all the time.
   const context = await browser.newContext({ reducedMotion: "reduce", ...options });
   const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT);
   await page.addInitScript(() => {
     window.violations = [];
     document.addEventListener("securitypolicyviolation", (event) => window.violations.push(event.violatedDirective));
@@ -61,7 +61,7 @@ export async function ask(control, where) {
 
 /** Repeats an API request until `isSo` accepts the response, and returns that response. */
 export async function askUntil(control, where, isSo) {
-  const end = performance.now() + PATIENCE;
+  const end = performance.now() + TIMEOUT;
   for (;;) {
     const answer = await ask(control, where);
     if (answer !== null && isSo(answer)) return answer;

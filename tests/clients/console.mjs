@@ -9,7 +9,7 @@ import fs from "node:fs/promises";
 import { createRequire } from "node:module";
 import path from "node:path";
 import { WebSocket } from "ws";
-import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until } from "./clients.mjs";
 import { ask, client, first, launch, openConsole, visit } from "./console-page.mjs";
 import { Crowd, HOSTILE, HOSTILE_ROOM } from "./crowd.mjs";
 
@@ -97,7 +97,7 @@ async function drive(browser, crowd) {
     await page.fill("textarea[name=message]", text);
     await page.click("form[aria-label=Publish] button[type=submit]");
     await page.waitForSelector("form[aria-label=Publish] .outcome.good");
-    await until(() => socket.received.includes(text), PATIENCE, () => `the client got ${socket.received}`);
+    await until(() => socket.received.includes(text), TIMEOUT, () => `the client got ${socket.received}`);
     await page.waitForFunction((text) => [...document.querySelectorAll(".payload")].some((it) => it.textContent === text), text);
     await page.waitForSelector("section:has(h2:text-is('People')) th:text-is('guest')");
     // Leave the topic's page first. The node forgets a topic without readers, even while the console shows it.
@@ -120,7 +120,7 @@ async function drive(browser, crowd) {
     check(socket.readyState === WebSocket.OPEN, "what was called off was done");
     await page.click(".page-tools button:has-text(\"Close\")");
     await page.click("dialog.confirm button.danger");
-    await until(() => socket.readyState === WebSocket.CLOSED, PATIENCE, () => "the client is still connected");
+    await until(() => socket.readyState === WebSocket.CLOSED, TIMEOUT, () => "the client is still connected");
     await page.waitForSelector("h1:text-is('Sessions')");
     // The page may have requested the session again while it was closed. Chromium logs that failed request.
     const others = complaints.filter((it) => !it.endsWith(`/sessions/${session}`));
@@ -178,7 +178,7 @@ async function drive(browser, crowd) {
     check(/does not answer/.test(await page.textContent("#banner")), await page.textContent("#banner"));
     const tries = [];
     page.on("request", (request) => request.url().endsWith("/cluster") && tries.push(request.url()));
-    await until(() => tries.length >= 2, PATIENCE, () => `it tried ${tries.length} times`);
+    await until(() => tries.length >= 2, TIMEOUT, () => `it tried ${tries.length} times`);
     await page.screenshot({ path: path.join(shots, "cut-off.png") });
   });
   return { steps, clients: CLIENTS, heard: crowd.heard, lostMs };

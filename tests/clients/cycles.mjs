@@ -3,7 +3,7 @@
 // between its first and its last exactly once. Each push of a page must be delivered once.
 
 import { chromium } from "playwright-core";
-import { brief, check, PATIENCE, post, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
+import { brief, check, TIMEOUT, post, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { connect } = await import("../../src/server/script/exosphere.mjs");
@@ -96,7 +96,7 @@ async function drive(browser) {
   const door = await proxy(Number(new URL(urls[0]).port), new URL(urls[0]).hostname);
   const url = through(door, `${urls[0]}/cycles.html`);
   const context = await browser.newContext();
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT);
   if (named.locks === "no") {
     await context.addInitScript(() => Object.defineProperty(navigator, "locks", { value: undefined }));
   }
@@ -105,7 +105,7 @@ async function drive(browser) {
   const hearing = connect(urls.map((url) => url + PATH), {
     onMessage: (text) => void heard.set(text, (heard.get(text) ?? 0) + 1),
   });
-  await until(() => hearing.session !== null, PATIENCE, "the reader is connected");
+  await until(() => hearing.session !== null, TIMEOUT, "the reader is connected");
 
   const log = new Log();
   const page = await context.newPage();
@@ -151,7 +151,7 @@ async function drive(browser) {
   await connected(twin);
   await twin.evaluate(() => void (window.quiet = true));
   await waitFor(twin, () => client.pending === 0);
-  await until(() => heard.has(`p${published - 1}`), PATIENCE, "all that was published is heard");
+  await until(() => heard.has(`p${published - 1}`), TIMEOUT, "all that was published is heard");
   await sleep(1000);
   log.add(await drain(page));
   const result = judge(log, heard, first, published);

@@ -8,7 +8,7 @@
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { WebSocketServer } from "ws";
-import { check, PATIENCE, proxy, readArguments, run, sleep, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, proxy, readArguments, run, sleep, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -23,11 +23,11 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   const clients = ["websocket", "sse", "long-polling"].map(open);
   for (const client of clients) {
     client.script.push("here");
-    await until(() => client.heard.includes("here"), PATIENCE, `${client.name} hears itself`);
+    await until(() => client.heard.includes("here"), TIMEOUT, `${client.name} hears itself`);
   }
   for (const client of clients) {
     client.script.push(`ready ${client.name}`);
-    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), PATIENCE, `all hear ${client.name}`);
+    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), TIMEOUT, `all hear ${client.name}`);
   }
   for (const client of clients) client.heard = [];
   const home = clients[0].script.node;
@@ -35,10 +35,10 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   const began = performance.now();
   const saying = Promise.all(clients.map(say));
   const total = N * clients.length;
-  await until(() => clients.every(({ heard }) => heard.length >= total / 4), PATIENCE, "a quarter is heard");
+  await until(() => clients.every(({ heard }) => heard.length >= total / 4), TIMEOUT, "a quarter is heard");
   process.kill(Number(pid), "SIGTERM");
   await saying;
-  await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => JSON.stringify(clients.map(({ name, heard }) => [name, heard.length])));
+  await until(() => clients.every(({ heard }) => heard.length >= total), TIMEOUT, () => JSON.stringify(clients.map(({ name, heard }) => [name, heard.length])));
   const seconds = (performance.now() - began) / 1000;
   // Wait, so that any extra message has time to arrive.
   await sleep(500);
@@ -75,9 +75,9 @@ async function triesAgain() {
     onMessage: (message) => void heard.push(message),
   });
   client.push("hello");
-  await until(() => door.refused() >= 2, PATIENCE, () => `it tries again: ${door.refused()} times`);
+  await until(() => door.refused() >= 2, TIMEOUT, () => `it tries again: ${door.refused()} times`);
   door.admit();
-  await until(() => heard.includes("hello"), PATIENCE, "it gets through");
+  await until(() => heard.includes("hello"), TIMEOUT, "it gets through");
   client.close();
   door.close();
 }
@@ -104,7 +104,7 @@ function open(transport) {
 async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {
-    if (n === N >> 1) await until(() => client.moves > 0, PATIENCE, () => `${client.name} is sent to the other node`);
+    if (n === N >> 1) await until(() => client.moves > 0, TIMEOUT, () => `${client.name} is sent to the other node`);
     waiting.push(client.script.push(`${client.name}:${n}`));
     if (waiting.length >= UNDER_WAY) await waiting.shift();
   }

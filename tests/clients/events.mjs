@@ -4,7 +4,7 @@
 import fs from "node:fs/promises";
 import { EventSource } from "eventsource";
 import { chromium } from "playwright-core";
-import { check, PATIENCE, post, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, post, readArguments, run, until } from "./clients.mjs";
 
 const { alone, named } = readArguments(
   "events.mjs TEXTS.json POST_URL URL... [--chromium /usr/bin/chromium] [--seconds 300]",
@@ -68,7 +68,7 @@ async function settle({ name, url, state }, condition, what) {
   let now = await state();
   const look = setInterval(async () => (now = await state().catch(() => now)), 50);
   try {
-    await until(() => condition(now), PATIENCE, () => `${name} at ${url}: ${what}, but ${JSON.stringify(now).slice(0, 300)}`);
+    await until(() => condition(now), TIMEOUT, () => `${name} at ${url}: ${what}, but ${JSON.stringify(now).slice(0, 300)}`);
     check(now.failed === 0, `${name} at ${url} failed`);
   } finally {
     clearInterval(look);

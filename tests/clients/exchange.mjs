@@ -1,7 +1,7 @@
 // atmosphere.js 5.0.45 on one URL and 3.1.3 on another, in the same room, each sending N messages:
 // both must receive both senders' messages, each once, in the order of its sender, unharmed.
 
-import { bare, brief, check, PATIENCE, readArguments, run, seenBy, subscribe, until, VERSIONS } from "./clients.mjs";
+import { bare, brief, check, TIMEOUT, readArguments, run, seenBy, subscribe, until, VERSIONS } from "./clients.mjs";
 
 const { alone, named } = readArguments("exchange.mjs URL_A URL_B [N] [--window 256] [--seconds 300]", 2);
 const [urlA, urlB] = alone;
@@ -76,7 +76,7 @@ async function settle(clients) {
     client.push(`ready ${client.name}`);
     await until(
       () => clients.every((other) => other.received.includes(`ready ${client.name}`)),
-      PATIENCE,
+      TIMEOUT,
       () => `every client has "ready ${client.name}"; ${state(clients)}`,
     );
   }
@@ -97,7 +97,7 @@ async function one(clients, reader, from, text) {
   const all = [...clients, reader];
   await until(
     () => all.every((client) => client.received.length > 0),
-    PATIENCE,
+    TIMEOUT,
     () => `${brief(text)} from ${from.name} reaches everybody; ${state(clients)}, bare: ${reader.received.length}`,
   );
   const took = Math.round(performance.now() - began);
@@ -145,7 +145,7 @@ async function exchange(clients) {
 
   while (!senders.every((sender) => least(sender) === N)) {
     const before = senders.map(least).join();
-    const stalled = performance.now() + PATIENCE;
+    const stalled = performance.now() + TIMEOUT;
     for (const sender of senders) {
       while (sender.sent < N && sender.sent - least(sender) < WINDOW) {
         sender.client.push(body(sender, sender.sent++));

@@ -2,7 +2,7 @@
 // proxy that repeatedly cuts its connections and switches nodes. Every client must receive every message once, in its
 // sender's order.
 
-import { atmosphere, brief, check, legacy, PATIENCE, proxy, readArguments, run, sleep, through, until, VERSIONS, WebSocket } from "./clients.mjs";
+import { atmosphere, brief, check, legacy, TIMEOUT, proxy, readArguments, run, sleep, through, until, VERSIONS, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -22,11 +22,11 @@ await run(SECONDS * 1000, async () => {
   for (const kind of ["alone", 5, 3, 2]) clients.push(await open(kind));
   for (const client of clients) {
     client.push("here");
-    await until(() => client.heard.includes("here"), PATIENCE, `${client.name} hears itself`);
+    await until(() => client.heard.includes("here"), TIMEOUT, `${client.name} hears itself`);
   }
   for (const client of clients) {
     client.push(`ready ${client.name}`);
-    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), PATIENCE, `all hear ${client.name}`);
+    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), TIMEOUT, `all hear ${client.name}`);
   }
   for (const client of clients) client.heard = [];
 
@@ -37,7 +37,7 @@ await run(SECONDS * 1000, async () => {
   done = true;
   await Promise.all(troubles);
   const total = N * clients.length;
-  await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => progress(clients, total));
+  await until(() => clients.every(({ heard }) => heard.length >= total), TIMEOUT, () => progress(clients, total));
   const seconds = (performance.now() - began) / 1000;
   // Wait, so that any extra message has time to arrive.
   await sleep(500);
@@ -105,7 +105,7 @@ async function ends() {
   }
   const long = await client.push("x".repeat(2 << 20)).catch((error) => error.message);
   check(/longer/.test(long), `a long message: ${brief(String(long))}`);
-  await until(() => told.length === 3, PATIENCE, () => `three are told: ${told}`);
+  await until(() => told.length === 3, TIMEOUT, () => `three are told: ${told}`);
   check(told.join() === 'one,two,{"three":3}', told.join());
   check(errors.join() === "no ones", errors.join());
   client.close();
@@ -115,7 +115,7 @@ async function ends() {
   const lost = [];
   const nobody = exosphere.connect("http://127.0.0.1:1/chat/x", { ackInterval: 50, onAckFailed: ({ attempts, error }) => lost.push([attempts, error?.message]) });
   nobody.push("x");
-  await until(() => lost.length === 2, PATIENCE, "a push that nobody acknowledges is told of again and again");
+  await until(() => lost.length === 2, TIMEOUT, "a push that nobody acknowledges is told of again and again");
   nobody.close();
   check(JSON.stringify(lost) === '[[1,null],[2,null],[2,"the client was closed"]]', JSON.stringify(lost));
 }
@@ -160,7 +160,7 @@ async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {
     // Wait halfway, so that even a fast run pushes both before and after a cut and a move to another node.
-    if (n === N >> 1) await until(() => client.cuts > 0 && (client.moves > 0 || client.name !== "alone"), PATIENCE, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
+    if (n === N >> 1) await until(() => client.cuts > 0 && (client.moves > 0 || client.name !== "alone"), TIMEOUT, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
     waiting.push(client.push(`${client.name}:${n}`));
     if (waiting.length >= UNDER_WAY) await waiting.shift();
   }

@@ -1,6 +1,6 @@
 // A stock atmosphere.js client behind a proxy. The client must fall back to a working transport by itself.
 
-import { atmosphere, check, legacy, PATIENCE, post, readArguments, run, until, within } from "./clients.mjs";
+import { atmosphere, check, legacy, TIMEOUT, post, readArguments, run, until, within } from "./clients.mjs";
 
 const { alone, named } = readArguments("fallback.mjs GENERATION URL TRANSPORT FALLBACK [--messages 20] [--seconds 300]", 4);
 const [generation, url, transport, fallbackTransport] = alone;
@@ -9,15 +9,15 @@ const COUNT = Number(named.messages ?? 20);
 await run(Number(named.seconds ?? 300) * 1000, async () => {
   const received = [];
   const began = performance.now();
-  const subscription = await within(PATIENCE, "it opens", subscribe((text) => received.push(text)));
+  const subscription = await within(TIMEOUT, "it opens", subscribe((text) => received.push(text)));
   const opened = Math.round(performance.now() - began);
   const expected = Array.from({ length: COUNT }, (_, n) => `message ${n}`);
   for (const text of expected) {
     await post(url, text);
-    await until(() => received.includes(text), PATIENCE, () => `${text} is received, of ${JSON.stringify(received)}`);
+    await until(() => received.includes(text), TIMEOUT, () => `${text} is received, of ${JSON.stringify(received)}`);
   }
   subscription.push("pushed");
-  await until(() => received.includes("pushed"), PATIENCE, () => "what was pushed is received");
+  await until(() => received.includes("pushed"), TIMEOUT, () => "what was pushed is received");
   check(received.length === COUNT + 1, `received ${JSON.stringify(received)}`);
   subscription.close();
   return { opened };

@@ -1,6 +1,6 @@
 // exosphere.js sends a fleeting message over each transport, and receives those of the other clients.
 
-import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -14,7 +14,7 @@ await run(300_000, async () => {
     const kept = [];
     const onFleeting = (message, { topic }) => heard.push(`${topic} ${message}`);
     const client = exosphere.connect(`${alone[0]}/chat/room`, { transports: [transport], onFleeting, onMessage: (message) => void kept.push(message) });
-    await until(() => client.state === "connected", PATIENCE, `${transport} connects`);
+    await until(() => client.state === "connected", TIMEOUT, `${transport} connects`);
     clients.push({ transport, heard, kept, client });
   }
   for (const { transport, client } of clients) {
@@ -24,10 +24,10 @@ await run(300_000, async () => {
     await until(() => {
       check(client.pushFleeting(said), `${transport} is connected`);
       return others.every(({ heard }) => heard.includes(`/chat/room ${said}`));
-    }, PATIENCE, () => `${said}: ${JSON.stringify(clients.map(({ heard }) => heard))}`);
+    }, TIMEOUT, () => `${said}: ${JSON.stringify(clients.map(({ heard }) => heard))}`);
   }
   await clients[0].client.push("hello");
-  await until(() => clients[2].kept.length > 0, PATIENCE, "an ordinary message arrives");
+  await until(() => clients[2].kept.length > 0, TIMEOUT, "an ordinary message arrives");
   check(clients.every(({ kept }) => kept.every((message) => message === "hello")), "only that one is a message");
   for (const { client } of clients) client.close();
   check(clients[0].client.pushFleeting("typing") === false, "a closed client sends nothing");

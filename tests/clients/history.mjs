@@ -1,7 +1,7 @@
 // exosphere.js reads a history of 50 messages over each transport, while another client goes on publishing. Each
 // message must arrive once, either in the history or live.
 
-import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -25,7 +25,7 @@ await run(300_000, async () => {
       older.unshift(...page.messages.map(({ message }) => Number(message)));
     }
     check(page.older === "none", page.older);
-    await until(() => (told.at(-1) ?? older.at(-1)) === end - 1, PATIENCE, () => `${transport}: ${older.length} older and ${told.length} new ones`);
+    await until(() => (told.at(-1) ?? older.at(-1)) === end - 1, TIMEOUT, () => `${transport}: ${older.length} older and ${told.length} new ones`);
     const all = [...older, ...told];
     const wrong = all.findIndex((number, at) => number !== at);
     check(wrong === -1 && all.length === end, `${transport}: ${all.length} of ${end}, wrong from ${wrong}: ${all.slice(wrong, wrong + 5)}`);

@@ -2,7 +2,7 @@
 // Web Locks. The page must send messages, resume after a reload, and move to the other node when its own drains.
 
 import { missing } from "./baseline.mjs";
-import { check, PATIENCE, post, proxy, readArguments, run, through } from "./clients.mjs";
+import { check, TIMEOUT, post, proxy, readArguments, run, through } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("older.mjs URL_A PID_A URL_B [--chromium /usr/bin/chromium] [--seconds 300]", 3);
@@ -32,7 +32,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
 
 async function open(browser, kept) {
   const context = await browser.newContext();
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT);
   await context.addInitScript(remove, missing().filter(({ name }) => !kept.includes(name)));
   const page = await context.newPage();
   const complaints = [];

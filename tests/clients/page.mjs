@@ -4,7 +4,7 @@
 import fs from "node:fs/promises";
 import path from "node:path";
 import { chromium } from "playwright-core";
-import { bare, brief, check, PATIENCE, post, proxy, readArguments, run, sleep, subscribe, through } from "./clients.mjs";
+import { bare, brief, check, TIMEOUT, post, proxy, readArguments, run, sleep, subscribe, through } from "./clients.mjs";
 
 const { alone, named } = readArguments(
   "page.mjs URL_A URL_B SCREENSHOT_DIR [--chromium /usr/bin/chromium] [--seconds 300]",
@@ -56,7 +56,7 @@ async function drive(browser) {
   const open = async (url, name, options = {}) => {
     const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...options });
     const page = await context.newPage();
-    page.setDefaultTimeout(PATIENCE);
+    page.setDefaultTimeout(TIMEOUT);
     page.on("console", (message) => {
       if (["error", "warning"].includes(message.type())) complaints.push(`${name}: ${message.text()}`);
     });
@@ -330,9 +330,9 @@ async function fits(page) {
 }
 
 async function wait(condition, what) {
-  const end = Date.now() + PATIENCE;
+  const end = Date.now() + TIMEOUT;
   while (!condition()) {
-    check(Date.now() < end, `not within ${PATIENCE} ms: ${what}`);
+    check(Date.now() < end, `not within ${TIMEOUT} ms: ${what}`);
     await sleep(10);
   }
 }

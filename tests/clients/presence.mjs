@@ -1,7 +1,7 @@
 // exosphere.js sees who is in its topic over each transport. It gets an error if the application does not share
 // presence.
 
-import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -15,16 +15,16 @@ await run(300_000, async () => {
     const client = exosphere.connect(`${alone[0]}/chat/room`, { transports: [transport], onPresence: (presence) => seen.push(presence) });
     clients.push({ transport, seen, client });
     const all = () => clients.every(({ client }) => client.presence?.count === clients.length);
-    await until(all, PATIENCE, () => `${transport}: ${JSON.stringify(clients.map(({ client }) => client.presence))}`);
+    await until(all, TIMEOUT, () => `${transport}: ${JSON.stringify(clients.map(({ client }) => client.presence))}`);
   }
   const [first, , last] = clients;
   const joined = first.seen.flatMap(({ joined }) => joined);
   check(joined.length === 3 && joined.every(({ guest }) => typeof guest === "string"), JSON.stringify(joined));
   last.client.push("away");
   const isAway = () => first.client.presence?.people?.some(({ attributes }) => attributes?.status === "away");
-  await until(isAway, PATIENCE, () => JSON.stringify(first.client.presence));
+  await until(isAway, TIMEOUT, () => JSON.stringify(first.client.presence));
   last.client.close();
-  await until(() => first.client.presence?.count === 2, PATIENCE, "one leaves");
+  await until(() => first.client.presence?.count === 2, TIMEOUT, "one leaves");
   check(first.seen.at(-1).left.length === 1, JSON.stringify(first.seen.at(-1)));
 
   // A page that watches some people sees nobody else, also after it has replaced the list.
@@ -50,7 +50,7 @@ await run(300_000, async () => {
 
   const errors = [];
   const quiet = exosphere.connect(`${alone[0]}/quiet`, { onPresence: () => {}, onError: (error) => errors.push(error.message) });
-  await until(() => errors.length > 0, PATIENCE, "the client is told that the route shares nothing");
+  await until(() => errors.length > 0, TIMEOUT, "the client is told that the route shares nothing");
   check(/share_presence/.test(errors[0]), errors[0]);
   for (const { client } of [...clients, { client: quiet }]) client.close();
   return { transports: clients.length };

@@ -1,7 +1,7 @@
 // exosphere.js behind a proxy that sends each request to another node. The client must find a working transport by
 // itself, and lose no message.
 
-import { check, PATIENCE, readArguments, run, sleep, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, sleep, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -24,7 +24,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   });
   const expected = Array.from({ length: COUNT }, (_, n) => `message ${n}`);
   for (let n = 0; n < COUNT; n += 10) await Promise.all(expected.slice(n, n + 10).map((text) => client.push(text)));
-  await until(() => heard.length >= COUNT, PATIENCE, () => `it heard ${heard.length} of ${COUNT}`);
+  await until(() => heard.length >= COUNT, TIMEOUT, () => `it heard ${heard.length} of ${COUNT}`);
   await sleep(300);
   check(JSON.stringify(heard) === JSON.stringify(expected), `it heard ${JSON.stringify(heard)}`);
   check(wrong.length === 0, wrong.join("; "));

@@ -1,7 +1,7 @@
 // exosphere.js asks the handler and answers the handler's questions, over each transport. It sends no question to a
 // node of an earlier version, whose handler would take the question for a plain message.
 
-import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until, WebSocket } from "./clients.mjs";
 import { WebSocketServer } from "ws";
 
 globalThis.WebSocket = WebSocket;
@@ -29,9 +29,9 @@ async function exchange(transport) {
   answers.push(await ask("ask me"));
   const expected = ["you said hello", undefined, "Refusal: mind your language", "you answered 7", "refused: not today"];
   check(JSON.stringify(answers) === JSON.stringify(expected), `${transport}: ${JSON.stringify(answers)}`);
-  await until(() => told.length === 1, PATIENCE, () => `${transport}: one message, not ${told}`);
+  await until(() => told.length === 1, TIMEOUT, () => `${transport}: one message, not ${told}`);
   client.push("pushed");
-  await until(() => told.length === 3, PATIENCE, () => `${transport}: a push is answered by messages, not ${told}`);
+  await until(() => told.length === 3, TIMEOUT, () => `${transport}: a push is answered by messages, not ${told}`);
   check(told[1] === "you said pushed", told[1]);
   const open = client.ask("quietly").catch(({ message }) => message);
   client.close();
@@ -52,7 +52,7 @@ async function oldNode() {
   const late = await client.ask("late").catch(({ message }) => message);
   check([early, late].every((why) => /earlier version/.test(why)), `${early}, ${late}`);
   client.push("pushed").catch(() => {});
-  await until(() => heard.length > 0, PATIENCE, "the node gets the push");
+  await until(() => heard.length > 0, TIMEOUT, "the node gets the push");
   check(heard.length === 1 && /pushed/.test(heard[0]), heard.join());
   client.close();
   server.close();

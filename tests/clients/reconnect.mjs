@@ -1,7 +1,7 @@
 // A client whose connection is cut reconnects with its tracking id. It must receive, in order, what was published
 // meanwhile by POST and by a bare WebSocket. Its application must receive nothing except those messages.
 
-import { bare, brief, check, PATIENCE, post, proxy, readArguments, run, seenBy, sleep, subscribe, through, until } from "./clients.mjs";
+import { bare, brief, check, TIMEOUT, post, proxy, readArguments, run, seenBy, sleep, subscribe, through, until } from "./clients.mjs";
 
 const { alone, named } = readArguments(
   "reconnect.mjs URL [PUBLISH_URL] [--generation 5|3] [--cuts 5] [--away 60] [--duplicates none|few] [--seconds 300]",
@@ -44,14 +44,14 @@ async function reconnect(generation) {
   const reopened = count(events, "reopen");
   door.refuse();
   door.cut();
-  await until(() => events.some((event) => event.startsWith("close")), PATIENCE, `${client.name} notices the cut; events ${events}`);
+  await until(() => events.some((event) => event.startsWith("close")), TIMEOUT, `${client.name} notices the cut; events ${events}`);
   for (let n = 0; n < AWAY; n++) await publisher.next(["|", "a|b", "3|x", "  spaces ", "\u{1F600}\u00e9", "l\nf"][n % 6]);
   check(received.length === before, `${client.name} received ${brief(received.at(-1))} over a connection that was cut`);
   door.admit();
   const admitted = performance.now();
   await arrived(client, received, published);
   const returned = Math.round(performance.now() - admitted);
-  await until(() => count(events, "reopen") > reopened, PATIENCE, () => `${client.name} says that it reopened; events ${events}`);
+  await until(() => count(events, "reopen") > reopened, TIMEOUT, () => `${client.name} says that it reopened; events ${events}`);
   const clean = compare(client, received, published);
   check(clean.duplicated === 0, `${clean.duplicated} messages came twice to ${client.name} although they had been acknowledged`);
 
@@ -70,7 +70,7 @@ async function reconnect(generation) {
     door.stall();
     await sleep(30);
     door.cut();
-    await until(() => count(events, "reopen") > reopens, PATIENCE, () => `${client.name} comes back after cut ${cut + 1}; events ${events.slice(-6)}`);
+    await until(() => count(events, "reopen") > reopens, TIMEOUT, () => `${client.name} comes back after cut ${cut + 1}; events ${events.slice(-6)}`);
   }
   flowing = false;
   await flow;
@@ -118,7 +118,7 @@ async function publish(client) {
     const before = socket.received.length;
     if (n % 2 === 0) await post(publishUrl, message);
     else socket.push(message);
-    await until(() => socket.received.length > before, PATIENCE, `the publisher hears its message ${n}`);
+    await until(() => socket.received.length > before, TIMEOUT, `the publisher hears its message ${n}`);
     const heard = socket.received[before];
     check(heard === message, `the publisher should have heard ${brief(message)} and heard ${brief(heard)}`);
   };
@@ -129,7 +129,7 @@ async function arrived(client, received, published) {
   const last = seenBy(client.generation, published.at(-1));
   await until(
     () => received.at(-1) === last,
-    PATIENCE,
+    TIMEOUT,
     () => `${client.name} has the last of ${published.length} messages; it has ${received.length}, at last ${brief(received.at(-1) ?? "")}`,
   );
 }

@@ -1,7 +1,7 @@
 // exosphere.js behind a proxy that refuses long posts, and all posts of some pages.
 
 import assert from "node:assert/strict";
-import { PATIENCE, readArguments, run, until } from "./clients.mjs";
+import { TIMEOUT, readArguments, run, until } from "./clients.mjs";
 
 const { alone: [url] } = readArguments("refusals.mjs URL", 1);
 // As on a page with TLS that is given a URL without it.
@@ -17,14 +17,14 @@ await run(120_000, async () => {
   const texts = ["a".repeat(10_000), "b".repeat(10_000), "c".repeat(20_000), "hi \u{1f600}".slice(0, 4)];
   const pushed = await Promise.allSettled(texts.map((text) => client.push(text)));
   assert.deepEqual(pushed.map(({ status }) => status), ["fulfilled", "fulfilled", "rejected", "fulfilled"]);
-  await until(() => heard.length === 3, PATIENCE, "the other messages arrive");
+  await until(() => heard.length === 3, TIMEOUT, "the other messages arrive");
   assert.deepEqual(heard, [texts[0], texts[1], "hi \ufffd"]);
   assert.match(errors[0], /insecure WebSocket/);
   client.close();
 
   const refused = exosphere.connect(`${url}?refuse`, { ...options, transports: ["sse"] });
   refused.push("hello");
-  await until(() => errors.some((error) => error.includes("403 to a POST")), PATIENCE, () => `the refusal is reported: ${errors}`);
+  await until(() => errors.some((error) => error.includes("403 to a POST")), TIMEOUT, () => `the refusal is reported: ${errors}`);
   refused.close();
   return {};
 });

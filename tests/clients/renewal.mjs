@@ -1,7 +1,7 @@
 // exosphere.js renews a credential that expires after LIFE ms, over each transport. It loses no message, and
 // reports no lost connection to the application.
 
-import { check, PATIENCE, readArguments, run, until, WebSocket } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -36,7 +36,7 @@ async function renew(transport) {
     await client.push(`${transport} ${pushed++}`);
     if (pushed === 10) await client.renew();
   }
-  await until(() => heard === pushed, PATIENCE, () => `${heard} of ${pushed} came`);
+  await until(() => heard === pushed, TIMEOUT, () => `${heard} of ${pushed} came`);
   check(states.join() === "connected", `${transport}: ${states}`);
   client.close();
 }

@@ -4,7 +4,7 @@
 // halfway. Every client must receive every message once, in its sender's order.
 
 import http from "node:http";
-import { brief, check, listen, PATIENCE, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
+import { brief, check, listen, TIMEOUT, proxy, readArguments, run, sleep, through, until, WebSocket } from "./clients.mjs";
 
 globalThis.WebSocket = WebSocket;
 const { default: exosphere } = await import("../../src/server/script/exosphere.mjs");
@@ -34,11 +34,11 @@ await run(SECONDS * 1000, async () => {
   for (const kind of Object.keys(KINDS)) clients.push(await open(kind));
   for (const client of clients) {
     client.push("here");
-    await until(() => client.heard.includes("here"), PATIENCE, `${client.name} hears itself`);
+    await until(() => client.heard.includes("here"), TIMEOUT, `${client.name} hears itself`);
   }
   for (const client of clients) {
     client.push(`ready ${client.name}`);
-    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), PATIENCE, () => `all hear ${client.name}: ${progress(clients, 1)}`);
+    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), TIMEOUT, () => `all hear ${client.name}: ${progress(clients, 1)}`);
   }
   for (const client of clients) client.heard = [];
 
@@ -48,14 +48,14 @@ await run(SECONDS * 1000, async () => {
   const saying = Promise.all(clients.map((client) => say(client)));
   const total = N * clients.length;
   if (named.kill !== undefined) {
-    await until(() => clients.every(({ heard, moves }) => heard.length >= total / 2 && moves > 0), PATIENCE, () => progress(clients, total));
+    await until(() => clients.every(({ heard, moves }) => heard.length >= total / 2 && moves > 0), TIMEOUT, () => progress(clients, total));
     isKilled = true;
     process.kill(Number(named.kill), "SIGKILL");
   }
   await saying;
   done = true;
   await Promise.all(troubles);
-  await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => progress(clients, total));
+  await until(() => clients.every(({ heard }) => heard.length >= total), TIMEOUT, () => progress(clients, total));
   const seconds = (performance.now() - began) / 1000;
   // Wait, so that any extra message has time to arrive.
   await sleep(500);
@@ -112,7 +112,7 @@ async function say(client) {
   const waiting = [];
   for (let n = 0; n < N; n++) {
     // Wait halfway, so that even a fast run pushes both before and after a cut and a move to another node.
-    if (n === N >> 1) await until(() => client.cuts > 0 && client.moves > 0, PATIENCE, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
+    if (n === N >> 1) await until(() => client.cuts > 0 && client.moves > 0, TIMEOUT, () => `${client.name} goes on elsewhere: ${client.cuts} cuts`);
     waiting.push(client.push(`${client.name}:${n}`));
     if (waiting.length >= UNDER_WAY) await waiting.shift();
   }

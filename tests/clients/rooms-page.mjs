@@ -2,7 +2,7 @@
 // in Chromium, on two nodes. They join, see each other, type, talk to all and to one, and read what they missed.
 
 import fs from "node:fs/promises";
-import { check, PATIENCE, readArguments, run } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("rooms-page.mjs URL_A URL_B [--chromium /usr/bin/chromium]", 2);
@@ -109,7 +109,7 @@ async function drive(context) {
 /** Opens a page at the origin of a node. */
 async function open(context, url, html) {
   const tab = await context.newPage();
-  tab.setDefaultTimeout(PATIENCE);
+  tab.setDefaultTimeout(TIMEOUT);
   tab.on("pageerror", (error) => process.stderr.write(`${error.message}\n`));
   await tab.route("**/packages/**", async (route) => {
     const file = new URL(route.request().url()).pathname.replace("/packages", "node_modules");

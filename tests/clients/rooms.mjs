@@ -3,7 +3,7 @@
 
 import { createRequire } from "node:module";
 
-import { atmosphere, check, logger, PATIENCE, readArguments, run, subscribe, until, VERSIONS } from "./clients.mjs";
+import { atmosphere, check, logger, TIMEOUT, readArguments, run, subscribe, until, VERSIONS } from "./clients.mjs";
 
 const { AtmosphereRooms } = await import("atmosphere.js/room");
 const { MessageHistorySync } = await import("atmosphere.js/history");
@@ -16,48 +16,48 @@ await run(300_000, async () => {
   check(version === VERSIONS[5], version);
   logger.setLevel?.("silent");
   const ana = await enter(a, "ana", { name: "Ana" });
-  await until(() => ana.heard.includes("joined ana"), PATIENCE, "ana joins");
+  await until(() => ana.heard.includes("joined ana"), TIMEOUT, "ana joins");
   const bob = await enter(b, "bob");
-  await until(() => bob.heard.includes("joined ana,bob") && ana.heard.includes("join bob"), PATIENCE, () => `${ana.heard} ${bob.heard}`);
+  await until(() => bob.heard.includes("joined ana,bob") && ana.heard.includes("join bob"), TIMEOUT, () => `${ana.heard} ${bob.heard}`);
   check(bob.room.members.get("ana").info.name === "Ana", "bob knows ana's name");
   const cid = await speak(a, "cid");
-  await until(() => cid.last("join_ack")?.members.length === 3, PATIENCE, () => JSON.stringify(cid.frames));
-  await until(() => [ana, bob].every(({ heard }) => heard.includes("join cid")), PATIENCE, "both see cid");
+  await until(() => cid.last("join_ack")?.members.length === 3, TIMEOUT, () => JSON.stringify(cid.frames));
+  await until(() => [ana, bob].every(({ heard }) => heard.includes("join cid")), TIMEOUT, "both see cid");
 
   ana.room.setTyping(true);
   ana.room.broadcast({ text: "hello" });
-  await until(() => bob.heard.includes('ana says {"text":"hello"}'), PATIENCE, () => String(bob.heard));
-  await until(() => cid.last("message")?.from === "ana", PATIENCE, () => JSON.stringify(cid.frames));
-  await until(() => bob.heard.includes("ana types true") && cid.last("typing")?.memberId === "ana", PATIENCE, "ana types");
+  await until(() => bob.heard.includes('ana says {"text":"hello"}'), TIMEOUT, () => String(bob.heard));
+  await until(() => cid.last("message")?.from === "ana", TIMEOUT, () => JSON.stringify(cid.frames));
+  await until(() => bob.heard.includes("ana types true") && cid.last("typing")?.memberId === "ana", TIMEOUT, "ana types");
   cid.say({ type: "broadcast", data: "hi all" });
-  await until(() => [ana, bob].every(({ heard }) => heard.includes('cid says "hi all"')), PATIENCE, "both hear cid");
+  await until(() => [ana, bob].every(({ heard }) => heard.includes('cid says "hi all"')), TIMEOUT, "both hear cid");
   bob.room.sendTo("ana", "psst");
   cid.say({ type: "direct", targetId: "bob", data: "pst" });
-  await until(() => ana.heard.includes('bob says "psst"') && bob.heard.includes('cid says "pst"'), PATIENCE, () => `${ana.heard} ${bob.heard}`);
+  await until(() => ana.heard.includes('bob says "psst"') && bob.heard.includes('cid says "pst"'), TIMEOUT, () => `${ana.heard} ${bob.heard}`);
   check(!ana.heard.some((it) => it.startsWith("ana says")), "ana does not hear itself");
   check(!cid.frames.some(({ data }) => data === "psst"), "cid does not hear what is for ana");
   bob.room.sendTo("nobody", "?");
   cid.say({ type: "direct", targetId: "nobody", data: "?" });
-  await until(() => cid.last("error")?.data === "Member not found: nobody", PATIENCE, () => JSON.stringify(cid.frames));
+  await until(() => cid.last("error")?.data === "Member not found: nobody", TIMEOUT, () => JSON.stringify(cid.frames));
 
   // A member who rejoins gets the messages that it missed, and none twice.
   const sync = new MessageHistorySync();
   for (const frame of cid.frames) sync.observe(frame);
   check(sync.lastSeenId > 0, "messages have numbers");
   await cid.end();
-  await until(() => [ana, bob].every(({ heard }) => heard.includes("leave cid")), PATIENCE, "cid leaves");
+  await until(() => [ana, bob].every(({ heard }) => heard.includes("leave cid")), TIMEOUT, "cid leaves");
   for (const text of ["one", "two", "three"]) bob.room.broadcast(text);
-  await until(() => ana.heard.includes('bob says "three"'), PATIENCE, "ana hears bob");
+  await until(() => ana.heard.includes('bob says "three"'), TIMEOUT, "ana hears bob");
   const back = await speak(b, "cid", { sinceId: sync.lastSeenId });
   const missed = () => back.frames.filter(({ type }) => type === "message").map(({ data }) => data);
-  await until(() => missed().includes("three"), PATIENCE, () => JSON.stringify(back.frames));
+  await until(() => missed().includes("three"), TIMEOUT, () => JSON.stringify(back.frames));
   bob.room.broadcast("four");
-  await until(() => missed().includes("four"), PATIENCE, "cid hears what is new");
+  await until(() => missed().includes("four"), TIMEOUT, "cid hears what is new");
   // The replay includes cid's own "hi all", because cid sent that after the last message that it saw.
   check(missed().join() === "hi all,one,two,three,four", missed().join());
 
   bob.room.leave();
-  await until(() => ana.heard.includes("leave bob") && !ana.room.members.has("bob"), PATIENCE, "bob leaves");
+  await until(() => ana.heard.includes("leave bob") && !ana.room.members.has("bob"), TIMEOUT, "bob leaves");
   await Promise.all([ana.rooms.leaveAll(), bob.rooms.leaveAll(), back.end()]);
   return { version };
 });

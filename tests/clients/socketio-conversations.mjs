@@ -5,7 +5,7 @@ import http from "node:http";
 import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import { balancer } from "./balancer.mjs";
-import { listen, PATIENCE, readArguments, run, until, within } from "./clients.mjs";
+import { listen, TIMEOUT, readArguments, run, until, within } from "./clients.mjs";
 
 const { alone: [mode, alone, ...pair] } = readArguments("socketio-conversations.mjs recovery|plain PORT PORT_A PORT_B", 4);
 const hasRecovery = mode === "recovery";
@@ -46,7 +46,7 @@ function original() {
     answer("flood", (count) => Array.from({ length: count }, (_, n) => socket.emit("n", n)).length);
     answer("twice", (text) => text + text);
     answer("ask", () => socket.emitWithAck("question"));
-    answer("ask room", async (room) => (await all.to(room).timeout(PATIENCE).emitWithAck("question")).sort());
+    answer("ask room", async (room) => (await all.to(room).timeout(TIMEOUT).emitWithAck("question")).sort());
   });
   return listen(server);
 }
@@ -66,7 +66,7 @@ const CONVERSATIONS = {
   async "a disconnect from all namespaces"(open) {
     const ana = await open("ana").settled();
     const other = ana.socket.io.socket("/other");
-    await until(() => other.connected, PATIENCE, "the other namespace connects");
+    await until(() => other.connected, TIMEOUT, "the other namespace connects");
     const ended = new Promise((resolve) => other.on("disconnect", resolve));
     ana.socket.emit("leave all");
     await ana.sees("disconnect");
@@ -139,10 +139,10 @@ async function hold(conversation, port, transports) {
       socket,
       seen,
       ask: async (event, ...args) => seen.push(await new Promise((resolve) => socket.emit(event, ...args, (...answer) => resolve(answer)))),
-      sees: (event, times = 1) => until(() => seen.filter((it) => it[0] === event).length >= times, PATIENCE, () => `${user} sees ${event}: ${JSON.stringify(seen)}`),
+      sees: (event, times = 1) => until(() => seen.filter((it) => it[0] === event).length >= times, TIMEOUT, () => `${user} sees ${event}: ${JSON.stringify(seen)}`),
       async settled() {
         await client.sees("hello");
-        await until(() => socket.io.engine.transport.name === transports.at(-1), PATIENCE, "the client upgrades");
+        await until(() => socket.io.engine.transport.name === transports.at(-1), TIMEOUT, "the client upgrades");
         return client;
       },
     };
@@ -167,10 +167,10 @@ await run(600_000, async () => {
   let compared = 0;
   for (const [name, conversation] of Object.entries(CONVERSATIONS)) {
     for (const [by, transports] of Object.entries(TRANSPORTS)) {
-      const expected = await within(PATIENCE, `${name}, by ${by}, the original`, hold(conversation, reference, transports));
+      const expected = await within(TIMEOUT, `${name}, by ${by}, the original`, hold(conversation, reference, transports));
       for (const [nodes, port] of Object.entries(ours)) {
         const what = `${name}, by ${by}, ${nodes}`;
-        const seen = await within(PATIENCE + 1000, what, hold(conversation, port, transports)).catch((error) => assert.fail(`${what}: ${error.message}`));
+        const seen = await within(TIMEOUT + 1000, what, hold(conversation, port, transports)).catch((error) => assert.fail(`${what}: ${error.message}`));
         assert.deepEqual(seen, expected, `${what}: ${JSON.stringify(seen)} instead of ${JSON.stringify(expected)}`);
         compared += 1;
       }

@@ -7,20 +7,20 @@ import { RedisAdapter } from "@socket.io/redis-adapter";
 import { Emitter as Emitter4 } from "redis-emitter-4";
 import { Server } from "socket.io";
 import { io } from "socket.io-client";
-import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until } from "./clients.mjs";
 
 const { alone: [urlA, urlB, port] } = readArguments("socketio-emitter.mjs URL_A URL_B REDIS_PORT", 3);
 
 await run(300_000, async () => {
   const [a, b, c] = [urlA, urlB, urlB].map(open);
-  await until(() => [a, b, c].every(({ socket }) => socket.connected), PATIENCE, "all connect");
+  await until(() => [a, b, c].every(({ socket }) => socket.connected), TIMEOUT, "all connect");
 
   const redis = net.connect(Number(port), "127.0.0.1");
   const publisher = { publish: (channel, message) => redis.write(command("PUBLISH", channel, message)) };
   const chat = new Emitter(publisher).of("/rooms");
   const file = Buffer.from([0, 10, 255]);
   chat.emit("news", { fire: [7, null, -1.5] }, file, new Date(1_797_705_129_303));
-  await until(() => [a, b, c].every(({ news }) => news.length === 1), PATIENCE, "everybody gets the news");
+  await until(() => [a, b, c].every(({ news }) => news.length === 1), TIMEOUT, "everybody gets the news");
   for (const { news: [[fire, bytes, date]] } of [a, b, c]) {
     check(JSON.stringify(fire) === '{"fire":[7,null,-1.5]}', JSON.stringify(fire));
     check(file.equals(bytes) && date === "2026-12-19T18:32:09.303Z", `${bytes} ${date}`);
@@ -33,13 +33,13 @@ await run(300_000, async () => {
   await until(() => {
     chat.to(two).emit("news", "two");
     return a.news.length > 1;
-  }, PATIENCE, "a is in the room");
+  }, TIMEOUT, "a is in the room");
   chat.to(["one", two]).except(a.socket.id).emit("news", "one");
-  await until(() => b.news.some(([text]) => text === "one"), PATIENCE, "b is in the room");
+  await until(() => b.news.some(([text]) => text === "one"), TIMEOUT, "b is in the room");
   chat.volatile.emit("news", "now");
-  await until(() => [a, b, c].every(({ news }) => news.some(([text]) => text === "now")), PATIENCE, "everybody gets a volatile event");
+  await until(() => [a, b, c].every(({ news }) => news.some(([text]) => text === "now")), TIMEOUT, "everybody gets a volatile event");
   chat.emit("news", "last");
-  await until(() => [a, b, c].every(({ news }) => news.at(-1)[0] === "last"), PATIENCE, "everybody gets the last news");
+  await until(() => [a, b, c].every(({ news }) => news.at(-1)[0] === "last"), TIMEOUT, "everybody gets the last news");
   check(!a.news.some(([text]) => text === "one"), "a is left out");
   check(c.news.length === 3, `c got ${JSON.stringify(c.news)}`);
 
@@ -57,13 +57,13 @@ await run(300_000, async () => {
     return new RedisAdapter(namespace, { ...silent, ...publisher }, silent);
   }));
   server.of("/rooms").to(a.socket.id).timeout(1000).emit("question", "with a callback", () => {});
-  await until(() => others.length === 3, PATIENCE, () => `a gets the other events: ${others}`);
+  await until(() => others.length === 3, TIMEOUT, () => `a gets the other events: ${others}`);
   check(others.join() === "version 4,a number,with a callback", others.join());
 
   const second = c.socket.io.socket("/second");
-  await until(() => second.connected, PATIENCE, "c has a second namespace");
+  await until(() => second.connected, TIMEOUT, "c has a second namespace");
   chat.in(c.socket.id).disconnectSockets(true);
-  await until(() => c.ends.length > 0 && !second.connected, PATIENCE, "c is disconnected");
+  await until(() => c.ends.length > 0 && !second.connected, TIMEOUT, "c is disconnected");
   check(c.ends[0] === "io server disconnect", c.ends[0]);
   check(a.socket.connected && b.socket.connected, "the others stay");
   for (const { socket } of [a, b, c]) socket.close();

@@ -2,7 +2,7 @@
 // the client.
 
 import { io } from "socket.io-client";
-import { check, PATIENCE, post, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, post, readArguments, run, until } from "./clients.mjs";
 
 const { alone: [url] } = readArguments("socketio-gap.mjs URL", 1);
 
@@ -10,17 +10,17 @@ await run(300_000, async () => {
   const socket = io(url, { reconnection: false });
   const heard = [];
   socket.on("message", (text) => heard.push(text));
-  await until(() => socket.connected, PATIENCE, "it connects");
+  await until(() => socket.connected, TIMEOUT, "it connects");
   for (const [missed, recovered] of /** @type {const} */ ([[10, true], [50, false], [10, true], [0, true]])) {
     socket.io.engine.close();
-    await until(() => !socket.connected, PATIENCE, "it disconnects");
+    await until(() => !socket.connected, TIMEOUT, "it disconnects");
     heard.length = 0;
     for (let n = 0; n < missed; n++) await post(url, `${n}`);
     socket.connect();
-    await until(() => socket.connected, PATIENCE, "it connects again");
+    await until(() => socket.connected, TIMEOUT, "it connects again");
     check(socket.recovered === recovered, `recovered ${socket.recovered} after ${missed} messages`);
     await post(url, "after");
-    await until(() => heard.at(-1) === "after", PATIENCE, () => `it hears the next message: ${heard}`);
+    await until(() => heard.at(-1) === "after", TIMEOUT, () => `it hears the next message: ${heard}`);
     const kept = recovered ? missed : 0;
     check(heard.length === kept + 1 && heard.slice(0, kept).every((text, n) => text === `${n}`), `after ${missed} messages it heard ${heard}`);
   }

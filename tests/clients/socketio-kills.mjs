@@ -10,7 +10,7 @@
 import readline from "node:readline";
 import { io } from "socket.io-client";
 import { breaker } from "./balancer.mjs";
-import { check, PATIENCE, post, readArguments, run, sleep, until, withoutRepeatsOfAKill } from "./clients.mjs";
+import { check, TIMEOUT, post, readArguments, run, sleep, until, withoutRepeatsOfAKill } from "./clients.mjs";
 
 const { alone, named } = readArguments("socketio-kills.mjs PORT ROOM [N] [--break 1] [--seconds 300]", 2);
 const room = alone[1];
@@ -37,12 +37,12 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
     if (clients.length === 0) {
       clients = Object.keys(KINDS).flatMap((kind) => [0, 1, 2].map((n) => open(port, kind, `${kind}${n}`)));
       writers = Object.keys(KINDS).map((kind) => open(port, kind, `writer ${kind}`, { retries: 100, ackTimeout: 2_000 }));
-      await until(() => [...clients, ...writers].every(({ socket }) => socket.connected), PATIENCE, () => `all connect: ${progress(clients)}`);
+      await until(() => [...clients, ...writers].every(({ socket }) => socket.connected), TIMEOUT, () => `all connect: ${progress(clients)}`);
     }
     const before = broken?.broken;
     const [late] = await Promise.all([round(rounds, port, nodes, clients, broken), say(rounds, writers)]);
     rounds += 1;
-    await until(() => clients.every(({ said }) => new Set(said).size >= SAID * writers.length), PATIENCE, () => `all hear the writers: ${progress(clients)}`);
+    await until(() => clients.every(({ said }) => new Set(said).size >= SAID * writers.length), TIMEOUT, () => `all hear the writers: ${progress(clients)}`);
     clients.forEach((client) => checkSaid(client, writers));
     for (const client of [...clients, ...late]) {
       check(client.recovered.every(Boolean), `${client.name} did not recover: ${progress([client])}`);
@@ -95,10 +95,10 @@ async function round(number, port, nodes, clients, broken) {
   }
   clearInterval(breaking);
   // Clients that connect late may miss messages of this round, but must get the one that ends it.
-  await until(() => late.every(({ socket }) => socket.connected), PATIENCE, () => `the late ones connect: ${progress(late)}`);
+  await until(() => late.every(({ socket }) => socket.connected), TIMEOUT, () => `the late ones connect: ${progress(late)}`);
   await post(`http://127.0.0.1:${safe}/chat/${room}`, `${number}:${N}`);
   const all = [...clients, ...late];
-  await until(() => all.every(({ heard }) => heard.at(-1) === `${number}:${N}`), PATIENCE, () => `all hear the last: ${progress(all)}`);
+  await until(() => all.every(({ heard }) => heard.at(-1) === `${number}:${N}`), TIMEOUT, () => `all hear the last: ${progress(all)}`);
   await sleep(200); // Wait, so that any extra message has time to arrive.
   for (const client of all) {
     const { name, heard } = client;

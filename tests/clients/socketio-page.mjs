@@ -6,7 +6,7 @@
 import readline from "node:readline";
 import { fileURLToPath } from "node:url";
 import { breaker } from "./balancer.mjs";
-import { check, PATIENCE, readArguments, run, withoutRepeatsOfAKill } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, withoutRepeatsOfAKill } from "./clients.mjs";
 import { launch } from "./site.mjs";
 
 const { alone, named } = readArguments("socketio-page.mjs PORT ROOM [--break 1] [--seconds 300] [--chromium /usr/bin/chromium]", 2);
@@ -21,7 +21,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
   const browser = await launch(named);
   try {
     const page = await browser.newPage();
-    page.setDefaultTimeout(PATIENCE);
+    page.setDefaultTimeout(TIMEOUT);
     await page.goto(`http://127.0.0.1:${broken?.port ?? alone[0]}/node`);
     await page.addScriptTag({ path: script });
     await page.evaluate(open, { kinds: KINDS, namespace: `/chat/${alone[1]}` });

@@ -2,7 +2,7 @@
 // node. The client must get the handler's answer, however many attempts that takes.
 
 import { io } from "socket.io-client";
-import { check, PATIENCE, proxy, readArguments, run, through, until } from "./clients.mjs";
+import { check, TIMEOUT, proxy, readArguments, run, through, until } from "./clients.mjs";
 
 const { alone: [a, b] } = readArguments("socketio-retries.mjs URL_A URL_B", 2);
 
@@ -13,7 +13,7 @@ await run(300_000, async () => {
   const other = io(b, { forceNew: true });
   const done = [];
   other.on("done", (text) => done.push(text));
-  await until(() => socket.connected && other.connected, PATIENCE, "both connect");
+  await until(() => socket.connected && other.connected, TIMEOUT, "both connect");
   const order = (text) => new Promise((resolve, reject) => {
     socket.emit("order", text, `key of ${text}`, (error, answer) => (error ? reject(error) : resolve(answer)));
   });
@@ -24,7 +24,7 @@ await run(300_000, async () => {
   // The answer is on its way when the client moves to the other node.
   way.stall();
   const answer = order("moved");
-  await until(() => done.includes("moved"), PATIENCE, () => `it is handled: ${done}`);
+  await until(() => done.includes("moved"), TIMEOUT, () => `it is handled: ${done}`);
   way.target(Number(new URL(b).port));
   way.cut();
   check(await answer === "did moved", `moved was answered by ${JSON.stringify(await answer)}`);

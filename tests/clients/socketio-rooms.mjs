@@ -1,7 +1,7 @@
 // Socket.IO clients on two nodes: rooms, `except`, binary data, questions to each other, and refused connections.
 
 import { io } from "socket.io-client";
-import { check, PATIENCE, readArguments, run, sleep, until } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, sleep, until } from "./clients.mjs";
 
 const { alone: urls } = readArguments("socketio-rooms.mjs URL_A URL_B", 2);
 
@@ -12,7 +12,7 @@ await run(300_000, async () => {
   stranger.close();
 
   const [a, b, c] = [urls[0], urls[1], urls[1]].map(open);
-  await until(() => [a, b, c].every(({ socket }) => socket.connected), PATIENCE, "all connect");
+  await until(() => [a, b, c].every(({ socket }) => socket.connected), TIMEOUT, "all connect");
   for (const [{ socket }, rooms] of /** @type {const} */ ([[a, ["one", "probe"]], [b, ["one", "two"]], [c, ["one", "muted"]]])) {
     const joined = await socket.timeout(10_000).emitWithAck("join", rooms);
     check(joined.join() === [...rooms].sort().join(), `joined ${joined}`);
@@ -23,10 +23,10 @@ await run(300_000, async () => {
   await until(() => {
     c.socket.emit("share", ["probe"], "muted", Buffer.from([0]), () => {});
     return a.probes.length > 0;
-  }, PATIENCE, "the first node knows who is in the rooms");
+  }, TIMEOUT, "the first node knows who is in the rooms");
   const file = Buffer.from([0, 10, 255]);
   await a.socket.timeout(10_000).emitWithAck("share", ["one", "two"], "muted", file);
-  await until(() => b.files.length > 0, PATIENCE, "the file arrives");
+  await until(() => b.files.length > 0, TIMEOUT, "the file arrives");
   const answer = await a.socket.timeout(10_000).emitWithAck("ask", b.socket.id, { n: 6 });
   check(answer === 42, `the answer is ${answer}`);
   await sleep(300); // Wait, so that any extra event has time to arrive.
@@ -34,7 +34,7 @@ await run(300_000, async () => {
   check(a.files.length === 0 && c.files.length === 0, "only b is in a room and not muted");
 
   a.socket.emit("kick", c.socket.id);
-  await until(() => c.ends.length > 0, PATIENCE, "c is disconnected");
+  await until(() => c.ends.length > 0, TIMEOUT, "c is disconnected");
   check(c.ends[0] === "io server disconnect", c.ends[0]);
   check(a.socket.connected && b.socket.connected, "the others stay");
   for (const { socket } of [a, b, c]) socket.close();

@@ -2,7 +2,7 @@
 // string, which the client could mistake for a recovery offset.
 
 import { io } from "socket.io-client";
-import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until } from "./clients.mjs";
 
 const { alone: [url] } = readArguments("socketio-volatile.mjs URL", 1);
 
@@ -12,20 +12,20 @@ await run(300_000, async () => {
   const heard = [];
   socket.on("typing", (who) => heard.push(who));
   socket.on("said", (text) => heard.push(text));
-  await until(() => socket.connected && other.connected, PATIENCE, "both connect");
+  await until(() => socket.connected && other.connected, TIMEOUT, "both connect");
   other.emit("say", "before");
-  await until(() => heard.includes("before"), PATIENCE, () => `an event arrives: ${heard}`);
+  await until(() => heard.includes("before"), TIMEOUT, () => `an event arrives: ${heard}`);
   await until(() => {
     other.volatile.emit("type", "ana");
     return heard.includes("ana");
-  }, PATIENCE, () => `a volatile event arrives: ${heard}`);
+  }, TIMEOUT, () => `a volatile event arrives: ${heard}`);
   socket.io.engine.close();
-  await until(() => !socket.connected, PATIENCE, "it disconnects");
+  await until(() => !socket.connected, TIMEOUT, "it disconnects");
   heard.length = 0;
   await other.emitWithAck("type", "bob");
   await other.emitWithAck("say", "missed");
   socket.connect();
-  await until(() => heard.includes("missed"), PATIENCE, () => `it gets what it missed: ${heard}`);
+  await until(() => heard.includes("missed"), TIMEOUT, () => `it gets what it missed: ${heard}`);
   check(socket.recovered && heard.length === 1, `recovered ${socket.recovered}: ${heard}`);
   socket.close();
   other.close();

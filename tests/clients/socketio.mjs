@@ -6,7 +6,7 @@
 
 import { io } from "socket.io-client";
 import { balancer } from "./balancer.mjs";
-import { brief, check, PATIENCE, post, readArguments, run, sleep, until } from "./clients.mjs";
+import { brief, check, TIMEOUT, post, readArguments, run, sleep, until } from "./clients.mjs";
 
 const { alone, named } = readArguments("socketio.mjs URL_A URL_B ROOM [N] [--kill PID_B] [--through PORT] [--each 3] [--seconds 300]", 3);
 const urls = alone.slice(0, 2);
@@ -24,13 +24,13 @@ const KINDS = { polls: ["polling"], websocket: ["websocket"], upgrade: ["polling
 await run(SECONDS * 1000, async () => {
   const port = Number(named.through ?? await balancer(() => ports));
   const clients = Object.keys(KINDS).flatMap((kind) => Array.from({ length: EACH }, (_, n) => open(port, kind, n)));
-  await until(() => clients.every(({ socket }) => socket.connected), PATIENCE, () => `all connect: ${progress(clients)}`);
+  await until(() => clients.every(({ socket }) => socket.connected), TIMEOUT, () => `all connect: ${progress(clients)}`);
   for (const client of clients) {
     const answer = await client.socket.timeout(10_000).emitWithAck("message", `ready ${client.name}`);
     check(answer === undefined, `${client.name} got the acknowledgement ${JSON.stringify(answer)}`);
-    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), PATIENCE, () => `all hear ${client.name}`);
+    await until(() => clients.every(({ heard }) => heard.includes(`ready ${client.name}`)), TIMEOUT, () => `all hear ${client.name}`);
   }
-  await until(() => clients.every(isUpgraded), PATIENCE, () => `all upgrade: ${progress(clients)}`);
+  await until(() => clients.every(isUpgraded), TIMEOUT, () => `all upgrade: ${progress(clients)}`);
 
   const began = performance.now();
   await hear(clients, clients.map(({ name }) => name), async () => {
@@ -40,7 +40,7 @@ await run(SECONDS * 1000, async () => {
       await sleep(1);
       // Wait for slow clients, because a client that is 10,000 messages behind loses some.
       const least = (n - AHEAD) * clients.length;
-      await until(() => clients.every(({ heard }) => heard.length >= least), PATIENCE, () => `all keep up with ${n}: ${progress(clients)}`);
+      await until(() => clients.every(({ heard }) => heard.length >= least), TIMEOUT, () => `all keep up with ${n}: ${progress(clients)}`);
     }
   });
   const seconds = (performance.now() - began) / 1000;
@@ -78,7 +78,7 @@ async function hear(clients, senders, say) {
   for (const client of clients) client.heard = [];
   await say();
   const total = N * senders.length;
-  await until(() => clients.every(({ heard }) => heard.length >= total), PATIENCE, () => `all hear ${total}: ${progress(clients)}`);
+  await until(() => clients.every(({ heard }) => heard.length >= total), TIMEOUT, () => `all hear ${total}: ${progress(clients)}`);
   await sleep(300); // Wait, so that any extra message has time to arrive.
   for (const { name, heard } of clients) {
     check(heard.length === total, `${name} heard ${heard.length} messages of ${total}`);

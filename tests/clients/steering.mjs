@@ -2,7 +2,7 @@
 // the effects.
 
 import { WebSocket } from "ws";
-import { check, PATIENCE, readArguments, run, until } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, until } from "./clients.mjs";
 import { askUntil, client, first, launch, openConsole, redraws, visit } from "./console-page.mjs";
 
 const { alone, named } = readArguments(
@@ -46,7 +46,7 @@ async function drive(browser) {
   /** Sends "hello" from the client, and checks that it comes back as `expected`. */
   const comes = async (expected) => {
     socket.send("hello");
-    await until(() => socket.received.length > 0, PATIENCE, () => "the client got nothing");
+    await until(() => socket.received.length > 0, TIMEOUT, () => "the client got nothing");
     const [got] = socket.received.splice(0);
     check(got === expected, `the client got ${got} instead of ${expected}`);
   };
@@ -121,7 +121,7 @@ async function drive(browser) {
     await visit(page, `#/topics/${encodeURIComponent(ROOM)}`, "textarea[name=message]");
     const kept = { "X-Atmosphere-Transport": "long-polling" };
     const poll = async () => {
-      for (const end = performance.now() + PATIENCE; performance.now() < end;) {
+      for (const end = performance.now() + TIMEOUT; performance.now() < end;) {
         const answer = await fetch(`${urlC}${ROOM}`, { headers: kept });
         for (const [name, as] of [["X-Atmosphere-tracking-id", "X-Atmosphere-tracking-id"], ["ETag", "If-None-Match"]]) {
           const value = answer.headers.get(name);
@@ -146,7 +146,7 @@ async function drive(browser) {
     await publish("right");
     const got = await poll();
     check(got.includes("right") && !got.includes("wrong"), `who polls got ${got}`);
-    await until(() => socket.received.length >= 3, PATIENCE, () => `the other client got ${socket.received}`);
+    await until(() => socket.received.length >= 3, TIMEOUT, () => `the other client got ${socket.received}`);
   });
 
   await step("a session is told something of its own, in a topic that it cannot leave", async () => {
@@ -155,7 +155,7 @@ async function drive(browser) {
     await page.click("tbody tr a[href^='#/sessions/']");
     await page.fill('form[aria-label="Send"] textarea', "for you alone");
     await submit("Send");
-    await until(() => socket.received.includes("for you alone"), PATIENCE, () => `the client got ${socket.received}`);
+    await until(() => socket.received.includes("for you alone"), TIMEOUT, () => `the client got ${socket.received}`);
     await page.waitForSelector('tr:has-text("~")');
     const [own, all] = await Promise.all(['[aria-label^="Remove from ~"]', '[aria-label^="Remove from"]'].map((which) => page.locator(which).count()));
     check(own === 0 && all >= 1, `${own} of ${all} buttons are for its own topic`);

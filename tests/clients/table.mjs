@@ -16,7 +16,7 @@ const WANTED = new RegExp(process.env.TABLE ?? "");
 /** How many scenarios run at a time. Scenarios that only wait do not count, because their clients are idle. */
 const AT_ONCE = 16;
 /** The timeout of a scenario. It is longer than the timeouts within a scenario, whose errors are more specific. */
-const PATIENCE_MS = 240_000;
+const TIMEOUT_MS = 240_000;
 
 const WAITING = { heartbeats, ...(process.env.LONG ? { idle } : {}) };
 const SCENARIOS = { open, order, payloads, binary, cut, pair, move, between, newest, fallback, unload, offline, ...WAITING };
@@ -68,7 +68,7 @@ async function once() {
 async function outcome(name, scenario) {
   let timer;
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error("it took too long")), PATIENCE_MS);
+    timer = setTimeout(() => reject(new Error("it took too long")), TIMEOUT_MS);
   });
   try {
     const note = await Promise.race([scenario(), late]);

@@ -5,7 +5,7 @@
 // Besides timing the pushes, this checks two causes of a slow one: listeners that take all connections, and a
 // node that refuses the pushes of a tab until its next turn.
 
-import { check, PATIENCE, readArguments, run, sleep } from "./clients.mjs";
+import { check, TIMEOUT, readArguments, run, sleep } from "./clients.mjs";
 import { launch, pageAt, site } from "./site.mjs";
 
 const { alone, named } = readArguments(
@@ -60,7 +60,7 @@ async function answersSoon() {
 async function drive(context) {
   await answersSoon();
 
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT);
   const listeners = new Listeners();
   const origin = await site(alone[0], named.script, (request, response) => listeners.count(request, response));
   const url = pageAt(origin, `/chat/tabs-${BY}-${process.pid}`, { transports: ["websocket", BY] });

@@ -1,7 +1,7 @@
 // A page in Chromium in four situations: its path is wrong, a node refuses it, its machine sleeps, and the user leaves
 // it.
 
-import { check, PATIENCE, post, proxy, readArguments, run, through, until } from "./clients.mjs";
+import { check, TIMEOUT, post, proxy, readArguments, run, through, until } from "./clients.mjs";
 import { launch, pageAt, site } from "./site.mjs";
 
 const { alone, named } = readArguments("visits.mjs URL [--script FILE] [--chromium /usr/bin/chromium] [--seconds 300]", 1);
@@ -26,7 +26,7 @@ await run(Number(named.seconds ?? 300) * 1000, async () => {
 
 async function open(browser, home, by) {
   const context = await browser.newContext();
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT);
   // Imitate Firefox before 133 with storage disabled: `keepalive` requests and `BroadcastChannel` fail.
   await context.addInitScript(() => {
     const { fetch } = window;
@@ -52,7 +52,7 @@ async function isToldOfMistakes(browser, home) {
   const told = [];
   page.on("console", (message) => message.text().startsWith("exosphere:") && told.push(message.text()));
   await page.goto(pageAt(home, "/nowhere"));
-  await until(() => told.length > 0, PATIENCE, "a wrong path is told");
+  await until(() => told.length > 0, TIMEOUT, "a wrong path is told");
   check(/\/nowhere is answered with 404 Not Found; trying again/.test(told[0]), told[0]);
   await page.waitForRequest((request) => request.url().includes("/nowhere"));
   await page.waitForRequest((request) => request.url().includes("/nowhere"));
@@ -60,7 +60,7 @@ async function isToldOfMistakes(browser, home) {
 
   await page.route("**/chat/closed?*", (route) => route.fulfill({ status: 403, headers: { "X-Atmosphere-error": "not for you" } }));
   await page.evaluate(() => void window.exosphere.connect("/chat/closed", { transports: ["sse"] }));
-  await until(() => told.length > 1, PATIENCE, "a page that does not follow the state is told why it is over");
+  await until(() => told.length > 1, TIMEOUT, "a page that does not follow the state is told why it is over");
   check(told[1].includes("not for you"), told[1]);
   await page.close();
 }
@@ -84,6 +84,6 @@ async function leaves(page, room) {
   await page.goto("about:blank");
   let status;
   const look = setInterval(async () => (status = await ask()), 50);
-  await until(() => status === 410, PATIENCE, () => `the session is over; it is answered with ${status}`);
+  await until(() => status === 410, TIMEOUT, () => `the session is over; it is answered with ${status}`);
   clearInterval(look);
 }

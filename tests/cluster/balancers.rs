@@ -4,7 +4,7 @@
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    Client, PATIENCE, Place, Stream, get, meet, post, publish, request, serve, spawn, within,
+    Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, within,
 };
 use exosphere::{Limits, Node, Pace, TlsFiles};
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
@@ -22,7 +22,7 @@ async fn raw(http: SocketAddr, text: &str) -> String {
     let mut stream = TcpStream::connect(http).await.unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    within(PATIENCE, "an answer", stream.read_to_string(&mut answer)).await.unwrap();
+    within(TIMEOUT, "an answer", stream.read_to_string(&mut answer)).await.unwrap();
     answer
 }
 
@@ -32,7 +32,7 @@ async fn drain(node: &Node, http: SocketAddr) -> [Client; 2] {
     let draining = node.clone();
     spawn(async move { draining.drain(SLOWLY).await });
     let is_seen = async { while get(http, "/healthz").await.status != 503 {} };
-    within(PATIENCE, "the node drains", is_seen).await;
+    within(TIMEOUT, "the node drains", is_seen).await;
     clients
 }
 
@@ -204,6 +204,6 @@ async fn a_tls_connection_beyond_the_limit_gets_a_503() {
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    let answer = within(PATIENCE, "an answer", exchange).await;
+    let answer = within(TIMEOUT, "an answer", exchange).await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("retry-after: 5"), "{answer}");
 }

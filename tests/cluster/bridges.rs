@@ -18,7 +18,7 @@ use redis::cmd;
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::support::{
-    Broker, PATIENCE, Place, has_program, limit, nats_server, now, request, rounds, sees, spawn,
+    Broker, Place, TIMEOUT, has_program, limit, nats_server, now, request, rounds, sees, spawn,
     until, within,
 };
 
@@ -101,7 +101,7 @@ impl Other {
             let config =
                 || stream::Config { name: name.into(), num_replicas, ..Default::default() };
             // Several servers need a while to become one cluster.
-            within(PATIENCE, "the stream is created", async {
+            within(TIMEOUT, "the stream is created", async {
                 while context.get_or_create_stream(config()).await.is_err() {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -287,7 +287,7 @@ impl Load {
             count_next(&mut orders, &mut seen).await;
         }
         assert!(seen.values().all(|times| *times == 1), "{seen:?}");
-        within(PATIENCE, "the stream has everything", async {
+        within(TIMEOUT, "the stream has everything", async {
             while other.chats().await.len() < published {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -350,7 +350,7 @@ async fn leader(context: &jetstream::Context, stream: &str) -> usize {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    within(PATIENCE, "all replicas have caught up", all_current).await
+    within(TIMEOUT, "all replicas have caught up", all_current).await
 }
 
 /// Starts three servers whose names are their numbers.
@@ -374,7 +374,7 @@ async fn count_next(orders: &mut Subscription, seen: &mut BTreeMap<u64, usize>) 
 
 /// Returns the text of the next message.
 async fn text(messages: &mut Subscription) -> String {
-    match within(PATIENCE, "a message comes", messages.next()).await {
+    match within(TIMEOUT, "a message comes", messages.next()).await {
         Some(SubscriptionEvent::Message(it)) => it.message.as_text().unwrap().to_owned(),
         other => panic!("{other:?}"),
     }
@@ -423,7 +423,7 @@ async fn a_trimmed_stream_is_reported_as_a_gap() {
     }
     let (node, mut topics) = start().await;
     for topic in &mut topics {
-        let gap = within(PATIENCE, "the gap comes", topic.next()).await;
+        let gap = within(TIMEOUT, "the gap comes", topic.next()).await;
         assert!(matches!(gap, Some(SubscriptionEvent::Gap(_))), "{gap:?}");
         for number in 20..30 {
             assert_eq!(text(topic).await, number.to_string());
@@ -460,7 +460,7 @@ async fn two_clusters_share_topics() {
         };
         node.topic(&format!("/chat/{number}")).unwrap().publish(message.clone()).await.unwrap();
         for room in &mut rooms {
-            match within(PATIENCE, "the message comes", room.next()).await {
+            match within(TIMEOUT, "the message comes", room.next()).await {
                 Some(SubscriptionEvent::Message(it)) => {
                     assert_eq!(
                         (it.topic.as_str(), &it.message),
@@ -533,7 +533,7 @@ async fn nats_subjects_are_bridged_to_and_from_topics() {
     // The "no responders" reply proves that the server has processed the subscription above.
     client.request("nobody", "".into()).await.unwrap_err();
     node.topic("/chat/a b").unwrap().publish("hi").await.unwrap();
-    let message = within(PATIENCE, "the message comes", chats.next()).await.unwrap();
+    let message = within(TIMEOUT, "the message comes", chats.next()).await.unwrap();
     assert_eq!((&*message.subject, &message.payload[..]), ("out.chat.a%20b", &b"hi"[..]));
     until("the message is counted", || node.bridges()[1].messages == 1).await;
     operators_see(&node).await;

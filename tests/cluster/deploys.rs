@@ -13,9 +13,7 @@ use exosphere::{History, Limits, Node, Older, StartAt, SubscriptionEvent};
 
 use crate::{
     program::{Program, Role, obey},
-    support::{
-        Client, PATIENCE, Place, Stream, publish, rounds, sees, serve, spawn, until, within,
-    },
+    support::{Client, Place, Stream, TIMEOUT, publish, rounds, sees, serve, spawn, until, within},
 };
 
 async fn application(Role { builder, argument }: Role) {
@@ -96,7 +94,7 @@ impl Source {
     async fn read(&mut self, http: SocketAddr, end: usize) {
         let id = format!("Last-Event-ID: {}", self.id);
         let mut stream = Stream::open(http, "/chat", &["Accept: text/event-stream", &id]).await;
-        within(PATIENCE, "the events arrive", self.read_from(&mut stream, end)).await;
+        within(TIMEOUT, "the events arrive", self.read_from(&mut stream, end)).await;
     }
 
     async fn read_from(&mut self, stream: &mut Stream, end: usize) {
@@ -157,7 +155,7 @@ async fn a_hundred_rolling_restarts_leave_no_trace() {
 
     let all: Vec<_> = (0..count).map(|number| number.to_string()).collect();
     for (http, node) in join(&mut nodes).await.into_iter().zip(&mut nodes) {
-        within(PATIENCE, "the dead nodes are forgotten", async {
+        within(TIMEOUT, "the dead nodes are forgotten", async {
             while node.ask("origins").await != "3" {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

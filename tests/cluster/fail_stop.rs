@@ -15,8 +15,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Mark, PATIENCE, Place, example, get, limit, now, publish, sees, spawn, until,
-    within,
+    self, Chat, Mark, Place, TIMEOUT, example, get, limit, now, publish, sees, spawn, until, within,
 };
 use exosphere::{
     Builder, Node, Pace, PublishError, Security, ServeError,
@@ -200,7 +199,7 @@ async fn breaks(part: &str) {
         }
         task => broken.break_task(task),
     }
-    let ended = within(PATIENCE, part, broken.ended()).await;
+    let ended = within(TIMEOUT, part, broken.ended()).await;
     let stopped = broke.elapsed();
     assert!(matches!(&ended, Err(ServeError::Failed { task, .. }) if task == part), "{ended:?}");
     sees(&cluster.nodes[1], 2).await;
@@ -208,7 +207,7 @@ async fn breaks(part: &str) {
     let gone = broke.elapsed();
     assert!(stopped < limit(Duration::from_secs(1)), "{part}: stopped after {stopped:?}");
     assert!(gone < limit(Duration::from_secs(2)), "{part}: gone after {gone:?}");
-    let served = within(PATIENCE, part, cluster.served.remove(0)).await.unwrap();
+    let served = within(TIMEOUT, part, cluster.served.remove(0)).await.unwrap();
     let said = served.unwrap_err().to_string();
     assert!(said.contains(&format!("{part}: a test asked for this panic")), "{said}");
 
@@ -217,7 +216,7 @@ async fn breaks(part: &str) {
     until("messages flow again", flows).await;
     stop.store(true, Ordering::Release);
     for pushing in pushing {
-        let pushed = within(PATIENCE, "all pushes are acknowledged", pushing).await;
+        let pushed = within(TIMEOUT, "all pushes are acknowledged", pushing).await;
         let (acknowledged, _client) = pushed.unwrap();
         for (got, listening) in &listening {
             until("every acknowledged push arrives", || got.has(&acknowledged)).await;
@@ -243,7 +242,7 @@ async fn answers(failed: &Node) {
         failed.shutdown().await;
         assert!(failed.serve("127.0.0.1:0").await.is_err());
     };
-    within(PATIENCE, "a failed node answers", asks).await;
+    within(TIMEOUT, "a failed node answers", asks).await;
 }
 
 /// Goal: the node stops within a second, and its peers and clients go on without it. No acknowledged message
@@ -339,7 +338,7 @@ async fn a_node_stores_serves_and_drains_with_a_log_subscriber_that_panics() {
     client.close().await;
     assert_eq!(get(http, "/nowhere").await.status, 404);
 
-    within(PATIENCE, "the node drains", node.drain(Pace::default())).await;
+    within(TIMEOUT, "the node drains", node.drain(Pace::default())).await;
     log.line_with("draining");
     assert!(node.ended().await.is_ok());
 }
@@ -368,7 +367,7 @@ impl Piped {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let line = within(PATIENCE, "chat listens", lines.next_line()).await.unwrap().unwrap();
+        let line = within(TIMEOUT, "chat listens", lines.next_line()).await.unwrap().unwrap();
         let http = line.strip_prefix("listening http://").unwrap().parse().unwrap();
         (Self { _process: process, http, path }, BufReader::new(log).lines())
     }
@@ -385,7 +384,7 @@ impl Piped {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        within(PATIENCE, "the chat with the pipe sees all nodes", seen).await;
+        within(TIMEOUT, "the chat with the pipe sees all nodes", seen).await;
     }
 }
 
@@ -399,7 +398,7 @@ async fn line_with(log: &mut Lines<BufReader<pipe::Receiver>>, text: &str) -> St
             }
         }
     };
-    within(PATIENCE, &format!("a line with {text:?}"), found).await
+    within(TIMEOUT, &format!("a line with {text:?}"), found).await
 }
 
 /// Goal: a chat whose log nobody reads any more stays a member while others join and leave. It reports the

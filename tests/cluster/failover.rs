@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, Publisher, Received, Sequence, now, rounds, spawn,
+    self, Chat, Client, Mark, Place, Publisher, Received, Sequence, TIMEOUT, now, rounds, spawn,
     until, within,
 };
 use serde_json::Value;
@@ -195,7 +195,7 @@ impl Stock {
                 }
             }
         };
-        within(PATIENCE, "the stock client opens", opened).await;
+        within(TIMEOUT, "the stock client opens", opened).await;
         let sequence = Arc::<Mutex<Sequence>>::default();
         let taken = Arc::clone(&sequence);
         let reading = spawn(async move {
@@ -225,8 +225,8 @@ impl Stock {
 
     async fn quit(mut self) -> (Sequence, Value) {
         self.say("quit").await;
-        let done = within(PATIENCE, "the stock client is done", self.reading).await.unwrap();
-        assert!(within(PATIENCE, "the client ends", self.process.wait()).await.unwrap().success());
+        let done = within(TIMEOUT, "the stock client is done", self.reading).await.unwrap();
+        assert!(within(TIMEOUT, "the client ends", self.process.wait()).await.unwrap().success());
         (std::mem::take(&mut self.sequence.lock().unwrap()), done)
     }
 }

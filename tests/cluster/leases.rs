@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     program::{Program, Role, obey},
-    support::{PATIENCE, Place, get, sees, serve, spawn, until, within},
+    support::{Place, TIMEOUT, get, sees, serve, spawn, until, within},
 };
 
 /// A database with a fence. Each bid raises the price by one.
@@ -144,9 +144,9 @@ async fn a_job_runs_on_one_node_and_moves_with_a_higher_epoch() {
         };
         spawn(async move { node.run_exclusive("a", job).await })
     });
-    let (first, epoch) = within(PATIENCE, "the job begins", begun.recv()).await.unwrap();
+    let (first, epoch) = within(TIMEOUT, "the job begins", begun.recv()).await.unwrap();
     nodes[first].shutdown().await;
-    let (second, later) = within(PATIENCE, "the job moves", begun.recv()).await.unwrap();
+    let (second, later) = within(TIMEOUT, "the job moves", begun.recv()).await.unwrap();
     assert!(second != first && later > epoch && later < 1 << 53, "{epoch}, then {later}");
     assert_eq!(jobs.into_iter().nth(first).unwrap().await.unwrap(), None);
     assert_eq!(nodes[second].run_exclusive("b", async |_| 7).await, Some(7));

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::support::{
-    Chat, Client, Mark, PATIENCE, Place, example, sees, serve, spawn, until, within,
+    Chat, Client, Mark, Place, TIMEOUT, example, sees, serve, spawn, until, within,
 };
 use exosphere::{
     Builder, Close, Grant, License, MemberState, Message, NotInForce, PublicKey, Session,
@@ -118,7 +118,7 @@ async fn a_standby_node_starts_once_a_licence_place_is_free() {
     seen.sort_by_key(|&(this, _)| this);
     assert_eq!(seen, [(false, MemberState::Joining), (true, MemberState::Active)]);
     first.shutdown().await;
-    let second = within(PATIENCE, "there is a place", waiting).await.unwrap().unwrap();
+    let second = within(TIMEOUT, "there is a place", waiting).await.unwrap().unwrap();
     until("the node is active", || states(&second) == [(true, MemberState::Active)]).await;
     let mut client = Client::new(serve(&second), "/echo").await;
     client.send("hello").await;

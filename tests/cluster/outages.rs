@@ -10,7 +10,7 @@ use redis::cmd;
 use rustix::process::Signal;
 
 use crate::support::{
-    Broker, PATIENCE, Place, Relay, free_port, has_program, limit, nats_server, now, sees, spawn,
+    Broker, Place, Relay, TIMEOUT, free_port, has_program, limit, nats_server, now, sees, spawn,
     until, within,
 };
 
@@ -96,7 +96,7 @@ async fn nodes_follow_a_switchover_of_redis() {
     load.flows("before").await;
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
     let mut operator = client.get_multiplexed_async_connection().await.unwrap();
-    within(PATIENCE, "the replica is online", async {
+    within(TIMEOUT, "the replica is online", async {
         while cmd("FAILOVER").exec_async(&mut operator).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -16,7 +16,7 @@ use std::{
 use exosphere::{DatagramSocket, Node, StartAt, SubscriptionEvent};
 use tokio::{io::ReadBuf, net::UdpSocket};
 
-use crate::support::{Client, PATIENCE, Place, meet, publish, sees, serve, spawn, until, within};
+use crate::support::{Client, Place, TIMEOUT, meet, publish, sees, serve, spawn, until, within};
 
 /// A socket that loses each tenth datagram, with an error.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ async fn an_application_can_bring_its_own_broker() {
     until("the nodes agree on who reads the chats", agree).await;
     broker.orders.lock().unwrap().extend(0..20);
     for number in 0..20 {
-        let order = within(PATIENCE, "the order comes", orders.next()).await;
+        let order = within(TIMEOUT, "the order comes", orders.next()).await;
         let Some(SubscriptionEvent::Message(order)) = order else { panic!("{order:?}") };
         assert_eq!(order.message.as_text(), Some(&*number.to_string()));
         nodes[0].topic("/chats").unwrap().publish(number.to_string()).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::support::{PATIENCE, Place, within};
+use crate::support::{Place, TIMEOUT, within};
 
 /// What a line of the application begins with. The other lines are those of the test harness.
 const ANSWER: &str = "answer ";
@@ -43,7 +43,7 @@ impl Program {
         let stdin = self.child.stdin.as_mut().unwrap();
         stdin.write_all(format!("{command}\n").as_bytes()).await.unwrap();
         loop {
-            let line = within(PATIENCE, command, self.lines.next_line()).await.unwrap();
+            let line = within(TIMEOUT, command, self.lines.next_line()).await.unwrap();
             if let Some((_, answer)) = line.expect("the process runs").split_once(ANSWER) {
                 return answer.to_owned();
             }

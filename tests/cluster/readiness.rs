@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use exosphere::{Node, Security};
 
-use crate::support::{PATIENCE, Place, get, serve, within};
+use crate::support::{Place, TIMEOUT, get, serve, within};
 
 async fn says(http: SocketAddr, status: u16, text: &str) {
     let said = async {
@@ -17,7 +17,7 @@ async fn says(http: SocketAddr, status: u16, text: &str) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    within(PATIENCE, text, said).await;
+    within(TIMEOUT, text, said).await;
 }
 
 #[tokio::test]

@@ -13,8 +13,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, PATIENCE, Place, RawSocket, Received, Sequence, now, publish, rounds,
-    within,
+    self, Chat, Client, Place, RawSocket, Received, Sequence, TIMEOUT, now, publish, rounds, within,
 };
 use exosphere::{Node, StartError, StoreState};
 use futures_util::future::join_all;
@@ -188,7 +187,7 @@ async fn a_message_is_durable_once_it_is_on_disk_and_never_without_a_store() {
     let receipt = stored.topic(PATH).unwrap().publish("kept").await.unwrap();
     // Await the receipt in a spawned task, as a handler would.
     let durable = support::spawn(async move { receipt.durable().await });
-    within(PATIENCE, "the message is durable", durable).await.unwrap().unwrap();
+    within(TIMEOUT, "the message is durable", durable).await.unwrap().unwrap();
     let plain = place.node().start().await.unwrap();
     let receipt = plain.topic(PATH).unwrap().publish("not kept").await.unwrap();
     assert!(receipt.durable().await.is_err());

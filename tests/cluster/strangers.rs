@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::support::{
-    Chat, Client, Mark, PATIENCE, Place, RawSocket, post, publish, sees, spawn, until, within,
+    Chat, Client, Mark, Place, RawSocket, TIMEOUT, post, publish, sees, spawn, until, within,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -44,7 +44,7 @@ async fn a_process_survives_garbage_input_without_memory_growth() {
         let mut stream = TcpStream::connect(chat.http()).await.unwrap();
         let _ = stream.write_all(&dice.bytes(1 + n * 50)).await; // The node may have closed it.
         if n % 2 == 0 {
-            let _ = within(PATIENCE, "an end", stream.read_to_end(&mut Vec::new())).await;
+            let _ = within(TIMEOUT, "an end", stream.read_to_end(&mut Vec::new())).await;
         }
     }
     for n in 0..100 {

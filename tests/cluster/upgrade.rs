@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{PATIENCE, Place, publish, spawn, within};
+use crate::support::{Place, TIMEOUT, publish, spawn, within};
 use exosphere::{
     Node, Pace,
     client::{Client, Event},
@@ -44,7 +44,7 @@ async fn sees_three(node: &Node, protocol: u16) {
             members.changed().await.unwrap();
         }
     };
-    within(PATIENCE, "three nodes of the same version", seen).await;
+    within(TIMEOUT, "three nodes of the same version", seen).await;
 }
 
 /// What a client got from each publisher, its longest time without a message, and how often it moved.
@@ -64,7 +64,7 @@ async fn push(publisher: usize, client: &Client, stop: &watch::Receiver<bool>) -
         tokio::time::sleep(EVERY).await; // This sets the load, and waits for no event.
     }
     for pushed in waiting {
-        within(PATIENCE, "an acknowledgement", pushed).await.unwrap();
+        within(TIMEOUT, "an acknowledgement", pushed).await.unwrap();
     }
     number
 }
@@ -91,7 +91,7 @@ async fn get(mut client: Client, totals: watch::Receiver<Option<Vec<u64>>>) -> G
                 continue;
             }
             // The test reports later what is missing.
-            () = tokio::time::sleep(PATIENCE / 2), if is_over => return got,
+            () = tokio::time::sleep(TIMEOUT / 2), if is_over => return got,
         };
         match event {
             Event::Message(received) => {
@@ -147,7 +147,7 @@ async fn a_rolling_upgrade_loses_and_repeats_nothing() {
         pushing.push(spawn(async move { (push(at, &pusher, &stop).await, pusher) }));
     }
     for at in 0..3 {
-        within(PATIENCE, "the node drains", nodes[at].drain(Pace::default())).await;
+        within(TIMEOUT, "the node drains", nodes[at].drain(Pace::default())).await;
         let listener = TcpListener::bind(addrs[at]).unwrap();
         nodes[at] = start(&place, ProtocolRange::NEXT, listener).await;
         let protocol = if at == 2 { ProtocolRange::NEXT.max } else { ProtocolRange::OURS.max };
@@ -158,14 +158,14 @@ async fn a_rolling_upgrade_loses_and_repeats_nothing() {
     stopped.send_replace(true);
     let (mut counts, mut pushers) = (Vec::new(), Vec::new());
     for pushing in pushing {
-        let (count, pusher) = within(PATIENCE, "all are acknowledged", pushing).await.unwrap();
+        let (count, pusher) = within(TIMEOUT, "all are acknowledged", pushing).await.unwrap();
         counts.push(count);
         pushers.push(pusher);
     }
     said.send_replace(Some(counts.clone()));
     let (mut longest, mut moves) = (Duration::ZERO, 0);
     for getting in getting {
-        let got = within(PATIENCE, "all messages are received", getting).await.unwrap();
+        let got = within(TIMEOUT, "all messages are received", getting).await.unwrap();
         for (publisher, &count) in counts.iter().enumerate() {
             let numbers = got.of.get(&publisher).map_or(&[][..], Vec::as_slice);
             let wrong = (0..count).zip(numbers).find(|(expected, number)| expected != *number);

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, Stream, Tower, encoded, publish, request, sees,
+    self, Chat, Client, Mark, Place, Stream, TIMEOUT, Tower, encoded, publish, request, sees,
     until, within,
 };
 use exosphere::{Builder, Control, ControlError, Grant, License, Role, SigningKey};
@@ -115,7 +115,7 @@ async fn clients_that_reopen_the_event_stream_do_not_lock_out_others() {
             tokio::task::yield_now().await;
         }
     };
-    within(PATIENCE, "another client can follow", comes).await;
+    within(TIMEOUT, "another client can follow", comes).await;
     let id = format!("X-Atmosphere-tracking-id: {}", stays.id());
     let headers =
         ["Authorization: Bearer the token of operators", "Accept: text/event-stream", &id];
@@ -138,7 +138,7 @@ async fn an_event_stream_resumed_from_before_a_node_restart_skips_no_event() {
     };
     let happens = async |tower: &Tower, stream: &mut Stream, topic: &str| loop {
         tower.act("PUT", &format!("/api/v1/topics/%2F{topic}"), None).await;
-        let event = within(PATIENCE, "an event", stream.event()).await.unwrap();
+        let event = within(TIMEOUT, "an event", stream.event()).await.unwrap();
         if event.data.contains(topic) {
             break event.id.unwrap();
         }
@@ -151,7 +151,7 @@ async fn an_event_stream_resumed_from_before_a_node_restart_skips_no_event() {
     let mut stream = follow(&after, &[]).await;
     happens(&after, &mut stream, "missed").await;
     let mut back = follow(&after, &[&format!("Last-Event-ID: {id}")]).await;
-    let event = within(PATIENCE, "the missed event", back.event()).await.unwrap();
+    let event = within(TIMEOUT, "the missed event", back.event()).await.unwrap();
     assert!(event.data.contains("missed"), "{event:?}");
 }
 
@@ -288,7 +288,7 @@ async fn a_node_can_be_drained_from_another_and_event_streams_report_that_it_lef
     let answer = other.act("POST", &drain, Some(json!({ "per_second": 1000 }))).await;
     assert_eq!(answer["status"], "draining");
     assert_eq!(client.closed().await, 1001, "the node sends its clients away");
-    within(support::PATIENCE, "the node ends", third.node.ended()).await.unwrap();
+    within(support::TIMEOUT, "the node ends", third.node.ended()).await.unwrap();
     let mut told = Vec::new();
     while !told.iter().any(|kind| kind == "node.left") {
         let event: Value = serde_json::from_str(&events.event().await.unwrap().data).unwrap();
@@ -323,7 +323,7 @@ async fn a_licence_from_another_node_emits_an_event() {
     let license = License::verify(token, &[vendor.public_key()]).unwrap();
     let id = license.grant().id.clone();
     let _second = product().license(license).start().await.unwrap();
-    let changed = within(PATIENCE, "an event about the licence", async {
+    let changed = within(TIMEOUT, "an event about the licence", async {
         loop {
             let event = events.event().await.unwrap();
             let event: Value = serde_json::from_str(&event.data).unwrap();
@@ -427,7 +427,7 @@ async fn a_flood_of_requests_does_not_delay_other_operators() {
         assert_eq!(explanation["unanswered"], json!([]), "{explanation:#}");
         explanation["verdict"] == "delivered" || explanation["verdict"] == "acknowledged"
     };
-    within(PATIENCE, "it is delivered", async { while !is_had(&towers[1]).await {} }).await;
+    within(TIMEOUT, "it is delivered", async { while !is_had(&towers[1]).await {} }).await;
 
     let (stop, refused) = (AtomicBool::new(false), AtomicBool::new(false));
     let flood = join_all((0..ASKING).map(async |_| {
@@ -440,7 +440,7 @@ async fn a_flood_of_requests_does_not_delay_other_operators() {
         }
     }));
     let honest = async {
-        within(PATIENCE, "a request is refused", async {
+        within(TIMEOUT, "a request is refused", async {
             while !refused.load(Ordering::Relaxed) {
                 tokio::task::yield_now().await;
             }
@@ -464,7 +464,7 @@ async fn tower_control_closes_idle_connections_after_the_configured_time() {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
     // The default idle timeout is longer than this wait, so only the configured one can close the connection.
-    within(PATIENCE, "the connection closes", stream.read_to_end(&mut answer)).await.unwrap();
+    within(TIMEOUT, "the connection closes", stream.read_to_end(&mut answer)).await.unwrap();
     assert!(answer.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&answer));
 }
 
@@ -485,7 +485,7 @@ async fn tower_control_speaks_http_1_only() {
     // The connection preface of HTTP/2, with empty settings (RFC 9113, 3.4).
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let mut answer = Vec::new();
-    let read = within(PATIENCE, "the connection is closed", stream.read_to_end(&mut answer)).await;
+    let read = within(TIMEOUT, "the connection is closed", stream.read_to_end(&mut answer)).await;
     let is_refused = answer.is_empty() || answer.starts_with(b"HTTP/1.1 ");
     assert!(is_refused, "{read:?}: {answer:?}");
 }

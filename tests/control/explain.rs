@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{Answer, Client, PATIENCE, Place, request, sees, serve, spawn, until, within};
+use crate::support::{Answer, Client, Place, TIMEOUT, request, sees, serve, spawn, until, within};
 use exosphere::{
     Close, Control, Handler, Message, MessageId, Node, Outcome, Role, Session, SessionId,
 };
@@ -53,7 +53,7 @@ impl World {
 
     async fn connect(&mut self) -> (Client, Session) {
         let client = Client::new(self.http, "/room").await;
-        let session = within(PATIENCE, "a session", self.sessions.recv()).await.unwrap();
+        let session = within(TIMEOUT, "a session", self.sessions.recv()).await.unwrap();
         (client, session)
     }
 
@@ -83,7 +83,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let is_so = tokio::time::timeout(PATIENCE, explained).await;
+        let is_so = tokio::time::timeout(TIMEOUT, explained).await;
         assert!(is_so.is_ok(), "expected {verdict}, got {last:#}");
         last
     }

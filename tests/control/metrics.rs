@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::support::{
-    Client, PATIENCE, Place, has_program, publish, request, sees, serve, spawn, until, within,
+    Client, Place, TIMEOUT, has_program, publish, request, sees, serve, spawn, until, within,
 };
 use exosphere::{
     CloseReason, Control, Detachment, Grant, License, Message, Node, NodeEvent, Refusal, Role,
@@ -248,7 +248,7 @@ async fn events_report_the_sessions_of_other_nodes() {
     let mut events = second.events();
     let http = serve(&first);
     let client = Client::new(http, "/chat/room").await;
-    let mut told = async || within(PATIENCE, "an event", events.next()).await.unwrap();
+    let mut told = async || within(TIMEOUT, "an event", events.next()).await.unwrap();
     let NodeEvent::SessionAttached { session, node, path, resumed: false } = told().await else {
         panic!("no session begins")
     };

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use crate::support::{
-    self, Client, PATIENCE, Place, RawSocket, Received, Stream, Tower, encoded, publish, shout,
+    self, Client, Place, RawSocket, Received, Stream, TIMEOUT, Tower, encoded, publish, shout,
     signed, until, within,
 };
 use exosphere::{Builder, Ending, Filter, Message, Refusal, Role, SessionId, TopicName};
@@ -148,7 +148,7 @@ async fn sessions_are_added_removed_resumed_and_closed() {
         // end the new connection, too.
         let said = say(&towers, &path).await.parse().unwrap();
         let said = towers[0].node.receipt(said);
-        assert_eq!(within(PATIENCE, "all nodes know of it", said.stored(2)).await.nodes, 2);
+        assert_eq!(within(TIMEOUT, "all nodes know of it", said.stored(2)).await.nodes, 2);
         client = Client::resume(towers[1].http, ROOM, &id).await;
         assert_eq!(client.id, id, "the session is the same");
         // Messages that the client had not acknowledged may come again first.
@@ -276,7 +276,7 @@ async fn a_withdrawn_message_reaches_no_further_client() {
     towers[0].act("POST", &exclude, Some(json!({"session": id}))).await;
     say(&towers, "right").await;
     let receipt = |id: &str| towers[1].node.receipt(id.parse().unwrap());
-    let ended = within(PATIENCE, "the message is settled", receipt(&wrong).settled()).await;
+    let ended = within(TIMEOUT, "the message is settled", receipt(&wrong).settled()).await;
     assert!(matches!(ended, Some(Ending::Dropped(exosphere::DropCause::Withdrawn))), "{ended:?}");
     assert_eq!(here.text().await, "right", "its node has applied the commands before it");
     let mut back = Client::resume(towers[1].http, ROOM, &id).await;
@@ -306,7 +306,7 @@ async fn a_stored_message_reports_its_time_and_how_many_sessions_wait() {
     let what = "one client has the message, and one does not";
     tokio::select! {
         more = here.next() => panic!("got a message for another client: {more:?}"),
-        () = within(PATIENCE, what, ours) => {}
+        () = within(TIMEOUT, what, ours) => {}
     }
     let kept = messages().await;
     assert_eq!((&kept[0]["text"], &kept[1]["id"]), (&json!("one"), &json!(all)), "{kept}");
@@ -314,7 +314,7 @@ async fn a_stored_message_reports_its_time_and_how_many_sessions_wait() {
     assert!((before..=since_epoch_ms()).contains(&stored), "{before} {kept}");
     towers[0].act("DELETE", &room(&format!("/messages/{all}")), None).await;
     let is_taken_back = async { while messages().await[1]["waiting"] != 0 {} };
-    within(PATIENCE, "no session waits for it", is_taken_back).await;
+    within(TIMEOUT, "no session waits for it", is_taken_back).await;
 
     let many: Vec<_> = (0..100).map(|it| SessionId::from_bits(it).to_string()).collect();
     let body = json!({"message": "few are named", "to": many});
@@ -394,7 +394,7 @@ async fn a_delivery_filter_hides_messages_from_clients() {
     let mut client = client(&towers, 2).await;
     let id = say(&towers, "hidden").await;
     let receipt = towers[0].node.receipt(id.parse().unwrap());
-    let ended = within(PATIENCE, "no session waits for it", receipt.settled()).await;
+    let ended = within(TIMEOUT, "no session waits for it", receipt.settled()).await;
     assert_eq!(ended, Some(Ending::Acknowledged));
     say(&towers, "seen").await;
     say(&towers, "hidden").await;
@@ -420,7 +420,7 @@ async fn limits_and_heartbeats_are_changed() {
         last = say(&towers, &number.to_string()).await;
     }
     let last = towers[0].node.receipt(last.parse().unwrap());
-    assert_eq!(within(PATIENCE, "all nodes have it", last.stored(2)).await.nodes, 2);
+    assert_eq!(within(TIMEOUT, "all nodes have it", last.stored(2)).await.nodes, 2);
     let patch = json!({"topic_messages": 2, "sessions": 1, "session_kept_ms": 60_000});
     let done = towers[0].act("PATCH", "/api/v1/limits", Some(patch)).await;
     assert!(done["nodes"].as_array().unwrap().iter().all(|node| node["ok"] == true), "{done}");
@@ -497,7 +497,7 @@ async fn other_nodes_show_the_request_of_a_client_without_its_secrets() {
     let path = "/api/v1/sessions?node=";
     let node = towers[1].node.id();
     let mut found = Value::Null;
-    within(PATIENCE, "the session is listed", async {
+    within(TIMEOUT, "the session is listed", async {
         while found["connection"].is_null() {
             let page = towers[0].get(&format!("{path}{node}")).await;
             found = page["items"][0].clone();
@@ -568,7 +568,7 @@ async fn a_tracked_session_emits_its_steps_as_events() {
 /// Waits for an event about a step of a session that contains `what`.
 async fn step(events: &mut Stream, session: &str, what: &str) {
     loop {
-        let told = within(PATIENCE, what, events.event()).await.unwrap();
+        let told = within(TIMEOUT, what, events.event()).await.unwrap();
         let event: Value = serde_json::from_str(&told.data).unwrap();
         let is_of = event["type"] == "session.step" && event["subject"] == session;
         if is_of && event["detail"].as_str().unwrap().contains(what) {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, PATIENCE, Place, Tower, encoded, publish, sees, until, within,
+    self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, sees, until, within,
 };
 use exosphere::{Builder, Grant, License, SigningKey};
 use serde_json::Value;
@@ -37,7 +37,7 @@ fn exosphere(addr: SocketAddr, token: &str, args: &[&str]) -> Command {
 /// Runs the program as an admin, and returns its output.
 async fn asked(tower: &Tower, args: &[&str]) -> String {
     let output = exosphere(tower.control, "the token of admins", args).output();
-    let output = within(PATIENCE, "the program ends", output).await.unwrap();
+    let output = within(TIMEOUT, "the program ends", output).await.unwrap();
     let Output { status, stdout, stderr } = output;
     assert!(status.success(), "{args:?}: {status}: {}", String::from_utf8_lossy(&stderr));
     assert!(stderr.is_empty(), "{args:?}: {}", String::from_utf8_lossy(&stderr));
@@ -110,7 +110,7 @@ async fn an_operator_sees_the_cluster_and_publishes_to_clients_of_other_nodes() 
 
 /// Asks why a session has got a message or has not, until the answer has this verdict.
 async fn explained(tower: &Tower, message: &str, session: &str, verdict: &str) -> String {
-    within(PATIENCE, verdict, async {
+    within(TIMEOUT, verdict, async {
         loop {
             let why = asked(tower, &["explain", message, session]).await;
             if why.starts_with(&format!("{verdict}: ")) {
@@ -140,7 +140,7 @@ async fn the_top_command_keeps_updating_until_its_output_is_closed() {
     let mut top = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(top.stdout.take().unwrap()).lines();
     let looks = async |lines: &mut tokio::io::Lines<_>, with: &str| {
-        within(PATIENCE, with, async {
+        within(TIMEOUT, with, async {
             while !lines.next_line().await.unwrap().unwrap().contains(with) {}
         })
         .await;
@@ -149,7 +149,7 @@ async fn the_top_command_keeps_updating_until_its_output_is_closed() {
     asked(&towers[1], &["publish", ROOM, "hello"]).await;
     looks(&mut lines, "accepted 1 ").await;
     drop(lines);
-    let ended = within(PATIENCE, "top ends without a reader", top.wait()).await.unwrap();
+    let ended = within(TIMEOUT, "top ends without a reader", top.wait()).await.unwrap();
     assert!(ended.success(), "{ended}");
 }
 
@@ -173,7 +173,7 @@ async fn the_clients_of_a_drained_node_move_to_another() {
         asked(&towers[0], &["publish", ROOM, "here", "--to", &id]).await;
         assert_eq!(back.text().await, "here");
     }
-    let drained = within(PATIENCE, "the node is gone", drained).await.unwrap().unwrap();
+    let drained = within(TIMEOUT, "the node is gone", drained).await.unwrap().unwrap();
     let said = String::from_utf8(drained.stdout).unwrap();
     assert!(drained.status.success(), "{said}");
     assert!(said.contains("draining: 1 sessions left\n"), "{said}");
@@ -206,14 +206,14 @@ async fn a_process_ends_once_its_node_is_drained() {
     let program = async |args: &[&str]| {
         let mut program = Command::new(env!("CARGO_BIN_EXE_exosphere"));
         program.args(args).env("EXOSPHERE_URL", &url).kill_on_drop(true);
-        let output = within(PATIENCE, "the program ends", program.output()).await.unwrap();
+        let output = within(TIMEOUT, "the program ends", program.output()).await.unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
     let members = program(&["members"]).await;
     let line = members.lines().find(|line| line.contains(&leaving.node())).unwrap();
     program(&["drain", line.split_whitespace().next().unwrap()]).await;
-    let ended = within(PATIENCE, "the process ends", leaving.ended()).await;
+    let ended = within(TIMEOUT, "the process ends", leaving.ended()).await;
     assert!(ended.success(), "{ended}");
     assert_eq!(client.closed().await, 1001);
     drop((stream, other));
@@ -233,7 +233,7 @@ async fn the_licence_in_force_is_shown() {
     let said = asked(&plain, &["license"]).await;
     assert!(said.starts_with("no licence is in force"), "{said}");
     let licensed = place.node().max_unlicensed_nodes(1, keys()).license(license);
-    let _second = within(PATIENCE, "the second node starts", Tower::start(licensed)).await;
+    let _second = within(TIMEOUT, "the second node starts", Tower::start(licensed)).await;
     let said = asked(&plain, &["license"]).await;
     assert_eq!(row(&said, "customer")[1..], ["Example", "Ltd"]);
     assert_eq!(row(&said, "max_nodes")[1..], ["3"]);
@@ -255,7 +255,7 @@ async fn a_proxy_is_not_used_for_local_nodes_and_is_named_if_it_fails() {
         for variable in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
             command.env(variable, &url);
         }
-        within(PATIENCE, "the program ends", command.output()).await.unwrap()
+        within(TIMEOUT, "the program ends", command.output()).await.unwrap()
     };
     let local = ask(format!("http://{}/\n", tower.control), "the token of admins\r\n").await;
     assert!(local.status.success(), "{}", String::from_utf8_lossy(&local.stderr));
@@ -291,7 +291,7 @@ async fn every_error_says_what_is_wrong_and_what_helps() {
     ];
     for (addr, token, args, expected) in cases {
         let output = exosphere(addr, token, args).output();
-        let output = within(PATIENCE, "the program fails", output).await.unwrap();
+        let output = within(TIMEOUT, "the program fails", output).await.unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{args:?}: {said}");
         assert!(said.starts_with("exosphere: ") && said.contains(expected), "{args:?}: {said}");
@@ -332,11 +332,11 @@ async fn an_operator_sees_the_warnings_of_another_node() {
         }
     };
     for args in [&["members"][..], &["top", "--once"]] {
-        let output = within(PATIENCE, "a warning is shown", shown(args)).await;
+        let output = within(TIMEOUT, "a warning is shown", shown(args)).await;
         let line = format!("warning from node {id}: the cluster has 1 of at most 1 sessions");
         assert!(output.contains(&line), "{output}");
     }
-    let report = within(PATIENCE, "a warning is reported", shown(&["--json", "members"])).await;
+    let report = within(TIMEOUT, "a warning is reported", shown(&["--json", "members"])).await;
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!(report["warnings"][0]["kind"], "sessions");
     assert_eq!(report["warnings"][0]["node"], id);

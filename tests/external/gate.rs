@@ -26,7 +26,7 @@ use serde_json::json;
 use self::link::{Link, Site};
 use crate::{
     grpc::{Call, Said, serve_grpc},
-    support::{Client, PATIENCE, Place, get, meet, post, serve, spawn, until, within},
+    support::{Client, Place, TIMEOUT, get, meet, post, serve, spawn, until, within},
 };
 
 const ROOM: &str = "/room/a";
@@ -402,7 +402,7 @@ async fn cross(guard: Guard) {
         println!("{guard:?} and {way:?}");
         let [intrusion, greeting] = ["intrusion", "greeting"].map(|word| format!("{word}-{row}."));
         let attempt =
-            |user, word| within(PATIENCE, "the attempt ends", table.attempt(way, user, word));
+            |user, word| within(TIMEOUT, "the attempt ends", table.attempt(way, user, word));
         assert!(!attempt("eve", &intrusion).await, "Eve got in");
         let is_a_way = !matches!(way, Way::Misspelled(..));
         assert_eq!(attempt("ana", &greeting).await, is_a_way, "Ana");

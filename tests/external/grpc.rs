@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::support::{
-    Client, PATIENCE, Place, Received, meet, post, sees, serve, spawn, until, within,
+    Client, Place, Received, TIMEOUT, meet, post, sees, serve, spawn, until, within,
 };
 use bytes::Bytes;
 use exosphere::{Close, CloseCode, Handler, Message, Node, Pace, Principal, Session};
@@ -148,7 +148,7 @@ impl Call {
     }
 
     async fn try_next(&mut self) -> Option<Result<Said, Status>> {
-        within(PATIENCE, "a gRPC message", self.incoming.next()).await
+        within(TIMEOUT, "a gRPC message", self.incoming.next()).await
     }
 
     pub(crate) async fn next(&mut self) -> Said {
@@ -241,7 +241,7 @@ async fn knowing_a_tracking_id_gives_no_access_to_its_session() {
             let mut call = Call::by(addr, stranger).await;
             assert_ne!(call.subscribe(asked()).await, id, "{stranger:?}");
             let mut feed = subscribe_by(addr, stranger, asked()).await.unwrap();
-            let ack = within(PATIENCE, "an answer", feed.next()).await.unwrap().unwrap();
+            let ack = within(TIMEOUT, "an answer", feed.next()).await.unwrap().unwrap();
             assert_ne!(ack.tracking_id, id, "{stranger:?}");
             for kind in [UNSUBSCRIBE, MESSAGE, HEARTBEAT] {
                 let said = Said::new(kind, "/chat/a").of(&id);
@@ -252,7 +252,7 @@ async fn knowing_a_tracking_id_gives_no_access_to_its_session() {
         let refused = send_by(addr, "mallory", Said::message("/chat/a", "m").of(&id)).await;
         assert_eq!(refused.unwrap_err().code(), Code::Unauthenticated);
         let mut feed = subscribe_by(addr, "mallory", asked()).await.unwrap();
-        let refused = within(PATIENCE, "an answer", feed.next()).await.unwrap();
+        let refused = within(TIMEOUT, "an answer", feed.next()).await.unwrap();
         assert_eq!(refused.unwrap_err().code(), Code::Unauthenticated);
         send_by(addr, "alice", Said::message("/chat/a", "own").of(&id)).await.unwrap();
         assert_eq!(alice.text("/chat/a").await, "own", "nothing else was published");
@@ -352,7 +352,7 @@ async fn an_acknowledged_message_is_settled() {
         let said = call.next().await;
         assert_eq!(said.payload, text);
         call.say(Said::new(ACK, "/chat/a").at(&said.headers[POSITION])).await;
-        within(PATIENCE, "the message is settled", receipt.settled()).await;
+        within(TIMEOUT, "the message is settled", receipt.settled()).await;
     }
     // An acknowledgement without a valid position settles nothing.
     let receipt = node.topic("/chat/a").unwrap().publish("four").await.unwrap();
@@ -362,7 +362,7 @@ async fn an_acknowledged_message_is_settled() {
     assert_eq!(call.next().await.code(), Code::InvalidArgument);
     assert!(tokio::time::timeout(Duration::from_millis(200), receipt.settled()).await.is_err());
     call.say(Said::new(ACK, "/chat/a").at(&four.headers[POSITION])).await;
-    within(PATIENCE, "the message is settled", receipt.settled()).await;
+    within(TIMEOUT, "the message is settled", receipt.settled()).await;
 }
 
 /// Goal: each topic of a stream has its own session, which can end without the others.
@@ -402,7 +402,7 @@ async fn each_topic_of_a_stream_is_a_session_of_its_own() {
     // A client that ends its stream ends its sessions at once, and for good.
     let Call { out, mut incoming } = call;
     drop(out);
-    assert!(within(PATIENCE, "the call ends", incoming.next()).await.is_none());
+    assert!(within(TIMEOUT, "the call ends", incoming.next()).await.is_none());
     until("the session is over", || node.topic("/chat/b").unwrap().members().is_empty()).await;
     let late = send(grpc, Said::message("/chat/b", "late").of(&b)).await;
     assert_eq!(late.unwrap_err().code(), Code::NotFound);
@@ -539,7 +539,7 @@ async fn a_draining_node_reports_not_serving() {
     let draining = node.clone();
     // The second client would be sent away after half an hour, long after this test.
     spawn(async move { draining.drain(Pace::Within(Duration::from_secs(3_600))).await });
-    let told = within(PATIENCE, "watchers get the new status", watch.next()).await;
+    let told = within(TIMEOUT, "watchers get the new status", watch.next()).await;
     assert_eq!(told.unwrap().unwrap().status, NOT_SERVING);
     for service in ["", "org.atmosphere.grpc.AtmosphereService"] {
         let mut health = HealthClient::new(connect(grpc).await);

@@ -17,7 +17,7 @@ use tokio::{
     sync::Notify,
 };
 
-use super::{PATIENCE, Place, example, spawn, within};
+use super::{Place, TIMEOUT, example, spawn, within};
 
 /// A process of the chat example. It is killed when this is dropped, and its log is printed if the test has
 /// failed.
@@ -115,7 +115,7 @@ impl Chat {
     pub(crate) async fn listening(&mut self) -> SocketAddr {
         let stdout = self.stdout.as_mut().expect("standard output is piped");
         let mut line = String::new();
-        within(PATIENCE, "chat listens", stdout.read_line(&mut line)).await.unwrap();
+        within(TIMEOUT, "chat listens", stdout.read_line(&mut line)).await.unwrap();
         let addr = line.trim_end().strip_prefix("listening http://");
         let addr = addr.unwrap_or_else(|| panic!("{} said {line:?}", self.name));
         *self.http.insert(addr.parse().unwrap())
@@ -125,7 +125,7 @@ impl Chat {
     pub(crate) async fn control(&mut self) -> String {
         let stdout = self.stdout.as_mut().expect("standard output is piped");
         let mut line = String::new();
-        within(PATIENCE, "chat prints the URL of its console", stdout.read_line(&mut line))
+        within(TIMEOUT, "chat prints the URL of its console", stdout.read_line(&mut line))
             .await
             .unwrap();
         let url = line.trim_end().strip_prefix("control ");
@@ -136,7 +136,7 @@ impl Chat {
     pub(crate) async fn says(&mut self) -> String {
         let stdout = self.stdout.as_mut().expect("standard output is piped");
         let mut text = String::new();
-        within(PATIENCE, "chat closes standard output", stdout.read_to_string(&mut text))
+        within(TIMEOUT, "chat closes standard output", stdout.read_to_string(&mut text))
             .await
             .unwrap();
         text
@@ -164,10 +164,10 @@ impl Chat {
 
     /// Waits until a line with `text` is logged after `mark`. Returns the time in that line.
     pub(crate) async fn logs(&self, text: &str, mark: Mark) -> Stamp {
-        self.logs_within(PATIENCE, text, mark).await
+        self.logs_within(TIMEOUT, text, mark).await
     }
 
-    pub(crate) async fn logs_within(&self, patience: Duration, text: &str, mark: Mark) -> Stamp {
+    pub(crate) async fn logs_within(&self, timeout: Duration, text: &str, mark: Mark) -> Stamp {
         let found = async {
             loop {
                 let mut grown = std::pin::pin!(self.log.grown.notified());
@@ -179,7 +179,7 @@ impl Chat {
                 grown.await;
             }
         };
-        within(patience, &format!("{} logs {text:?}", self.name), found).await
+        within(timeout, &format!("{} logs {text:?}", self.name), found).await
     }
 
     /// Waits until the process logs that it sees this many nodes.
@@ -220,7 +220,7 @@ impl Chat {
 
     /// Waits until the process has ended by itself.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        within(PATIENCE, "the process ends", self.child.wait()).await.unwrap()
+        within(TIMEOUT, "the process ends", self.child.wait()).await.unwrap()
     }
 
     /// Returns how many bytes of memory the process uses.

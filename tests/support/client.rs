@@ -20,7 +20,7 @@ use tokio_tungstenite::{
     tungstenite::{self, Message, protocol::WebSocketConfig},
 };
 
-use super::{PATIENCE, spawn, within};
+use super::{TIMEOUT, spawn, within};
 
 /// A WebSocket client, with or without Atmosphere's protocol.
 pub(crate) struct Client {
@@ -84,7 +84,7 @@ impl Client {
             let url = format!("ws://{http}{path}");
             client_async_with_config(url, stream, Some(config)).await
         };
-        let (socket, _) = within(PATIENCE, "the WebSocket opens", connect).await?;
+        let (socket, _) = within(TIMEOUT, "the WebSocket opens", connect).await?;
         Ok(Self { socket, id: String::new() })
     }
 
@@ -103,7 +103,7 @@ impl Client {
 
     /// Returns what arrives next, except pings and heartbeats.
     pub(crate) async fn next(&mut self) -> Received {
-        within(PATIENCE, "the client receives something", self.receive()).await
+        within(TIMEOUT, "the client receives something", self.receive()).await
     }
 
     async fn receive(&mut self) -> Received {
@@ -210,7 +210,7 @@ impl Publisher {
     /// itself.
     pub(crate) async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Release);
-        within(PATIENCE, "the publisher receives all its numbers", self.task).await.unwrap();
+        within(TIMEOUT, "the publisher receives all its numbers", self.task).await.unwrap();
         self.published.load(Ordering::Acquire)
     }
 }
@@ -231,7 +231,7 @@ impl RawSocket {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let byte =
-                within(PATIENCE, "the node accepts the upgrade", stream.read_u8()).await.unwrap();
+                within(TIMEOUT, "the node accepts the upgrade", stream.read_u8()).await.unwrap();
             head.push(byte);
         }
         assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
@@ -253,7 +253,7 @@ impl RawSocket {
             self.stream.read_exact(&mut payload).await.unwrap();
             (first, payload)
         };
-        within(PATIENCE, "a frame arrives", read).await
+        within(TIMEOUT, "a frame arrives", read).await
     }
 
     /// Waits for a close frame and for the end of the connection. Returns the close code.
@@ -273,7 +273,7 @@ impl RawSocket {
                 }
             }
         };
-        within(PATIENCE, "the node closes", read).await.expect("a close frame came before the end")
+        within(TIMEOUT, "the node closes", read).await.expect("a close frame came before the end")
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{PATIENCE, within};
+use super::{TIMEOUT, within};
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ pub(crate) async fn request(
         let _ = read; // If the node did not read the whole request, a reset may follow the response.
         answer
     };
-    let answer = within(PATIENCE, "the node answers", exchange).await;
+    let answer = within(TIMEOUT, "the node answers", exchange).await;
     let answer = String::from_utf8(answer).expect("answers are text");
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{answer:?}"));
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());

@@ -53,7 +53,7 @@ pub(crate) use {
 pub(crate) use tower::{Tower, encoded};
 
 /// Timeout for everything that normally takes almost no time.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster for one test only.
 pub(crate) struct Place {
@@ -112,7 +112,7 @@ pub(crate) async fn sees(node: &exosphere::Node, count: usize) {
         }
     };
     let what = format!("{node:?} sees {count} nodes; it sees {}", node.members().current());
-    within(PATIENCE, &what, seen).await;
+    within(TIMEOUT, &what, seen).await;
 }
 
 /// Waits until all nodes have links to each other. One node may see another before that one sees it.
@@ -128,19 +128,19 @@ pub(crate) async fn meet<const N: usize>(nodes: [&exosphere::Node; N]) {
 
 /// Waits for something, and panics after a timeout.
 pub(crate) async fn within<T>(
-    patience: Duration,
+    timeout: Duration,
     what: &str,
     happens: impl Future<Output = T>,
 ) -> T {
-    match tokio::time::timeout(patience, happens).await {
+    match tokio::time::timeout(timeout, happens).await {
         Ok(it) => it,
-        Err(_) => panic!("not within {patience:?}: {what}"),
+        Err(_) => panic!("not within {timeout:?}: {what}"),
     }
 }
 
 /// Waits until a condition is true, by checking it again and again.
 pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    within(PATIENCE, what, async {
+    within(TIMEOUT, what, async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }

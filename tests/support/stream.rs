@@ -7,7 +7,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{PATIENCE, within};
+use super::{TIMEOUT, within};
 
 /// A response whose head has been received. Its body is usually chunked.
 pub(crate) struct Stream {
@@ -51,7 +51,7 @@ impl Stream {
             if let Some(end) = raw.windows(4).position(|four| four == b"\r\n\r\n") {
                 break end + 4;
             }
-            if within(PATIENCE, "the head of an answer arrives", stream.read_buf(&mut raw))
+            if within(TIMEOUT, "the head of an answer arrives", stream.read_buf(&mut raw))
                 .await
                 .ok()?
                 == 0
@@ -135,7 +135,7 @@ impl Stream {
         if let Some(length) = length.filter(|_| !self.has_ended) {
             while self.raw.len() < length {
                 let read = self.stream.read_buf(&mut self.raw);
-                let read = within(PATIENCE, "the rest of the answer arrives", read).await.ok()?;
+                let read = within(TIMEOUT, "the rest of the answer arrives", read).await.ok()?;
                 assert!(read > 0, "the answer is complete");
             }
             self.body += str::from_utf8(&std::mem::take(&mut self.raw)).unwrap();
@@ -154,7 +154,7 @@ impl Stream {
                 }
             }
             let read = self.stream.read_buf(&mut self.raw);
-            if within(PATIENCE, "the next part arrives", read).await.ok()? == 0 {
+            if within(TIMEOUT, "the next part arrives", read).await.ok()? == 0 {
                 return None;
             }
         }

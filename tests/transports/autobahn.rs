@@ -20,7 +20,7 @@ use tokio::{
 };
 
 /// The time limit for all cases. Some of them wait for a second to see whether more data comes.
-const CASES_PATIENCE: Duration = Duration::from_secs(180);
+const CASES_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The number of cases, which is checked so that none is left out by mistake.
 const CASES: usize = 247;
@@ -48,7 +48,7 @@ async fn a_node_passes_every_case_of_autobahn() {
     let mut command = tokio::process::Command::new(kosoku);
     command.args(["-x", "9.*", "-x", "12.*", "-x", "13.*", "-o"]).arg(outdir.path());
     command.arg(format!("ws://{http}/echo")).kill_on_drop(true);
-    let output = within(limit(CASES_PATIENCE), "all cases", command.output()).await.unwrap();
+    let output = within(limit(CASES_TIMEOUT), "all cases", command.output()).await.unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     println!("{said}{}", String::from_utf8_lossy(&output.stderr));
     let verdicts = verdicts(&outdir.path().join("index.json"));

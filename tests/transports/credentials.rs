@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::{self, Client, PATIENCE, Place, Stream, get, publish, serve, spawn, within};
+use crate::support::{self, Client, Place, Stream, TIMEOUT, get, publish, serve, spawn, within};
 use bytes::Bytes;
 use exosphere::{Close, Message, Node, Principal, WebSocket, WebSocketHandler};
 use http::{Response, request::Parts};
@@ -70,7 +70,7 @@ async fn the_rust_client_renews_its_credential_unnoticed_by_the_application() {
     let mut number = 0;
     while shown.load(Ordering::Relaxed) < 3 {
         node.topic(ROOM).unwrap().publish(number.to_string()).await.unwrap();
-        match within(PATIENCE, "the message arrives", client.next()).await {
+        match within(TIMEOUT, "the message arrives", client.next()).await {
             Some(Event::Message(received)) => {
                 assert_eq!(received.message.as_text(), Some(&*number.to_string()));
             }
@@ -119,7 +119,7 @@ async fn a_client_disconnected_at_credential_expiry_resumes_with_a_new_credentia
     assert_eq!(bare.closed().await, 1001);
     let mut ended = Vec::new();
     for way in ways {
-        ended.push(within(PATIENCE, "the stream ends", way).await.unwrap());
+        ended.push(within(TIMEOUT, "the stream ends", way).await.unwrap());
     }
 
     node.topic(ROOM).unwrap().publish("missed").await.unwrap();

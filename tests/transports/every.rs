@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Answer, Client, PATIENCE, Place, Received, Stream, get, post, publish, request, sees,
+    self, Answer, Client, Place, Received, Stream, TIMEOUT, get, post, publish, request, sees,
     serve, spawn, within,
 };
 use exosphere::{Close, CloseCode, Handler, Message, Node, Session};
@@ -254,7 +254,7 @@ async fn a_poll_beyond_the_limit_is_answered_at_once() {
     assert_eq!((crowded.status, crowded.header("retry-after")), (204, Some("5")));
     assert!(crowded.header("etag").is_some(), "the client can continue");
     node.topic("/chat/a").unwrap().publish("news").await.unwrap();
-    let told = within(PATIENCE, "the answer", parked.remove(0)).await;
+    let told = within(TIMEOUT, "the answer", parked.remove(0)).await;
     assert_eq!((told.status, &*told.body, told.header("retry-after")), (200, "news", None));
     let again = poll(http, "/chat/a", Some(&id(&crowded)), Some(&tag(&crowded))).await;
     assert_eq!((again.status, &*again.body), (200, "news"));
@@ -288,7 +288,7 @@ async fn a_session_changes_transports_and_misses_nothing() {
         missing.retain(|text| *text != heard);
     }
     let mut stream = Stream::open(http[0], &stock("streaming", &session), &[]).await;
-    within(PATIENCE, "the newest connection wins", async {
+    within(TIMEOUT, "the newest connection wins", async {
         while events.event().await.is_some() {}
     })
     .await;
@@ -529,7 +529,7 @@ async fn every_transport_gets_every_message_while_a_node_is_restarted() {
     }
     for (way, begin, client) in clients {
         let what = format!("{way:?} that began on node {begin} has everything");
-        let heard = within(6 * PATIENCE, &what, client).await.unwrap();
+        let heard = within(6 * TIMEOUT, &what, client).await.unwrap();
         for publisher in 0..3 {
             let of_one = heard.iter().filter(|(of, _)| *of == publisher).map(|(_, n)| *n);
             let mut next = 1;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{self, PATIENCE, Place, Stream, get, sees, serve, spawn, until, within};
+use crate::support::{self, Place, Stream, TIMEOUT, get, sees, serve, spawn, until, within};
 use exosphere::{
     Close, Message, Node, Session,
     client::{Client, Event},
@@ -38,7 +38,7 @@ async fn fleeting(client: &mut Client) -> Message {
             }
         }
     };
-    within(PATIENCE, "a fleeting message", next).await
+    within(TIMEOUT, "a fleeting message", next).await
 }
 
 #[tokio::test]
@@ -64,9 +64,9 @@ async fn a_fleeting_message_reaches_every_kind_of_client_and_is_not_kept() {
         assert_eq!(fleeting(client).await, "ana is typing".into());
     }
     assert_eq!(plain.text().await, "ana is typing");
-    let event = within(PATIENCE, "an event", events.event()).await.unwrap();
+    let event = within(TIMEOUT, "an event", events.event()).await.unwrap();
     assert_eq!((&*event.data, event.id), ("ana is typing", None));
-    assert_eq!(within(PATIENCE, "the answer", poll).await.unwrap(), "ana is typing");
+    assert_eq!(within(TIMEOUT, "the answer", poll).await.unwrap(), "ana is typing");
 
     carl.push_fleeting("carl is typing").unwrap();
     assert_eq!(fleeting(&mut ana).await, "carl is typing".into());

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{self, PATIENCE, Place, publish, sees, serve, spawn, within};
+use crate::support::{self, Place, TIMEOUT, publish, sees, serve, spawn, within};
 use exosphere::{
     Filter, History, Limits, Message, Node, Older, SessionId, TopicName,
     client::{Client, Event, OlderMessages},
@@ -60,7 +60,7 @@ async fn a_client_gets_history_and_live_messages_without_a_gap_or_a_duplicate() 
         }
         published.await.unwrap();
         while all.last() != Some(&(end - 1)) {
-            match within(PATIENCE, "a message", client.next()).await {
+            match within(TIMEOUT, "a message", client.next()).await {
                 Some(Event::Message(it)) => {
                     all.push(it.message.as_text().unwrap().parse().unwrap())
                 }

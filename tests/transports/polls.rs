@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{
-    self, PATIENCE, Place, Stream, publish, request, rounds, sees, serve, spawn, within,
+    self, Place, Stream, TIMEOUT, publish, request, rounds, sees, serve, spawn, within,
 };
 use exosphere::Node;
 
@@ -81,7 +81,7 @@ async fn polls_in_turn(name: &str, version: Option<&str>) {
                 None => follow_by_tag(http, &room, &session, COUNT).await,
             }
         };
-        let heard = within(PATIENCE, "all", heard).await;
+        let heard = within(TIMEOUT, "all", heard).await;
         publisher.await.unwrap();
         if !(1..=COUNT).eq(heard.iter().copied()) {
             let odd = heard.windows(2).filter(|two| two[1] != two[0] + 1).collect::<Vec<_>>();

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::support::{Answer, PATIENCE, Place, Stream, get, post, sees, serve, until, within};
+use crate::support::{Answer, Place, Stream, TIMEOUT, get, post, sees, serve, until, within};
 use exosphere::{
     Close, CloseReason, Connection, Evidence, Handler, Message, Node, Session, Transport,
 };
@@ -74,7 +74,7 @@ impl Two {
     }
 
     async fn told(&mut self) -> Told {
-        within(PATIENCE, "the handler is called", self.told.recv()).await.unwrap()
+        within(TIMEOUT, "the handler is called", self.told.recv()).await.unwrap()
     }
 }
 
@@ -184,7 +184,7 @@ async fn a_streamed_message_is_settled_once_it_is_confirmed_to_any_node() {
     assert!(mark["position"].is_string(), "{mark}");
     assert!(timeout(QUIET, text.settled()).await.is_err(), "the application does not have it");
     confirm(b, &name, &mark).await;
-    within(PATIENCE, "the message is confirmed", text.settled()).await;
+    within(TIMEOUT, "the message is confirmed", text.settled()).await;
 
     // A message to this session alone is confirmed in the same way. A mark of another
     // connection does not confirm it.
@@ -269,7 +269,7 @@ async fn a_poll_is_answered_while_a_mark_is_unconfirmed() {
     assert_eq!((&third[0]["mark"], third.len()), (&json!(2), 1));
     assert!(timeout(QUIET, two_is_out.settled()).await.is_err());
     confirm(b, &name, &third[0]).await;
-    within(PATIENCE, "the message is confirmed", two_is_out.settled()).await;
+    within(TIMEOUT, "the message is confirmed", two_is_out.settled()).await;
 }
 
 #[tokio::test]

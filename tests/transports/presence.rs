@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{self, PATIENCE, Place, Stream, sees, serve, within};
+use crate::support::{self, Place, Stream, TIMEOUT, sees, serve, within};
 use bytes::Bytes;
 use exosphere::{
     Close, Message, Node, Principal, Session,
@@ -54,7 +54,7 @@ async fn shown(client: &mut Client, expected: usize) -> Vec<String> {
             }
         }
     };
-    within(PATIENCE, &format!("{expected} people"), seen).await
+    within(TIMEOUT, &format!("{expected} people"), seen).await
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn clients_of_two_nodes_see_who_is_in_their_topic() {
     assert_eq!(shown(&mut bob, 2).await.len(), 2);
     assert_eq!(shown(&mut ana, 2).await.len(), 2);
     bob.push("away").await.unwrap();
-    let status = within(PATIENCE, "bob's status", async {
+    let status = within(TIMEOUT, "bob's status", async {
         loop {
             let shown = shown(&mut ana, 2).await;
             if let Some(status) = shown.into_iter().find(|it| it != "{}") {
@@ -83,7 +83,7 @@ async fn clients_of_two_nodes_see_who_is_in_their_topic() {
     assert_eq!(shown(&mut ana, 1).await, ["{}"]);
 
     let mut quiet = connect(first, "/quiet").await;
-    let refused = within(PATIENCE, "an answer", quiet.next()).await;
+    let refused = within(TIMEOUT, "an answer", quiet.next()).await;
     assert!(matches!(refused, Some(Event::PresenceRefused { .. })), "{refused:?}");
 }
 
@@ -103,7 +103,7 @@ async fn watched(client: &mut Client, expected: &[&str]) {
             }
         }
     };
-    within(PATIENCE, &format!("{expected:?}"), seen).await;
+    within(TIMEOUT, &format!("{expected:?}"), seen).await;
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn a_client_with_a_watch_list_sees_the_presence_of_only_those_people() {
         let people = (0..people).map(|it| it.to_string());
         let asking = Client::builder([url(first, path)]).watch(people);
         let mut refused = asking.connect().await.unwrap();
-        match within(PATIENCE, "an answer", refused.next()).await {
+        match within(TIMEOUT, "an answer", refused.next()).await {
             Some(Event::PresenceRefused { reason, .. }) => {
                 assert!(reason.contains(why), "{reason}")
             }
@@ -147,7 +147,7 @@ async fn an_event_stream_has_events_about_presence() {
     let (_node, addr) = start(&place).await;
     let asked = format!("{PATH}?X-Atmosphere-Transport=sse&X-Exosphere-Presence=1");
     let mut stream = Stream::open(addr, &asked, &[]).await;
-    let told = within(PATIENCE, "an event", async {
+    let told = within(TIMEOUT, "an event", async {
         loop {
             let event = stream.event().await.expect("the stream goes on");
             if event.kind == "presence" {

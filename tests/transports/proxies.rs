@@ -18,7 +18,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Client, PATIENCE, Place, Received, Stream, post, publish, sees, serve, spawn, until,
+    self, Client, Place, Received, Stream, TIMEOUT, post, publish, sees, serve, spawn, until,
     within,
 };
 use exosphere::{Node, Pace};
@@ -254,10 +254,10 @@ async fn transports_work_through(kind: Kind) {
     let Some(proxy) = Proxy::start(kind).await else { return };
     let http = proxy.http;
     for transport in ["sse", "streaming"] {
-        let heard = within(PATIENCE, transport, streaming(http, transport)).await;
+        let heard = within(TIMEOUT, transport, streaming(http, transport)).await;
         assert_eq!(heard, texts(transport), "{kind:?}");
     }
-    let heard = within(PATIENCE, "long-polling", polling(http)).await;
+    let heard = within(TIMEOUT, "long-polling", polling(http)).await;
     assert_eq!(heard, texts("long-polling"), "{kind:?}");
     if !kind.passes_on_upgrades() {
         let refused = Client::try_connect(http, "/chat/a?X-Atmosphere-Transport=websocket").await;
@@ -333,20 +333,20 @@ async fn a_node_leaves_behind(kind: Kind) {
     let post_on = |id| spawn(post_on(http, id, over.clone(), posts.clone()));
     let posters: Vec<_> = (0..CLIENTS).map(post_on).collect();
     for _ in 0..readers.len() {
-        within(PATIENCE, "every reader gets a message", hears.recv()).await.unwrap();
+        within(TIMEOUT, "every reader gets a message", hears.recv()).await.unwrap();
     }
-    within(PATIENCE, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
+    within(TIMEOUT, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
     let before = posts.load(Ordering::Relaxed);
     until("more numbers are posted", || posts.load(Ordering::Relaxed) >= before + 100).await;
     over.store(true, Ordering::Relaxed);
     let mut posted = Vec::new();
     for poster in posters {
-        posted.push(within(PATIENCE, "a client stops posting", poster).await.unwrap());
+        posted.push(within(TIMEOUT, "a client stops posting", poster).await.unwrap());
     }
     println!("{kind:?}: posted {posted:?}");
     assert_eq!(post(http, "/chat/a", LAST.as_bytes()).await.status, 200);
     for reader in readers {
-        let heard = within(PATIENCE, "a reader gets the last", reader).await.unwrap();
+        let heard = within(TIMEOUT, "a reader gets the last", reader).await.unwrap();
         for (id, &count) in posted.iter().enumerate() {
             let of_one = heard.iter().filter_map(|text| text.strip_prefix(&format!("{id}:")));
             let numbers: BTreeSet<usize> = of_one.map(|number| number.parse().unwrap()).collect();
@@ -526,7 +526,7 @@ async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
             !topic.members().is_empty() || scripts[number].is_finished()
         };
         until("all have begun", || (0..transports.len()).all(has_begun)).await;
-        within(PATIENCE, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
+        within(TIMEOUT, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
         for (script, transport) in scripts.into_iter().zip(transports) {
             let output = script.await.unwrap();
             let why = String::from_utf8_lossy(&output.stderr);

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{self, PATIENCE, Place, sees, serve, within};
+use crate::support::{self, Place, TIMEOUT, sees, serve, within};
 use exosphere::{
     AnswerError, Close, Message, Node, Refusal, Session, SessionId,
     client::{Client, Event},
@@ -18,7 +18,7 @@ async fn say(session: Session, message: Message) -> Result<(), Close> {
         "rude" => return Err(Refusal::new("mind your language").into()),
         "long" => drop(session.topic().publish(vec![0; 2 << 20]).await?),
         "ask me" => {
-            let answer = match session.ask("how much?", PATIENCE).await {
+            let answer = match session.ask("how much?", TIMEOUT).await {
                 Ok(answer) => format!("you answered {}", answer.as_text().unwrap_or_default()),
                 Err(error) => error.to_string(),
             };
@@ -58,7 +58,7 @@ fn refused<T>(reason: &str) -> Result<T, AnswerError> {
 }
 
 async fn next_text(client: &mut Client) -> String {
-    match within(PATIENCE, "a message", client.next()).await {
+    match within(TIMEOUT, "a message", client.next()).await {
         Some(Event::Message(received)) => received.message.as_text().unwrap().to_owned(),
         other => panic!("instead of a message, {other:?}"),
     }
@@ -74,7 +74,7 @@ async fn located(node: &Node, id: SessionId) -> Session {
             }
         }
     };
-    within(PATIENCE, "the session is known", known).await
+    within(TIMEOUT, "the session is known", known).await
 }
 
 #[tokio::test]
@@ -85,7 +85,7 @@ async fn a_client_gets_the_answer_to_its_question_or_the_reason_for_a_refusal() 
         let builder = Client::builder([format!("ws://{addr}/chat")]);
         let builder = if polls { builder.long_polling_only() } else { builder };
         let mut client = builder.on_question(answer).connect().await.unwrap();
-        let ask = async |message: &'static str| text(client.ask(message, PATIENCE).await);
+        let ask = async |message: &'static str| text(client.ask(message, TIMEOUT).await);
         assert_eq!(ask("hello").await, Ok(Some("you said hello".to_owned())));
         assert_eq!(ask("quietly").await, Ok(None));
         assert_eq!(ask("rude").await, refused("mind your language"));
@@ -112,8 +112,8 @@ async fn the_application_gets_an_answer_or_an_error_from_a_client_of_another_nod
     let url = format!("ws://{first}/chat");
     let client = Client::builder([&*url]).on_question(answer).connect().await.unwrap();
     let session = located(&two, client.session()).await;
-    assert_eq!(session.ask("how much?", PATIENCE).await, Ok("7".into()));
-    assert_eq!(session.ask("how many?", PATIENCE).await, refused("what?"));
+    assert_eq!(session.ask("how much?", TIMEOUT).await, Ok("7".into()));
+    assert_eq!(session.ask("how many?", TIMEOUT).await, refused("what?"));
     client.close().await;
 
     // A client that handles no questions gets a plain message. So do pages with an older `exosphere.js`.
@@ -127,7 +127,7 @@ async fn the_application_gets_an_answer_or_an_error_from_a_client_of_another_nod
     let late = Err(AnswerError::TimedOut { within: short });
     assert_eq!(session.ask("how many?", short).await, late);
     let ended = async { tokio::join!(session.ask("anybody?", LONG), plain.close()).0 };
-    let ended = within(PATIENCE, "the end of the session", ended).await;
+    let ended = within(TIMEOUT, "the end of the session", ended).await;
     assert_eq!(ended, Err(AnswerError::SessionOver));
 }
 

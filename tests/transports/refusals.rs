@@ -12,7 +12,7 @@ use axum::{
 use exosphere::client::{Client, PushError};
 
 use super::socketio::run;
-use crate::support::{self, PATIENCE, Place, publish, spawn, within};
+use crate::support::{self, Place, TIMEOUT, publish, spawn, within};
 
 /// Acts as a proxy without WebSockets, and with a limit of 16 kB for bodies.
 async fn proxy(request: Request, next: Next) -> Response {
@@ -52,7 +52,7 @@ async fn the_rust_client_splits_a_post_that_is_too_long_for_a_proxy() {
         pushed.push(client.begin_push("x".repeat(bytes)).await.unwrap());
     }
     for (number, pushed) in pushed.into_iter().enumerate() {
-        let acknowledged = within(PATIENCE, "the push is settled", pushed).await;
+        let acknowledged = within(TIMEOUT, "the push is settled", pushed).await;
         assert_eq!(
             matches!(acknowledged, Err(PushError::Refused { .. })),
             number == 2,

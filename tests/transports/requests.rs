@@ -16,7 +16,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Client, PATIENCE, Place, frame, post, publish, serve, within};
+use crate::support::{Client, Place, TIMEOUT, frame, post, publish, serve, within};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -504,7 +504,7 @@ async fn exchange(http: SocketAddr, bytes: &[u8]) -> Vec<Answer> {
         let _ = tokio::join!(reading.read_to_end(&mut received), write);
     };
     let what = String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
-    within(PATIENCE, &format!("the end of {what:?}"), exchange).await;
+    within(TIMEOUT, &format!("the end of {what:?}"), exchange).await;
     read_answers(&received)
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{PATIENCE, Place, sees, serve, spawn, until, within};
+use crate::support::{Place, TIMEOUT, sees, serve, spawn, until, within};
 use bytes::Bytes;
 use exosphere::{
     Close, CloseCode, Message, Node, Session, TlsFiles, Transport,
@@ -48,7 +48,7 @@ fn url(addr: SocketAddr) -> String {
 }
 
 async fn next(client: &mut Client) -> Event {
-    within(PATIENCE, "an event", client.next()).await.expect("the client has not ended")
+    within(TIMEOUT, "an event", client.next()).await.expect("the client has not ended")
 }
 
 /// Returns the text of the next message. Skips events about the connection.
@@ -75,7 +75,7 @@ async fn a_push_is_stored_handled_and_received_by_all() {
         pushed.push(one.begin_push(number.to_string()).await.unwrap());
     }
     for push in pushed {
-        assert_eq!(within(PATIENCE, "an acknowledgement", push).await.unwrap().nodes, 1);
+        assert_eq!(within(TIMEOUT, "an acknowledgement", push).await.unwrap().nodes, 1);
     }
     for number in 0..200 {
         assert_eq!(text(&mut one).await, number.to_string());
@@ -114,7 +114,7 @@ async fn push_while_a_node_ends(client: &mut Client, first: &Node, second: &Node
         }
         assert_eq!(text(client).await, number.to_string());
     }
-    within(PATIENCE, "all pushes are acknowledged", pushing).await.unwrap();
+    within(TIMEOUT, "all pushes are acknowledged", pushing).await.unwrap();
     assert_eq!(client.node(), second.id());
     assert_eq!(client.session(), session);
 }
@@ -237,7 +237,7 @@ async fn polls_and_posts_survive_changing_nodes_and_lost_responses() {
     for number in 0..50 {
         assert_eq!(text(&mut client).await, number.to_string());
     }
-    within(PATIENCE, "all pushes are acknowledged", pushing).await.unwrap();
+    within(TIMEOUT, "all pushes are acknowledged", pushing).await.unwrap();
     client.push("last").await.unwrap();
     assert_eq!(text(&mut client).await, "last");
 }
@@ -303,7 +303,7 @@ impl Scripted {
     /// Accepts the next connection. Also returns the protocol version, session and position in its request.
     #[expect(clippy::result_large_err, reason = "the library requires this signature")]
     async fn accept(listener: &TcpListener) -> (Self, [Option<String>; 3]) {
-        let (stream, _) = within(PATIENCE, "a connection", listener.accept()).await.unwrap();
+        let (stream, _) = within(TIMEOUT, "a connection", listener.accept()).await.unwrap();
         let mut told = [None, None, None];
         let callback = |request: &Request, response: Response| -> Result<_, ErrorResponse> {
             let names = ["X-Exosphere-Postman", "X-Atmosphere-tracking-id", "X-Exosphere-Position"];
@@ -322,7 +322,7 @@ impl Scripted {
 
     async fn hear(&mut self) -> Value {
         loop {
-            let heard = within(PATIENCE, "the client sends something", self.0.next()).await;
+            let heard = within(TIMEOUT, "the client sends something", self.0.next()).await;
             match heard.unwrap().unwrap() {
                 tungstenite::Message::Text(text) => return serde_json::from_str(&text).unwrap(),
                 tungstenite::Message::Ping(_) | tungstenite::Message::Pong(_) => {}
@@ -346,7 +346,7 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     let message =
         |seq: u64| json!({"id": format!("0000000000000009-{seq}"), "topic": PATH, "message": "m"});
     node.say(hello(false)).await;
-    let mut client = within(PATIENCE, "the client connects", connecting).await.unwrap().unwrap();
+    let mut client = within(TIMEOUT, "the client connects", connecting).await.unwrap().unwrap();
     let mut pushed = Vec::new();
     for text in ["a", "b"] {
         pushed.push(client.begin_push(text).await.unwrap());
@@ -359,7 +359,7 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     assert!(matches!(next(&mut client).await, Event::Message(_)));
     assert!(matches!(next(&mut client).await, Event::Message(_)));
     assert_eq!(node.hear().await, json!({"confirm": 17}));
-    assert_eq!(within(PATIENCE, "the push is stored", pushed.remove(0)).await.unwrap().nodes, 2);
+    assert_eq!(within(TIMEOUT, "the push is stored", pushed.remove(0)).await.unwrap().nodes, 2);
 
     // This connection stays open but silent: not even pings are read.
     let _silent = node;
@@ -376,13 +376,13 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     assert_eq!((&again["id"], &again["message"]), (&keys[1], &json!("b")));
     node.say(json!({"refused": keys[1], "error": "not now"})).await;
     let refused = Err(PushError::Refused { reason: "not now".to_owned() });
-    assert_eq!(within(PATIENCE, "the push is refused", pushed.remove(0)).await, refused);
+    assert_eq!(within(TIMEOUT, "the push is refused", pushed.remove(0)).await, refused);
 
     let frame = tungstenite::protocol::CloseFrame { code: 4409.into(), reason: "newer".into() };
     node.0.send(tungstenite::Message::Close(Some(frame))).await.unwrap();
     let ended = Event::Ended { code: 4409, reason: "newer".to_owned() };
     assert_eq!(next(&mut client).await, ended);
-    assert_eq!(within(PATIENCE, "the end", client.next()).await, None);
+    assert_eq!(within(TIMEOUT, "the end", client.next()).await, None);
 }
 
 /// Goal: a client connects over TLS, and sends a new token each time it connects.

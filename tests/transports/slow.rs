@@ -17,7 +17,7 @@ use std::{
 };
 
 use crate::support::{
-    self, Client, PATIENCE, Place, RawSocket, post, publish, serve, spawn, within,
+    self, Client, Place, RawSocket, TIMEOUT, post, publish, serve, spawn, within,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -85,7 +85,7 @@ async fn deliberately_slow_clients_cost_bounded_memory_and_delay_nobody() {
     assert!(system_grown < system_budget, "{system_grown} of {system_budget} bytes");
     stop.store(true, Ordering::Relaxed);
     for asking in asking {
-        within(PATIENCE, "a slow request ends", asking).await.unwrap();
+        within(TIMEOUT, "a slow request ends", asking).await.unwrap();
     }
     drop((clients, stopped));
 }
@@ -117,7 +117,7 @@ impl Server {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let http = loop {
-            let line = within(PATIENCE, "the node listens", lines.next_line()).await.unwrap();
+            let line = within(TIMEOUT, "the node listens", lines.next_line()).await.unwrap();
             let line = line.expect("the node says where it listens");
             if let Some(http) = line.strip_prefix("listening ") {
                 break http.parse().unwrap();
@@ -167,7 +167,7 @@ async fn exchange(
         assert_eq!(post(http, "/chat/honest", text.as_bytes()).await.status, 200);
     }
     let (mut clients, mut took) = (Vec::new(), Vec::new());
-    for (client, times) in within(PATIENCE * 4, "all get everything", reading.join_all()).await {
+    for (client, times) in within(TIMEOUT * 4, "all get everything", reading.join_all()).await {
         clients.push(client);
         took.extend(times);
     }
@@ -202,7 +202,7 @@ async fn stop_reading(http: SocketAddr, count: usize) -> Vec<Box<dyn Send>> {
                 let mut greeted = ask(http, &format!("{stock}&X-Atmosphere-tracking-id=0")).await;
                 let mut head = Vec::new();
                 while !head.ends_with(b"\r\n\r\n") {
-                    head.push(within(PATIENCE, "a greeting", greeted.read_u8()).await.unwrap());
+                    head.push(within(TIMEOUT, "a greeting", greeted.read_u8()).await.unwrap());
                 }
                 let head = String::from_utf8(head).unwrap();
                 let id = head.lines().find_map(|it| it.strip_prefix("x-atmosphere-tracking-id: "));

@@ -144,7 +144,7 @@ async fn share(socket: Socket, event: Event) -> Result<(), HandlerError> {
 async fn ask(socket: Socket, event: Event) -> Result<(), HandlerError> {
     let (id, question): (String, Value) = event.parse()?;
     let asked = socket.to(&id).fetch_sockets()?;
-    let answer = asked[0].emit_with_ack("question", question, support::PATIENCE).await?;
+    let answer = asked[0].emit_with_ack("question", question, support::TIMEOUT).await?;
     event.acknowledge(answer)?;
     Ok(())
 }
@@ -354,7 +354,7 @@ async fn a_socket_io_client_that_stops_reading_times_out() {
 }
 
 async fn quiz(socket: Socket, _: Event) -> Result<(), HandlerError> {
-    let answer = socket.emit_with_ack("question", (), support::PATIENCE).await?;
+    let answer = socket.emit_with_ack("question", (), support::TIMEOUT).await?;
     socket.emit("heard", answer).await?;
     Ok(())
 }

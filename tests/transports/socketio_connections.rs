@@ -12,7 +12,7 @@ use tokio::sync::{Barrier, mpsc};
 
 use super::socketio::connect;
 use crate::support::{
-    Chat, Client, Mark, PATIENCE, Place, Received, get, post, request, sees, serve, until,
+    Chat, Client, Mark, Place, Received, TIMEOUT, get, post, request, sees, serve, until,
 };
 
 const WEBSOCKET: &str = "/socket.io/?EIO=4&transport=websocket";
@@ -89,8 +89,7 @@ async fn emit_with_ack_is_answered_across_an_upgrade_to_another_node() {
     }
     let [first, second] = nodes.each_ref().map(serve);
     let (path, socket) = connect_by_polls(&nodes[0], first).await;
-    let ask =
-        async || socket.emit_with_ack("q", (), PATIENCE).await.unwrap().parse::<u8>().unwrap();
+    let ask = async || socket.emit_with_ack("q", (), TIMEOUT).await.unwrap().parse::<u8>().unwrap();
     let answer_to = |question: &str| format!("43{}", question[2..].replace(r#""q""#, "7"));
 
     let (before, mut client) = tokio::join!(ask(), async {
@@ -251,7 +250,7 @@ async fn without_recovery_the_clients_of_a_dead_node_are_disconnected_within_sec
     })
     .await;
     tokio::task::spawn_blocking(|| drop(runtime)).await.unwrap();
-    let reason = crate::support::within(PATIENCE, "the session ends", reasons.recv()).await;
+    let reason = crate::support::within(TIMEOUT, "the session ends", reasons.recv()).await;
     assert_eq!(reason, Some(CloseReason::Abandoned(Detachment::NodeDied)));
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::socketio::run;
-use crate::support::{self, PATIENCE, Place, repository, sees, serve};
+use crate::support::{self, Place, TIMEOUT, repository, sees, serve};
 
 async fn sign_in(visitor: Visitor) -> Result<(), Refusal> {
     let auth: Value = visitor.auth().unwrap();
@@ -48,7 +48,7 @@ async fn handle(socket: Socket, event: Event) -> Result<(), HandlerError> {
             return Ok(event.acknowledge(arguments)?);
         }
         "ask" => {
-            return Ok(event.acknowledge(socket.emit_with_ack("question", (), PATIENCE).await?)?);
+            return Ok(event.acknowledge(socket.emit_with_ack("question", (), TIMEOUT).await?)?);
         }
         "mirror" => return Ok(socket.emit("mirrored", event.arguments()).await.map(drop)?),
         "kick" => {
@@ -90,7 +90,7 @@ async fn handle(socket: Socket, event: Event) -> Result<(), HandlerError> {
         "twice" => json!(event.parse::<String>()?.repeat(2)),
         "ask room" => {
             let room = socket.namespace().to(&event.parse::<String>()?);
-            let answers = room.emit_with_ack("question", (), PATIENCE).await?.into_iter();
+            let answers = room.emit_with_ack("question", (), TIMEOUT).await?.into_iter();
             let mut names: Vec<String> =
                 answers.map(|(_, answer)| answer.unwrap().parse().unwrap()).collect();
             names.sort();

@@ -2,7 +2,7 @@
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
 
-use crate::support::{PATIENCE, Place, publish, spawn, within};
+use crate::support::{Place, TIMEOUT, publish, spawn, within};
 use exosphere::{Node, ServeError, TlsFiles};
 use futures_util::{SinkExt, StreamExt};
 use rustls::{
@@ -49,7 +49,7 @@ async fn connect(
 /// Returns the next text message.
 async fn text(socket: &mut WebSocketStream<TlsStream<TcpStream>>) -> String {
     loop {
-        let next = within(PATIENCE, "a message", socket.next()).await.unwrap().unwrap();
+        let next = within(TIMEOUT, "a message", socket.next()).await.unwrap().unwrap();
         if let tungstenite::Message::Text(text) = next {
             return text.to_string();
         }
@@ -71,7 +71,7 @@ async fn clients_are_served_over_tls_and_a_certificate_can_be_renewed() {
     let old = certify(place.dir());
     let http = serve(&node, files(place.dir())).await;
 
-    let stream = within(PATIENCE, "a handshake", connect(http, &old, &[])).await.unwrap();
+    let stream = within(TIMEOUT, "a handshake", connect(http, &old, &[])).await.unwrap();
     let url = format!("ws://localhost:{}/chat/a", http.port());
     let (mut socket, _) = client_async(url, stream).await.unwrap();
     socket.send(tungstenite::Message::text("over TLS")).await.unwrap();
@@ -82,7 +82,7 @@ async fn clients_are_served_over_tls_and_a_certificate_can_be_renewed() {
     let request = b"GET /chat/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(request).await.unwrap();
     let mut answer = String::new();
-    let _ = within(PATIENCE, "an answer", stream.read_to_string(&mut answer)).await;
+    let _ = within(TIMEOUT, "an answer", stream.read_to_string(&mut answer)).await;
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     let stream = connect(http, &old, &["h2", "http/1.1"]).await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
@@ -91,7 +91,7 @@ async fn clients_are_served_over_tls_and_a_certificate_can_be_renewed() {
     fs::write(place.dir().join("cert.pem"), "no certificate").unwrap();
     let new = certify(place.dir());
     let renewed = async { while connect(http, &new, &[]).await.is_err() {} };
-    within(PATIENCE, "the new certificate is in use", renewed).await;
+    within(TIMEOUT, "the new certificate is in use", renewed).await;
     assert!(connect(http, &old, &[]).await.is_err());
     socket.send(tungstenite::Message::text("as before")).await.unwrap();
     assert_eq!(text(&mut socket).await, "as before");
@@ -132,7 +132,7 @@ async fn a_cookie_set_over_tls_is_sent_over_tls_only() {
                     X-Atmosphere-Framework: 5.0.45\r\nConnection: close\r\n\r\n";
     stream.write_all(request).await.unwrap();
     let mut answer = String::new();
-    let _ = within(PATIENCE, "an answer", stream.read_to_string(&mut answer)).await;
+    let _ = within(TIMEOUT, "an answer", stream.read_to_string(&mut answer)).await;
     let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: exosphere-"));
     let attributes = cookie.and_then(|cookie| cookie.split_once("; ")).map(|(_, rest)| rest);
     assert_eq!(attributes, Some("Path=/; HttpOnly; SameSite=None; Secure"), "{answer}");

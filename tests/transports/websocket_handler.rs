@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::support::{
-    Client, PATIENCE, Place, RawSocket, Received, frame, get, serve, spawn, within,
+    Client, Place, RawSocket, Received, TIMEOUT, frame, get, serve, spawn, within,
 };
 use bytes::Bytes;
 use exosphere::{
@@ -100,7 +100,7 @@ impl World {
     }
 
     async fn told(&mut self) -> Told {
-        within(PATIENCE, "the handler is called", self.told.recv()).await.unwrap()
+        within(TIMEOUT, "the handler is called", self.told.recv()).await.unwrap()
     }
 
     async fn opened(&mut self) -> (WebSocket, Request<()>) {
@@ -354,7 +354,7 @@ async fn sending_to_a_client_that_does_not_read_waits() {
     }
     assert!(!sending.is_finished() && count.try_recv().is_err());
     drop(stopped);
-    let said = within(PATIENCE, "the sender learns of the end", sending).await.unwrap();
+    let said = within(TIMEOUT, "the sender learns of the end", sending).await.unwrap();
     assert_eq!(said, Err(SendError::Over));
     assert_eq!(world.closed().await, WebSocketEnd::Lost);
 }
@@ -372,7 +372,7 @@ async fn a_node_that_shuts_down_closes_bare_sockets_and_waits_for_their_handlers
     let Received::Closed(code, reason) = client.next().await else { panic!("no close") };
     assert_eq!((code, reason.as_str()), (1001, "the node is shutting down"));
     while client.next().await != Received::Gone {}
-    within(PATIENCE, "the node is down", down).await.unwrap();
+    within(TIMEOUT, "the node is down", down).await.unwrap();
     for _ in 0..2 {
         let Ok(Told::Closed(end)) = world.told.try_recv() else { panic!("no close by then") };
         assert!(matches!(end, WebSocketEnd::Ours { code: 1001, .. }), "{end:?}");
@@ -408,7 +408,7 @@ async fn status_of(http: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(http).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut line = [0; 12];
-    within(PATIENCE, "an answer", stream.read_exact(&mut line)).await.unwrap();
+    within(TIMEOUT, "an answer", stream.read_exact(&mut line)).await.unwrap();
     str::from_utf8(&line).unwrap().strip_prefix("HTTP/1.1 ").unwrap().to_owned()
 }
 
@@ -445,7 +445,7 @@ async fn a_bare_socket_counts_as_a_connection() {
     client.close().await;
     assert!(matches!(told.recv().await, Some(Told::Closed(_))));
     let next = async { while get(http, "/bare").await.status == 503 {} };
-    within(PATIENCE, "a connection slot is free", next).await;
+    within(TIMEOUT, "a connection slot is free", next).await;
 }
 
 #[tokio::test]

@@ -213,20 +213,20 @@ impl Cluster {
 ///
 /// # Panics
 ///
-/// If the condition is not true within `patience`.
-pub(crate) async fn until(what: &str, patience: Duration, is_so: impl FnMut() -> bool) -> Duration {
-    let took = try_until(patience, is_so).await;
-    took.unwrap_or_else(|| panic!("not within {patience:?}: {what}"))
+/// If the condition is not true within `timeout`.
+pub(crate) async fn until(what: &str, timeout: Duration, is_so: impl FnMut() -> bool) -> Duration {
+    let took = try_until(timeout, is_so).await;
+    took.unwrap_or_else(|| panic!("not within {timeout:?}: {what}"))
 }
 
-/// Waits until a condition is true, and returns how long that took. `None` after `patience`.
+/// Waits until a condition is true, and returns how long that took. `None` after `timeout`.
 pub(crate) async fn try_until(
-    patience: Duration,
+    timeout: Duration,
     mut is_so: impl FnMut() -> bool,
 ) -> Option<Duration> {
     let start = now();
     while !is_so() {
-        if start.elapsed() >= patience {
+        if start.elapsed() >= timeout {
             return None;
         }
         tokio::time::sleep(LOOK).await;

@@ -31,7 +31,7 @@ const TROUBLE: Duration = Duration::from_secs(45);
 
 /// Timeout for the recovery after the last fault. Unreachable nodes are dialed every five seconds, and
 /// beacons are sent every ten, so several of each fit in.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Maximum number of machines that crash or leave in one run.
 const MAX_CRASHES: usize = 3;
@@ -145,7 +145,7 @@ impl Story {
             };
             self.cluster.see_each_other(&running) && self.readers.iter().all(known)
         };
-        match try_until(PATIENCE, is_well).await {
+        match try_until(TIMEOUT, is_well).await {
             Some(_) => Ok(()),
             None => Err(format!("nodes did not form one cluster: {:?}", self.cluster.differs())),
         }
@@ -271,7 +271,7 @@ impl Story {
                 self.restart(machine).await;
             }
         }
-        if try_until(PATIENCE, || self.wrong().is_none()).await.is_none() {
+        if try_until(TIMEOUT, || self.wrong().is_none()).await.is_none() {
             return Err(self.wrong().expect("the last check failed"));
         }
         self.seen.comebacks = self.readers.iter().map(|reader| reader.comebacks()).sum();

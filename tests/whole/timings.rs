@@ -13,7 +13,7 @@ use super::{
 
 /// Timeout for every change, in virtual time. It is longer than the limits below, so that a test can print
 /// how long a slow change took.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The upper bounds for the measured times.
 const CRASH: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ async fn form(machines: usize, dice: Dice) -> std::sync::Arc<Cluster> {
     let cluster = Cluster::new(machines, Weather::CALM, dice);
     cluster.start_all().await;
     let all: Vec<_> = (0..machines).collect();
-    until("the machines form one cluster", PATIENCE, || cluster.see_each_other(&all)).await;
+    until("the machines form one cluster", TIMEOUT, || cluster.see_each_other(&all)).await;
     cluster
 }
 
@@ -69,15 +69,15 @@ fn all_nodes_soon_notice_a_crash_and_a_restart() {
                 let all: Vec<_> = (0..machines).collect();
                 let mut worst = [Duration::ZERO; 3];
                 for _ in 0..rounds {
-                    tokio::time::sleep(dice.between(Duration::ZERO, PATIENCE / 10)).await;
+                    tokio::time::sleep(dice.between(Duration::ZERO, TIMEOUT / 10)).await;
                     let victim = dice.pick(&all);
                     let others: Vec<_> = all.iter().copied().filter(|it| *it != victim).collect();
                     cluster.crash(victim);
                     let missed =
-                        until("all notice the crash", PATIENCE, || cluster.see_each_other(&others))
+                        until("all notice the crash", TIMEOUT, || cluster.see_each_other(&others))
                             .await;
                     let returned = restart(&cluster, victim, &all).await;
-                    tokio::time::sleep(dice.between(Duration::ZERO, PATIENCE / 10)).await;
+                    tokio::time::sleep(dice.between(Duration::ZERO, TIMEOUT / 10)).await;
                     let victim = dice.pick(&all);
                     cluster.crash(victim);
                     let replaced = restart(&cluster, victim, &all).await;
@@ -101,7 +101,7 @@ fn all_nodes_soon_notice_a_crash_and_a_restart() {
 async fn restart(cluster: &Cluster, machine: usize, all: &[usize]) -> Duration {
     let start = now();
     cluster.start(machine).await;
-    until("the machine is back", PATIENCE, || cluster.see_each_other(all)).await;
+    until("the machine is back", TIMEOUT, || cluster.see_each_other(all)).await;
     start.elapsed()
 }
 
@@ -111,10 +111,10 @@ fn all_nodes_notice_a_leaving_node_at_once() {
         for (machines, ()) in sizes([(3, ()), (10, ()), (30, ())]) {
             let took = simulate(machines as u64, async |dice| {
                 let cluster = form(machines, dice).await;
-                tokio::time::sleep(PATIENCE / 10).await;
+                tokio::time::sleep(TIMEOUT / 10).await;
                 let others: Vec<_> = (1..machines).collect();
                 let is_seen = || cluster.see_each_other(&others);
-                let seen = until("all notice that the node leaves", PATIENCE, is_seen);
+                let seen = until("all notice that the node leaves", TIMEOUT, is_seen);
                 tokio::join!(cluster.leave(0), seen).1
             });
             println!("{machines} nodes: all notice a leave after {took:?}");
@@ -145,11 +145,11 @@ fn nodes_have_the_same_state_soon_after_a_partition() {
                     crowd.come(each).await;
                     crowds.push(crowd);
                 }
-                until("all nodes have the same state", PATIENCE, || cluster.differs().is_none())
+                until("all nodes have the same state", TIMEOUT, || cluster.differs().is_none())
                     .await;
                 let mut worst = [Duration::ZERO; 3];
                 for _ in 0..rounds {
-                    let lasts = dice.between(PATIENCE / 2, PATIENCE);
+                    let lasts = dice.between(TIMEOUT / 2, TIMEOUT);
                     let took = split_and_heal(&cluster, &mut crowds, lasts).await;
                     worst = std::array::from_fn(|at| worst[at].max(took[at]));
                 }
@@ -182,10 +182,10 @@ fn two_sides_that_forgot_each_other_reunite() {
             let (these, those) = ([0, 1], [2, 3]);
             cluster.net.split(&these, &those);
             let is_seen = || cluster.see_each_other(&these) && cluster.see_each_other(&those);
-            until("both sides notice the partition", PATIENCE, is_seen).await;
+            until("both sides notice the partition", TIMEOUT, is_seen).await;
             tokio::time::sleep(FORGOTTEN).await;
             cluster.net.heal();
-            until("one cluster again", PATIENCE, || cluster.see_each_other(&[0, 1, 2, 3])).await
+            until("one cluster again", TIMEOUT, || cluster.see_each_other(&[0, 1, 2, 3])).await
         });
         println!("healed {healed:?} after the end of a partition of {FORGOTTEN:?}");
         assert!(healed <= FOUND, "{healed:?}");
@@ -200,16 +200,16 @@ async fn split_and_heal(cluster: &Cluster, crowds: &mut [Crowd], lasts: Duration
     let (these, those) = all.split_at(crowds.len() / 2);
     cluster.net.split(these, those);
     let is_seen = || cluster.see_each_other(these) && cluster.see_each_other(those);
-    let seen = until("both sides notice the partition", PATIENCE, is_seen).await;
+    let seen = until("both sides notice the partition", TIMEOUT, is_seen).await;
     for crowd in crowds {
         crowd.change().await;
     }
     tokio::time::sleep(lasts).await;
     cluster.net.heal();
     let is_whole = || cluster.see_each_other(&all);
-    let healed = until("all nodes form one cluster again", PATIENCE, is_whole).await;
+    let healed = until("all nodes form one cluster again", TIMEOUT, is_whole).await;
     let is_even = || cluster.differs().is_none();
-    [seen, healed, until("all nodes agree", PATIENCE, is_even).await]
+    [seen, healed, until("all nodes agree", TIMEOUT, is_even).await]
 }
 
 /// Goal: an idle node sends at most 12 KB/s, in clusters of three and of ten.
@@ -221,7 +221,7 @@ fn an_idle_node_sends_at_most_12_kb_per_second() {
             let seconds = 30;
             let bytes = simulate(machines as u64, async |dice| {
                 let cluster = form(machines, dice).await;
-                tokio::time::sleep(PATIENCE).await;
+                tokio::time::sleep(TIMEOUT).await;
                 let before = cluster.net.trace();
                 tokio::time::sleep(Duration::from_secs(seconds)).await;
                 cluster.net.trace().bytes_since(before)

@@ -30,8 +30,8 @@ use crate::{
         message_of,
     },
     hub::{
-        Call, Callee, Denial, Fault, Happening, Line, Pass, RefusalCause, Share, Subject, Visit,
-        Word, because, counting_topics,
+        Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, SocketCall,
+        SocketQueue, Subject, Visit, because, counting_topics,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
@@ -323,7 +323,7 @@ impl Directory {
 pub(super) struct BoundSocket {
     socket: WebSocket,
     handler: Arc<dyn AnyWebSocketHandler>,
-    line: Arc<Line>,
+    queue: Arc<SocketQueue>,
     directory: Arc<Directory>,
     /// Stands for the session that a bare WebSocket does not have.
     id: SessionId,
@@ -336,18 +336,18 @@ impl BoundSocket {
         directory: &Arc<Directory>,
         socket: WebSocket,
         handler: &Arc<dyn AnyWebSocketHandler>,
-        line: &Arc<Line>,
+        queue: &Arc<SocketQueue>,
         pass: &Pass,
     ) -> Self {
         let id = SessionId::random();
         if let Some(principal) = pass.principal() {
-            let socket = (pass.topic().clone(), Arc::clone(line));
+            let socket = (pass.topic().clone(), Arc::clone(queue));
             directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
         }
         Self {
             socket,
             handler: Arc::clone(handler),
-            line: Arc::clone(line),
+            queue: Arc::clone(queue),
             directory: Arc::clone(directory),
             id,
             share: directory.hub.gate().limiter().share_of(pass.topic(), id, pass.principal()),
@@ -364,21 +364,21 @@ impl Drop for BoundSocket {
     }
 }
 
-impl Callee<Happening> for BoundSocket {
-    fn call(&self, happening: Happening) -> BoxFuture<'_, Result<(), Close>> {
+impl Callee<SocketCall> for BoundSocket {
+    fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
-            if happening.is_message() {
+            if call.is_message() {
                 self.directory.hub.load().turn().await;
                 self.directory.slow_down(self.share, &self.subject).await;
                 let limiter = self.directory.hub.gate().limiter();
-                limiter.charge_message(self.share, happening.bytes(), clock::now());
+                limiter.charge_message(self.share, call.bytes(), clock::now());
             }
-            self.directory.metered(self.share, self.handler.call(&self.socket, happening)).await
+            self.directory.metered(self.share, self.handler.call(&self.socket, call)).await
         })
     }
 
     fn end(&self, close: Close) {
-        self.line.close(close.code.get(), close.reason);
+        self.queue.close(close.code.get(), close.reason);
     }
 
     fn log(&self, fault: Fault<'_>) {
@@ -393,7 +393,7 @@ impl Callee<Happening> for BoundSocket {
 #[derive(Default)]
 pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), PathAndLine>>);
 
-type PathAndLine = (TopicName, Arc<Line>);
+type PathAndLine = (TopicName, Arc<SocketQueue>);
 
 impl BareSockets {
     /// Closes the WebSockets that a dismissal concerns.
@@ -402,9 +402,9 @@ impl BareSockets {
         let [first, last] = [0, u128::MAX].map(|id| (principal.clone(), SessionId::from_bits(id)));
         let sockets: Vec<_> =
             self.0.lock().range(first..=last).map(|(_, socket)| socket.clone()).collect();
-        for (path, line) in sockets {
+        for (path, queue) in sockets {
             if topic.as_ref().is_none_or(|topic| *topic == path) {
-                line.close(dismissal.close.code.get(), dismissal.close.reason.clone());
+                queue.close(dismissal.close.code.get(), dismissal.close.reason.clone());
             }
         }
     }

@@ -6,7 +6,7 @@ use http::Request;
 
 use super::{SendError, WebSocket, WebSocketEnd};
 use crate::{
-    hub::Happening,
+    hub::SocketCall,
     message::Message,
     proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
 };
@@ -155,7 +155,7 @@ pub(crate) trait AnyWebSocketHandler: Send + Sync {
     fn call<'a>(
         &'a self,
         socket: &'a WebSocket,
-        happening: Happening,
+        call: SocketCall,
     ) -> BoxFuture<'a, Result<(), Close>>;
 }
 
@@ -167,23 +167,23 @@ impl<H: WebSocketHandler> AnyWebSocketHandler for H {
     fn call<'a>(
         &'a self,
         socket: &'a WebSocket,
-        happening: Happening,
+        call: SocketCall,
     ) -> BoxFuture<'a, Result<(), Close>> {
         Box::pin(async move {
-            match happening {
-                Happening::Opened(mut request) => {
+            match call {
+                SocketCall::Opened(mut request) => {
                     if let Some(subprotocol) = request.extensions_mut().remove() {
                         let _ = socket.inner.subprotocol.set(subprotocol); // A socket is opened once.
                     }
                     return self.open(socket, request).await;
                 }
-                Happening::Message(message) => return self.message(socket, message).await,
-                Happening::Piece { piece, is_last } => {
+                SocketCall::Message(message) => return self.message(socket, message).await,
+                SocketCall::Piece { piece, is_last } => {
                     return self.piece(socket, piece, is_last).await;
                 }
-                Happening::Ping(payload) => self.ping(socket, payload).await,
-                Happening::Pong(payload) => self.pong(socket, payload).await,
-                Happening::Closed(end) => self.closed(socket, end).await,
+                SocketCall::Ping(payload) => self.ping(socket, payload).await,
+                SocketCall::Pong(payload) => self.pong(socket, payload).await,
+                SocketCall::Closed(end) => self.closed(socket, end).await,
             }
             Ok(())
         })

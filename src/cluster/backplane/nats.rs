@@ -126,7 +126,7 @@ impl Nats {
         let mut options = self
             .credentials()
             .name("exosphere")
-            .connection_timeout(PATIENCE)
+            .connection_timeout(TIMEOUT)
             .ping_interval(PING_EVERY)
             // A disconnected NATS client cannot be stopped until it has reconnected, so slow down its retries.
             .reconnect_delay_callback(
@@ -212,7 +212,7 @@ impl Carrier for Nats {
 const MAX_ANNOUNCED: usize = 8;
 
 /// How long connecting may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reconnect delay of an abandoned NATS client, which cannot be stopped while it is disconnected.
 const ABANDONED: Duration = Duration::from_secs(60);

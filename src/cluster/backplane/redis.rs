@@ -79,7 +79,7 @@ impl Redis {
     pub(crate) async fn client(
         &self,
     ) -> Result<(MultiplexedConnection, impl Future<Output = ()>), Failure> {
-        let config = AsyncConnectionConfig::new().set_response_timeout(Some(PATIENCE));
+        let config = AsyncConnectionConfig::new().set_response_timeout(Some(TIMEOUT));
         let info = self.info.redis_settings();
         self.connect(async |socket| {
             MultiplexedConnection::new_with_config(info, socket, config).await
@@ -168,7 +168,7 @@ async fn watch_role(
 pub(crate) async fn in_time<T>(
     answering: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    timeout(PATIENCE, answering).await.map_err(|_| SILENT)?
+    timeout(TIMEOUT, answering).await.map_err(|_| SILENT)?
 }
 
 /// Publishes a datagram and those queued after it, as one batch.
@@ -192,7 +192,7 @@ const SILENT: &str = "the server does not answer";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout for each response of the server.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 const ASK_ROLE_EVERY: Duration = Duration::from_secs(2);
 

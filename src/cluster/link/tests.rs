@@ -26,7 +26,7 @@ use crate::{
 };
 
 const CLUSTER: &str = "link";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const CONTROL: u8 = 1;
 const JOURNAL: u8 = 3;
 
@@ -107,7 +107,7 @@ impl Peer {
 
     /// Returns the code with which the node closes the connection.
     async fn closed(&self) -> u32 {
-        match timeout(PATIENCE, self.connection.closed()).await.expect("the link is closed") {
+        match timeout(TIMEOUT, self.connection.closed()).await.expect("the link is closed") {
             ConnectionError::ApplicationClosed(close) => {
                 u32::try_from(close.error_code.into_inner()).unwrap()
             }
@@ -119,7 +119,7 @@ impl Peer {
 async fn sees(mesh: &Mesh, count: usize) {
     let mut roster = mesh.roster();
     let seen = roster.wait_for(|roster| roster.members().len() == count);
-    timeout(PATIENCE, seen).await.expect("the roster reaches this size").unwrap();
+    timeout(TIMEOUT, seen).await.expect("the roster reaches this size").unwrap();
 }
 
 /// Returns a frame of this kind with this header.
@@ -333,7 +333,7 @@ async fn a_peer_request_of_the_maximum_size_is_answered() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, answered).await.expect("an answer");
+    timeout(TIMEOUT, answered).await.expect("an answer");
 }
 
 /// Goal: heartbeats go on while operations of a peer wait for the core's lock.
@@ -354,7 +354,7 @@ async fn a_long_hold_of_the_lock_is_no_death() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let view = hub.look(|core| core.replica().applied().clone());
-    timeout(PATIENCE, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
+    timeout(TIMEOUT, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
     for events in &mut events {
         while let Ok(event) = events.try_recv() {
             assert!(matches!(event, crate::proto::MemberEvent::Joined(_)), "{event}");

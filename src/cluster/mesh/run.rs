@@ -44,7 +44,7 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// The timeout of a dial. QUIC retransmits handshake packets with a backoff that reaches a second, so a new
 /// dial is faster by then.
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the node dials members without a link, as far as their backoff allows.
 const REDIAL_EVERY: Duration = Duration::from_millis(200);
@@ -523,7 +523,7 @@ async fn establish(
     dialed: bool,
     events: &mpsc::Sender<MeshEvent>,
 ) -> bool {
-    let connected = tokio::time::timeout(DIAL_PATIENCE, handshake).await;
+    let connected = tokio::time::timeout(DIAL_TIMEOUT, handshake).await;
     match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
         Ok(connection) => match link::greet(local, connection, dialed).await {
             // Sending fails only if the mesh is gone.

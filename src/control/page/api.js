@@ -1,7 +1,7 @@
 // The client for a node's HTTP API.
 
 const KEY = "exosphere.control.token";
-const PATIENCE_MS = 5_000;
+const TIMEOUT_MS = 5_000;
 
 /** A failed request: the node's problem details (RFC 9457), or no response at all. */
 export class Problem extends Error {
@@ -72,7 +72,7 @@ export const remove = (where) => ask("DELETE", where);
 async function ask(method, where, body, signal) {
   const ending = new AbortController();
   const end = () => ending.abort();
-  const timeout = setTimeout(end, PATIENCE_MS);
+  const timeout = setTimeout(end, TIMEOUT_MS);
   if (signal?.aborted) end();
   signal?.addEventListener("abort", end);
   const headers = { Authorization: `Bearer ${token}`, Accept: "application/json" };

@@ -179,6 +179,7 @@ fn split_at_capitals(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::dice::Dice;
 
     /// Words that do not mean credentials, though some of them contain a word that does.
     const PLAIN: [&str; 24] = [
@@ -208,18 +209,6 @@ mod tests {
         "x",
     ];
 
-    /// A deterministic random number generator (splitmix64).
-    struct Dice(u64);
-
-    impl Dice {
-        fn below(&mut self, bound: usize) -> usize {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).unwrap()
-        }
-    }
-
     fn capitalized(word: &str) -> String {
         word[..1].to_uppercase() + &word[1..]
     }
@@ -243,7 +232,7 @@ mod tests {
     #[test]
     fn only_whole_words_mark_a_name_as_a_credential() {
         for seed in 0..2_000 {
-            let mut dice = Dice(seed);
+            let mut dice = Dice::new(seed);
             let mut words: Vec<_> =
                 (0..=dice.below(3)).map(|_| PLAIN[dice.below(PLAIN.len())]).collect();
             for name in styles(&words) {

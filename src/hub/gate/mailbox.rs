@@ -7,7 +7,7 @@ use std::{
 
 use super::{Cause, Denial, Pass, Subject, Writing};
 use crate::{
-    hub::{Call, Full, Hub, Mailbox, mailbox::Word},
+    hub::{Call, Full, Hub, Mailbox, mailbox::HandlerCall},
     id::SessionId,
     proto::Close,
 };
@@ -15,8 +15,8 @@ use crate::{
 /// A mailbox for one client. It takes the client's messages only if its [`Pass`] allows writing, and drops the
 /// others. A transport that can tell its client so asks [`check_write`](Self::check_write) first.
 #[derive(Debug)]
-pub(crate) struct GatedMailbox<W = Call> {
-    mailbox: Arc<Mailbox<W>>,
+pub(crate) struct GatedMailbox<C = Call> {
+    mailbox: Arc<Mailbox<C>>,
     permission: Permission,
 }
 
@@ -35,9 +35,9 @@ struct ReadOnly {
     reason: Arc<str>,
 }
 
-impl<W: Word> GatedMailbox<W> {
+impl<C: HandlerCall> GatedMailbox<C> {
     pub(crate) fn new(
-        mailbox: Arc<Mailbox<W>>,
+        mailbox: Arc<Mailbox<C>>,
         pass: &Pass,
         session: Option<SessionId>,
         hub: &Arc<Hub>,
@@ -56,7 +56,7 @@ impl<W: Word> GatedMailbox<W> {
 
     /// Returns a mailbox that no guard has seen, for tests of what lies behind the gate.
     #[cfg(test)]
-    pub(crate) fn unchecked(mailbox: Arc<Mailbox<W>>) -> Self {
+    pub(crate) fn unchecked(mailbox: Arc<Mailbox<C>>) -> Self {
         Self { mailbox, permission: Permission::Write }
     }
 
@@ -80,24 +80,24 @@ impl<W: Word> GatedMailbox<W> {
     }
 
     /// See [`Mailbox::post`].
-    pub(crate) fn post(&self, call: W) {
+    pub(crate) fn post(&self, call: C) {
         if self.check(&call).is_ok() {
             self.mailbox.post(call);
         }
     }
 
     /// See [`Mailbox::try_post`].
-    pub(crate) fn try_post(&self, call: W) -> Result<(), Full<W>> {
+    pub(crate) fn try_post(&self, call: C) -> Result<(), Full<C>> {
         if self.check(&call).is_ok() { self.mailbox.try_post(call) } else { Ok(()) }
     }
 
     /// See [`Mailbox::try_call`].
-    pub(crate) fn try_call(&self, call: W) -> Result<(), Full<W>> {
+    pub(crate) fn try_call(&self, call: C) -> Result<(), Full<C>> {
         if self.check(&call).is_ok() { self.mailbox.try_call(call) } else { Ok(()) }
     }
 
     /// See [`Mailbox::ask`].
-    pub(crate) async fn ask(&self, call: W) -> Result<(), Close> {
+    pub(crate) async fn ask(&self, call: C) -> Result<(), Close> {
         self.check(&call)?;
         self.mailbox.ask(call).await
     }
@@ -113,12 +113,12 @@ impl<W: Word> GatedMailbox<W> {
         self.mailbox.has_reserve()
     }
 
-    fn check(&self, call: &W) -> Result<(), Close> {
+    fn check(&self, call: &C) -> Result<(), Close> {
         if call.is_message() { self.check_write() } else { Ok(()) }
     }
 }
 
-impl<W> Clone for GatedMailbox<W> {
+impl<C> Clone for GatedMailbox<C> {
     fn clone(&self) -> Self {
         Self { mailbox: Arc::clone(&self.mailbox), permission: self.permission.clone() }
     }

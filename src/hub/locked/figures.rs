@@ -34,7 +34,7 @@ pub(super) struct Samples {
 impl Samples {
     /// Records the latency of the first message in one of every [`SAMPLE_EVERY`] batches. Skips a client that
     /// was disconnected when that message was published.
-    pub(super) fn look_at_delivery(
+    pub(super) fn sample_delivery(
         &mut self,
         core: &Core,
         since: Instant,
@@ -53,7 +53,7 @@ impl Samples {
     }
 
     /// Starts timing how long the message that was just published takes to settle, if a sample is due.
-    pub(super) fn look_at_published(&mut self, core: &mut Core, now: Instant) {
+    pub(super) fn sample_published(&mut self, core: &mut Core, now: Instant) {
         let Some(id) = core.outputs().published.take() else { return };
         let is_due = self.last.is_none_or(|last| now - last >= SETTLED_EVERY);
         if is_due && self.settling.len() < MAX_SETTLING {

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    task::Waker,
     time::{Duration, Instant},
 };
 

@@ -19,13 +19,13 @@ type Caller = oneshot::Sender<Answered>;
 
 /// The questions of this node that have no answer yet.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct OpenQuestions {
     asked: u64,
     /// The waiting callers, by session and question id. No inner map is empty.
     open: BTreeMap<SessionId, BTreeMap<String, Caller>>,
 }
 
-impl Questions {
+impl OpenQuestions {
     /// Adds a question of this node to a session, and returns its id.
     fn open(&mut self, node: NodeId, session: SessionId, caller: Caller) -> String {
         self.asked += 1;

@@ -94,7 +94,7 @@ impl Hub {
             if batch.is_empty() {
                 return Poll::Pending;
             }
-            samples.look_at_delivery(core, slot.since, batch, &self.counters);
+            samples.sample_delivery(core, slot.since, batch, &self.counters);
             if let Some(wanted) = mark.filter(|wanted| *now >= wanted.from) {
                 batch.mark = mark_in(core, key, wanted.topic);
             }

@@ -12,17 +12,17 @@ use std::{
 
 use tracing::Span;
 
-use super::{Full, Letter, Mailbox, Word};
+use super::{Full, HandlerCall, Mailbox, QueuedCall};
 
-impl<W: Word> Mailbox<W> {
+impl<C: HandlerCall> Mailbox<C> {
     /// Does the same as [`try_post`](Self::try_post), but calls an idle handler before it returns.
     ///
     /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
-    pub(crate) fn try_call(self: &Arc<Self>, call: W) -> Result<(), Full<W>> {
+    pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), Full<C>> {
         if !self.try_start() {
             return self.try_post(call);
         }
-        self.open_here(Letter { call, answer: None });
+        self.open_here(QueuedCall { call, answer: None });
         Ok(())
     }
 
@@ -33,10 +33,10 @@ impl<W: Word> Mailbox<W> {
 
     /// Calls the handler after [`try_start`](Self::try_start). Spawns a task if the handler has to wait, or if
     /// more calls were queued meanwhile.
-    pub(super) fn open_here(self: &Arc<Self>, letter: Letter<W>) {
+    pub(super) fn open_here(self: &Arc<Self>, queued: QueuedCall<C>) {
         let mailbox = Arc::clone(self);
         let mut first = Box::pin(async move {
-            mailbox.open(letter).await;
+            mailbox.open(queued).await;
             mailbox
         });
         match first.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -52,7 +52,7 @@ impl<W: Word> Mailbox<W> {
     /// Returns whether the queue is empty, and if so marks it as not running.
     fn is_idle(&self) -> bool {
         let mut queue = self.queue.lock();
-        queue.running = !queue.letters.is_empty();
+        queue.running = !queue.calls.is_empty();
         !queue.running
     }
 }

@@ -112,7 +112,7 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
-        let (node, mut details) = self.look_at_session(id).await?;
+        let (node, mut details) = self.find_session(id).await?;
         let (mut reports, _) = self.with_connections(vec![(node, details.session)]).await;
         details.session = reports.pop()?;
         if details.session.connection.is_some() {
@@ -249,7 +249,7 @@ impl Node {
 
     /// Returns what every node knows of a session without asking others: everything except the client's
     /// connection and request. Also returns the node to which the session belongs.
-    pub(crate) async fn look_at_session(&self, id: SessionId) -> Option<(NodeId, SessionDetails)> {
+    pub(crate) async fn find_session(&self, id: SessionId) -> Option<(NodeId, SessionDetails)> {
         let look = |core: &Core| {
             let session = core.replica().session(id)?;
             Some((session.claim.node, details(core, session)))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::proto::dice::Dice;
 
 /// The tick interval of every node, in milliseconds.
 const TICK: u64 = 50;
@@ -11,19 +12,6 @@ const TICK: u64 = 50;
 /// milliseconds.
 const SLOWEST: u64 = 800;
 const DETECTED: u64 = 2_000;
-
-/// A deterministic pseudo-random number generator (splitmix64).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
-    }
-}
 
 struct Machine {
     licensing: Licensing,
@@ -52,7 +40,7 @@ impl World {
         let limit = NonZeroU32::new(limit).unwrap();
         let allowance = Allowance::new(limit, limit);
         let (start, machines) = (start(), Vec::new());
-        Self { dice: Dice(seed), start, now: 0, allowance, machines, split: false }
+        Self { dice: Dice::new(seed), start, now: 0, allowance, machines, split: false }
     }
 
     fn instant(&self) -> Instant {
@@ -69,8 +57,8 @@ impl World {
     }
 
     fn join_as(&mut self, waits: bool) -> usize {
-        let own = NodeId::from_bits(self.dice.below(u64::MAX));
-        let started = 1_000_000 + self.now + self.dice.below(20);
+        let own = NodeId::from_bits(self.dice.roll());
+        let started = 1_000_000 + self.now + self.dice.between(0, 19);
         let licensing = Licensing::new(own, self.allowance, waits, started, self.instant());
         self.machines.push(Machine {
             licensing,
@@ -79,14 +67,14 @@ impl World {
             died: None,
             has_left: false,
             is_honest: true,
-            side: self.dice.below(2),
+            side: self.dice.between(0, 1),
         });
         self.machines.len() - 1
     }
 
     /// Adds 1 to `most` nodes.
     fn join_some(&mut self, most: u64, waits: bool) {
-        for _ in 0..=self.dice.below(most) {
+        for _ in 0..self.dice.between(1, most) {
             self.join_as(waits);
         }
     }
@@ -333,12 +321,12 @@ fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
         let (splits, waits) = (seed % 2 == 1, seed % 3 == 0);
         world.join_some(3, waits);
         for _ in 0..2 + world.dice.below(6) {
-            let pause = world.dice.below(6_000);
+            let pause = world.dice.between(0, 6_000);
             world.run(pause);
             world.join_some(2, waits);
             let active: Vec<_> = world.active().into_iter().collect();
             if active.len() > 1 && world.dice.below(3) == 0 {
-                let victim = world.dice.below(active.len() as u64) as usize;
+                let victim = world.dice.below(active.len());
                 world.kill(active[victim]);
             }
             assert!(world.active().len() <= limit as usize, "seed {seed}");
@@ -349,7 +337,7 @@ fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
         if splits {
             world.split = true;
             world.join_some(3, waits);
-            let pause = 5_000 + world.dice.below(100_000);
+            let pause = world.dice.between(5_000, 105_000);
             world.run(pause);
             world.split = false;
             world.run(40_000);
@@ -382,7 +370,7 @@ fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
             late.handle_members(&[(first.own, first.claim().clone())].into(), |_| false, at(10));
             late.set_expecting(false);
         }
-        (10..=PATIENCE.as_secs() + 1).for_each(|second| late.handle_timeout(at(second)));
+        (10..=TIMEOUT.as_secs() + 1).for_each(|second| late.handle_timeout(at(second)));
         assert_eq!(late.standing(), end);
     }
 }

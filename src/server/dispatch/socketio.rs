@@ -9,7 +9,7 @@ use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use tracing::debug_span;
 
-use super::{BODY_PATIENCE, Server};
+use super::{BODY_TIMEOUT, Server};
 use crate::{
     base::logging::debug,
     hub::Applicant,
@@ -116,7 +116,7 @@ impl Server {
         let holder = applicant.holder();
         let is_new = sid.is_none();
         let named = sid.map(|sid| ConnRequest { sid, principal: holder.principal.clone(), turn });
-        let client = || lasting(&applicant, self.front.has_guards());
+        let client = || lasting(&applicant, self.application.has_guards());
         let mut response = match (&parts.method, named) {
             (&Method::GET, named) if is_socket => {
                 let mut response = websocket::accept(parts)?;
@@ -159,9 +159,9 @@ impl Server {
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
         let bodies = &self.admission.bodies;
-        let posted = receive(body, endpoint.settings.max_bytes(), BODY_PATIENCE, bodies).await;
+        let posted = receive(body, endpoint.settings.max_bytes(), BODY_TIMEOUT, bodies).await;
         let Posted { body, held } =
-            posted.map_err(|error| error.answer(&*self.front, applicant, None))?;
+            posted.map_err(|error| error.answer(&*self.application, applicant, None))?;
         let body = String::from_utf8(body.into()).map_err(|_| Fault::BadRequest)?;
         let handled = endpoint.post(named, body).await;
         drop(held); // The packets are handled, so the memory is free.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body::Body as HttpBody;
 
-use super::{Answer, BODY_PATIENCE, Server};
+use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
     hub::{Applicant, Call, Intent, Pass},
     id::{SessionId, TopicName},
@@ -37,15 +37,15 @@ impl Server {
         if parts.method == Method::GET
             && let Some(at_most) = history::asked(parts)?
         {
-            let pass = self.front.admit(applicant, path, Intent::Read).await?;
+            let pass = self.application.admit(applicant, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
             let before = negotiation.position.as_ref();
             return Ok(
                 history::answer(&self.hub, &self.tasks, session, &pass, before, at_most).await
             );
         }
-        let refuse = |error: ReceiveError| error.answer(&*self.front, applicant, Some(path));
-        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_PATIENCE, &self.admission.bodies).await;
+        let refuse = |error: ReceiveError| error.answer(&*self.application, applicant, Some(path));
+        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_TIMEOUT, &self.admission.bodies).await;
         let Posted { body, mut held } = posted.map_err(refuse)?;
         if content::is_compressed(&parts.headers) {
             held.set_complete(body.len() + MAX_MESSAGE_BYTES)
@@ -54,8 +54,16 @@ impl Server {
         let answer = if negotiation.postman && parts.method == Method::POST {
             let body = content::decompress(&parts.headers, body, MAX_MESSAGE_BYTES)?;
             let session = self.find_session(negotiation, path).await;
-            answer_posts(&self.hub, &*self.front, session, negotiation, applicant, path, &body)
-                .await
+            answer_posts(
+                &self.hub,
+                &*self.application,
+                session,
+                negotiation,
+                applicant,
+                path,
+                &body,
+            )
+            .await
         } else {
             self.request(negotiation, applicant, path, body).await
         };
@@ -76,7 +84,7 @@ impl Server {
             let body = Bytes::new();
             return answer_posts(
                 &self.hub,
-                &*self.front,
+                &*self.application,
                 session,
                 negotiation,
                 applicant,
@@ -114,10 +122,10 @@ impl Server {
             None if parts.method == Method::POST => Intent::Post,
             None => Intent::Request,
         };
-        let pass = self.front.admit(applicant, path, intent).await?;
+        let pass = self.application.admit(applicant, path, intent).await?;
         if parts.method.is_safe() || intent != Intent::Read {
             let request = Request::from_parts(parts.clone(), body.clone());
-            if let Some(response) = self.front.request(&pass, session, request).await {
+            if let Some(response) = self.application.request(&pass, session, request).await {
                 return Ok(response.map(Body::from));
             }
         }
@@ -137,7 +145,7 @@ impl Server {
         protocol: bool,
         body: Bytes,
     ) -> Answer {
-        let mailbox = self.front.mailbox(pass, session).ok_or_else(responses::not_found)?;
+        let mailbox = self.application.mailbox(pass, session).ok_or_else(responses::not_found)?;
         let message = content::read(&pass.applicant().head().headers, body, MAX_MESSAGE_BYTES)?;
         let call = match message.as_text() {
             Some(LEGACY_ACK) if protocol => return Ok(responses::done()),

@@ -10,7 +10,10 @@ use super::{
 };
 use crate::{
     base::Tasks,
-    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause, connection::Transport},
+    hub::{
+        Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause,
+        connection::Transport,
+    },
     id::{SessionId, TopicName},
     proto::{Close, CloseCode, CloseReason, SessionRecord},
     server::{Feed, Negotiation, opening},
@@ -19,7 +22,7 @@ use crate::{
 /// Carries out the requests of all gRPC calls.
 pub(super) struct Dispatcher {
     pub(super) hub: Arc<Hub>,
-    pub(super) front: Arc<dyn Front>,
+    pub(super) application: Arc<dyn Application>,
     pub(super) tasks: Tasks,
 }
 
@@ -61,9 +64,10 @@ impl Dispatcher {
         let asked = &message.tracking_id;
         let mut negotiation = Negotiation::of_stream(grpc, asked, position);
         negotiation.presence = message.viewed();
-        let pass = self.front.admit(caller, &topic, intent).await?;
+        let pass = self.application.admit(caller, &topic, intent).await?;
         self.hub.check_session(&pass, negotiation.asked.session(), false)?;
-        let feed = Feed::open(&self.hub, &*self.front, &self.tasks, &negotiation, &pass).await;
+        let feed =
+            Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &pass).await;
         match feed.ended() {
             Some(close) => Err(status_of(&close)),
             None => Ok(GrpcSubscription::new(feed, topic)),
@@ -81,7 +85,7 @@ impl Dispatcher {
         caller: &Applicant,
         call: Call,
     ) -> Result<(), Status> {
-        let pass = self.front.admit(caller, &self.topic(topic)?, Intent::Post).await?;
+        let pass = self.application.admit(caller, &self.topic(topic)?, Intent::Post).await?;
         self.tell(&pass, None, call).await
     }
 
@@ -91,7 +95,7 @@ impl Dispatcher {
         session: Option<SessionId>,
         call: Call,
     ) -> Result<(), Status> {
-        let mailbox = self.front.mailbox(pass, session).expect("a handler serves the topic");
+        let mailbox = self.application.mailbox(pass, session).expect("a handler serves the topic");
         mailbox.ask(call).await.map_err(|close| status_of(&close))
     }
 
@@ -158,7 +162,7 @@ impl Dispatcher {
         if caller.holder().principal.is_some() && !session.holder.admits(caller.holder()) {
             return Err(unknown_session());
         }
-        let pass = self.front.admit(caller, &self.topic(&session.path)?, intent).await?;
+        let pass = self.application.admit(caller, &self.topic(&session.path)?, intent).await?;
         if session.holder.admits(pass.holder()) { Ok(pass) } else { Err(unknown_session()) }
     }
 
@@ -166,7 +170,7 @@ impl Dispatcher {
     fn topic(&self, name: &str) -> Result<TopicName, Status> {
         let topic = TopicName::parse(name);
         let topic = topic.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if self.front.has_route(topic.as_str()) {
+        if self.application.has_route(topic.as_str()) {
             Ok(topic)
         } else {
             Err(Status::not_found("no handler serves this topic"))

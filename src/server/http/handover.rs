@@ -2,7 +2,7 @@
 //!
 //! hyper holds two buffers of 8 KiB for each connection, whatever it waits for. So hyper writes
 //! only the head of a response that [`GoesOn`]. The body is put into the connection's [`Handover`], and the
-//! task that drives the connection takes both the body and the connection from hyper ([`Loan`]). If
+//! task that drives the connection takes both the body and the connection from hyper ([`LongBody`]). If
 //! the client may send another request, hyper gets the connection back.
 
 use std::{
@@ -24,14 +24,14 @@ pub(crate) struct GoesOn;
 /// The slot through which a response body passes from hyper to the connection's task. One per connection.
 #[derive(Debug)]
 pub(super) struct Handover<B> {
-    loan: Mutex<Option<Loan<B>>>,
+    long_body: Mutex<Option<LongBody<B>>>,
     pub(super) activity: Arc<Activity>,
     context: super::Context,
 }
 
 /// The rest of a response, which is written in chunks without hyper.
 #[derive(Debug)]
-pub(super) struct Loan<B> {
+pub(super) struct LongBody<B> {
     pub(super) body: B,
     /// True if the client may send another request on this connection.
     pub(super) is_kept: bool,
@@ -39,7 +39,7 @@ pub(super) struct Loan<B> {
 
 impl<B> Handover<B> {
     pub(super) fn new(context: super::Context) -> Self {
-        Self { loan: Mutex::new(None), activity: Arc::default(), context }
+        Self { long_body: Mutex::new(None), activity: Arc::default(), context }
     }
 
     /// Returns true if the next response is the last on the connection, because the node leaves.
@@ -48,15 +48,15 @@ impl<B> Handover<B> {
     }
 
     /// Takes the body that was handed over, once hyper has written everything before it.
-    pub(super) fn take(&self) -> Option<Loan<B>> {
-        self.activity.is_flushed().then(|| self.loan.lock().take()).flatten()
+    pub(super) fn take(&self) -> Option<LongBody<B>> {
+        self.activity.is_flushed().then(|| self.long_body.lock().take()).flatten()
     }
 }
 
 /// The body of a response, which hyper writes itself or hands over. Dropping it ends the response.
 #[derive(Debug)]
 pub(super) struct Lending<B> {
-    loan: Option<Loan<B>>,
+    long_body: Option<LongBody<B>>,
     handover: Arc<Handover<B>>,
     /// True if hyper writes the body itself.
     is_whole: bool,
@@ -65,12 +65,12 @@ pub(super) struct Lending<B> {
 impl<B> Lending<B> {
     /// Returns a body that hyper writes.
     pub(super) fn whole(body: B, handover: Arc<Handover<B>>) -> Self {
-        Self { loan: Some(Loan { body, is_kept: true }), handover, is_whole: true }
+        Self { long_body: Some(LongBody { body, is_kept: true }), handover, is_whole: true }
     }
 
     /// Returns a body that hyper hands over.
     pub(super) fn lent(body: B, is_kept: bool, handover: Arc<Handover<B>>) -> Self {
-        Self { loan: Some(Loan { body, is_kept }), handover, is_whole: false }
+        Self { long_body: Some(LongBody { body, is_kept }), handover, is_whole: false }
     }
 }
 
@@ -89,12 +89,12 @@ impl<B: Body + Unpin> Body for Lending<B> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
         let this = &mut *self;
-        match &mut this.loan {
-            Some(loan) if this.is_whole => Pin::new(&mut loan.body).poll_frame(cx),
+        match &mut this.long_body {
+            Some(long_body) if this.is_whole => Pin::new(&mut long_body.body).poll_frame(cx),
             // The task that drives the connection checks the handover after each poll, so no wakeup
             // is needed.
-            loan @ Some(_) => {
-                *this.handover.loan.lock() = loan.take();
+            long_body @ Some(_) => {
+                *this.handover.long_body.lock() = long_body.take();
                 Poll::Pending
             }
             None => Poll::Pending,
@@ -102,12 +102,14 @@ impl<B: Body + Unpin> Body for Lending<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.loan.as_ref().is_some_and(|loan| self.is_whole && loan.body.is_end_stream())
+        self.long_body
+            .as_ref()
+            .is_some_and(|long_body| self.is_whole && long_body.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.loan {
-            Some(loan) if self.is_whole => loan.body.size_hint(),
+        match &self.long_body {
+            Some(long_body) if self.is_whole => long_body.body.size_hint(),
             _ => SizeHint::default(),
         }
     }

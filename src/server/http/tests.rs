@@ -161,8 +161,8 @@ async fn request_heads_that_are_too_large_are_refused() {
 
 #[tokio::test]
 async fn a_client_that_sends_no_full_request_is_disconnected() {
-    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
-    let (addr, _tasks) = start_with(limits, limits.head_patience);
+    let limits = HttpLimits { head_timeout: Duration::from_millis(100), ..HttpLimits::default() };
+    let (addr, _tasks) = start_with(limits, limits.head_timeout);
     for beginning in ["", "P", "PRI", "GET", "GET / HTTP/1.1\r\nHost:", "POST"] {
         let answer = raw(addr, beginning.as_bytes()).await;
         assert!(!answer.contains("200"), "{beginning:?}: {answer}");
@@ -171,7 +171,7 @@ async fn a_client_that_sends_no_full_request_is_disconnected() {
 
 #[tokio::test]
 async fn an_http2_connection_accepts_requests_after_a_pause() {
-    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
+    let limits = HttpLimits { head_timeout: Duration::from_millis(100), ..HttpLimits::default() };
     let (addr, tasks) = start(limits);
     let io = TokioIo::new(TcpStream::connect(addr).await.unwrap());
     let (mut client, connection) =
@@ -180,7 +180,7 @@ async fn an_http2_connection_accepts_requests_after_a_pause() {
     for _ in 0..3 {
         let request = Request::get(format!("http://{addr}/")).body(Empty::<Bytes>::new()).unwrap();
         assert_eq!(client.send_request(request).await.unwrap().status(), StatusCode::OK);
-        tokio::time::sleep(limits.head_patience * 2).await;
+        tokio::time::sleep(limits.head_timeout * 2).await;
     }
 }
 
@@ -229,8 +229,8 @@ async fn no_request_is_answered_after_a_response_with_connection_close() {
 
 #[tokio::test]
 async fn the_server_survives_garbage() {
-    let limits = HttpLimits { head_patience: Duration::from_millis(100), ..HttpLimits::default() };
-    let (addr, _tasks) = start_with(limits, limits.head_patience);
+    let limits = HttpLimits { head_timeout: Duration::from_millis(100), ..HttpLimits::default() };
+    let (addr, _tasks) = start_with(limits, limits.head_timeout);
     let garbage: [&[u8]; 7] = [
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a client hello\r\n\r\n",
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\xff\xff\xff\xff\xff\xff\xff",

@@ -37,7 +37,7 @@ use super::{
     BoxError, Context, HttpLimits, Io, Responder, ResponseBody, Served,
     chunks::Chunks,
     drive,
-    handover::{Handover, Lending, Loan, can_lend, can_lend_to, is_kept},
+    handover::{Handover, Lending, LongBody, can_lend, can_lend_to, is_kept},
     responses,
     watched::Watched,
 };
@@ -50,7 +50,7 @@ const MIN_BUFFER_BYTES: usize = 8192;
 const REST_AFTER: Duration = Duration::from_secs(1);
 
 /// How long a client may take to close its side of a connection that the node has ended.
-const FAREWELL_PATIENCE: Duration = Duration::from_secs(1);
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves a connection to its end. Returns `None` if that took too long after the node shut down,
 /// or if the client was idle for too long.
@@ -71,7 +71,7 @@ pub(super) async fn serve<B: ResponseBody>(
                 Some(Ok(first)) => first,
                 Some(Err(error)) => return Some(Err(error.into())),
                 None => {
-                    let _ = tokio::time::timeout(FAREWELL_PATIENCE, stream.shutdown()).await;
+                    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, stream.shutdown()).await;
                     return None;
                 }
             };
@@ -85,8 +85,8 @@ pub(super) async fn serve<B: ResponseBody>(
         };
         let (io, ahead) = io.into_inner().into_parts(read_buf);
         service = served;
-        let loan = match pause {
-            Ok(Pause::Lent(loan)) => loan,
+        let long_body = match pause {
+            Ok(Pause::Lent(long_body)) => long_body,
             Ok(Pause::Idle) => {
                 (stream, unread) = (io, ahead);
                 continue;
@@ -96,13 +96,13 @@ pub(super) async fn serve<B: ResponseBody>(
                 return Some(over.map(drop));
             }
         };
-        let mut chunks = Chunks::new(io, ahead, loan.body);
+        let mut chunks = Chunks::new(io, ahead, long_body.body);
         let writing = poll_fn(|cx| chunks.poll_write(cx).map_err(Into::into));
         if let Err(error) = drive(Pin::new(&mut { writing }), |_| {}, context).await? {
             return Some(Err(error));
         }
         (stream, unread) = chunks.into_parts();
-        if !loan.is_kept || context.tasks.is_cancelled() {
+        if !long_body.is_kept || context.tasks.is_cancelled() {
             Box::pin(part(stream)).await;
             return Some(Ok(()));
         }
@@ -126,7 +126,7 @@ async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
         Ok::<_, io::Error>(())
     };
     // A client that does not close its side in time is cut off.
-    let _ = tokio::time::timeout(FAREWELL_PATIENCE, ended).await;
+    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, ended).await;
 }
 
 /// Wraps a service so that long-running responses are handed over.
@@ -158,7 +158,7 @@ fn lending<B: ResponseBody>(
 /// Why hyper stops driving a connection.
 enum Pause<B> {
     /// A response is handed over to be written in chunks.
-    Lent(Loan<B>),
+    Lent(LongBody<B>),
     /// No request came for a while.
     Idle,
     /// No further request will come.
@@ -228,7 +228,7 @@ where
         match Pin::new(&mut self.connection).poll(cx) {
             Poll::Ready(served) => Poll::Ready(served.map(|()| Pause::Over).map_err(Into::into)),
             Poll::Pending => match self.handover.take() {
-                Some(loan) => Poll::Ready(Ok(Pause::Lent(loan))),
+                Some(long_body) => Poll::Ready(Ok(Pause::Lent(long_body))),
                 None => self.poll_idle(cx).map(|()| Ok(Pause::Idle)),
             },
         }
@@ -239,7 +239,7 @@ fn builder(limits: HttpLimits) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(limits.head_patience + REST_AFTER)
+        .header_read_timeout(limits.head_timeout + REST_AFTER)
         .max_headers(limits.headers)
         .max_header_size(limits.head_bytes)
         .max_buf_size(limits.head_bytes.max(MIN_BUFFER_BYTES));

@@ -107,7 +107,7 @@ impl LongPoll {
         let idle = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
         let padding = crate::server::stream::padding(negotiation);
         let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
-        let patience = match negotiation.heartbeat {
+        let timeout = match negotiation.heartbeat {
             _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
             // A postman client may ask for a shorter wait, so that browser tabs that share too few
             // connections can take turns to poll.
@@ -134,7 +134,7 @@ impl LongPoll {
                 && !negotiation.postman,
             has_etag: false,
             token: None,
-            alarm: Alarm::new(clock::now() + patience),
+            alarm: Alarm::new(clock::now() + timeout),
             progress: Progress::Parked,
         }
     }

@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// How long a client may take until its next poll. After that, its connection counts as lost.
-const AWAY_PATIENCE: Duration = Duration::from_secs(10);
+const AWAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A session whose client polls.
 #[derive(Debug)]
@@ -164,7 +164,7 @@ impl Poller {
     /// open poll.
     pub(in crate::server) fn is_gone(&self, now: Instant) -> bool {
         let away_since = self.state.lock().away_since;
-        away_since.is_some_and(|since| now >= since + AWAY_PATIENCE || self.is_over())
+        away_since.is_some_and(|since| now >= since + AWAY_TIMEOUT || self.is_over())
     }
 
     /// Begins a poll, and ends the one that is parked. The client may report its position in the
@@ -473,7 +473,7 @@ mod tests {
         }
         polls.remove_gone().await;
         assert_eq!(polls.by_session.lock().len(), SWEEP_SLICE + 1);
-        tokio::time::advance(AWAY_PATIENCE).await;
+        tokio::time::advance(AWAY_TIMEOUT).await;
         let mut sweep = std::pin::pin!(polls.remove_gone());
         assert!(futures_util::poll!(&mut sweep).is_pending());
         assert_eq!(polls.by_session.lock().len(), 1);

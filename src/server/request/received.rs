@@ -9,7 +9,7 @@ use http_body::Body as _;
 use thiserror::Error;
 
 use crate::{
-    hub::{Applicant, Call, Denial, Front, Hub, Intent, Pass, RefusalCause},
+    hub::{Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause},
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto,
@@ -35,7 +35,7 @@ pub(crate) struct Posted {
 ///
 /// # Errors
 ///
-/// Returns [`ReceiveError`] if the body is longer than `limit_bytes`, takes longer than `patience`,
+/// Returns [`ReceiveError`] if the body is longer than `limit_bytes`, takes longer than `timeout`,
 /// does not fit into the memory limit, or breaks off.
 ///
 /// # Cancel safety
@@ -44,7 +44,7 @@ pub(crate) struct Posted {
 pub(crate) async fn receive<B>(
     body: B,
     limit_bytes: usize,
-    patience: Duration,
+    timeout: Duration,
     bodies: &Pool,
 ) -> Result<Posted, ReceiveError>
 where
@@ -73,9 +73,9 @@ where
         held.set_incomplete(whole.len(), cx.waker())?;
         Poll::Pending
     });
-    tokio::time::timeout(patience, receiving)
+    tokio::time::timeout(timeout, receiving)
         .await
-        .unwrap_or(Err(ReceiveError::TooSlow(patience)))?;
+        .unwrap_or(Err(ReceiveError::TooSlow(timeout)))?;
     whole.shrink_to_fit();
     Ok(Posted { body: Bytes::from(whole), held })
 }
@@ -107,12 +107,16 @@ impl ReceiveError {
     /// Returns the response. A refusal for want of memory is counted.
     pub(in crate::server) fn answer(
         &self,
-        front: &dyn Front,
+        application: &dyn Application,
         applicant: &Applicant,
         topic: Option<&TopicName>,
     ) -> Response<Body> {
         if matches!(self, Self::NoRoom) {
-            front.refuse(applicant, topic, Denial::for_now(RefusalCause::Memory, self.to_string()));
+            application.refuse(
+                applicant,
+                topic,
+                Denial::for_now(RefusalCause::Memory, self.to_string()),
+            );
         }
         Response::from(self)
     }
@@ -130,7 +134,7 @@ impl ReceiveError {
 
 /// How long the answer to a post waits until everything is stored. After that, the client must post
 /// again.
-const STORED_PATIENCE: Duration = Duration::from_secs(10);
+const STORED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles a post of a client that speaks postman: its pushes, and its confirmation.
 ///
@@ -142,7 +146,7 @@ const STORED_PATIENCE: Duration = Duration::from_secs(10);
 /// The response that names the mistake, or that asks the client to post again.
 pub(in crate::server) async fn answer_posts(
     hub: &Hub,
-    front: &dyn Front,
+    application: &dyn Application,
     session: Option<SessionId>,
     negotiation: &Negotiation,
     applicant: &Applicant,
@@ -159,9 +163,9 @@ pub(in crate::server) async fn answer_posts(
         post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
     let is_written = !fleeting.is_empty() || post.pushes.iter().any(|(key, _)| is_write(key));
     let intent = if is_written { Intent::Connect } else { Intent::Read };
-    let pass = front.admit(applicant, path, intent).await?;
+    let pass = application.admit(applicant, path, intent).await?;
     let mut refused = Vec::new();
-    if is_written && let Some(mailbox) = front.mailbox(&pass, Some(session)) {
+    if is_written && let Some(mailbox) = application.mailbox(&pass, Some(session)) {
         if let Err(close) = mailbox.check_write() {
             refused = refuse_writes(&mut post, &close.reason);
         } else {
@@ -195,7 +199,7 @@ fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
 }
 
 async fn store(hub: &Hub, pass: &Pass, post: Post) -> Result<Vec<FromNode>, Response<Body>> {
-    match tokio::time::timeout(STORED_PATIENCE, hub.post(pass, post)).await {
+    match tokio::time::timeout(STORED_TIMEOUT, hub.post(pass, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
         Ok(_) | Err(_) => Err(responses::post_again()),
     }
@@ -249,17 +253,17 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     async fn receive<B>(
         body: B,
         limit_bytes: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ReceiveError>
     where
         B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
     {
-        super::receive(body, limit_bytes, patience, &Pool::new(100)).await.map(|posted| posted.body)
+        super::receive(body, limit_bytes, timeout, &Pool::new(100)).await.map(|posted| posted.body)
     }
 
     fn pieces(
@@ -275,23 +279,23 @@ mod tests {
     #[tokio::test]
     async fn a_body_in_pieces_is_put_together() {
         for body in [&["", "ab", "", "cd", "e"][..], &["abcde"], &["abcd", "e"]] {
-            assert_eq!(receive(pieces(body), 5, PATIENCE).await.unwrap(), "abcde");
+            assert_eq!(receive(pieces(body), 5, TIMEOUT).await.unwrap(), "abcde");
         }
-        assert_eq!(receive(pieces(&[]), 0, PATIENCE).await.unwrap(), "");
+        assert_eq!(receive(pieces(&[]), 0, TIMEOUT).await.unwrap(), "");
     }
 
     #[tokio::test]
     async fn a_body_that_is_too_long_is_refused() {
         let too_big = |received| matches!(received, Err(ReceiveError::TooBig(5)));
-        assert!(too_big(receive(Full::new(Bytes::from_static(b"abcdef")), 5, PATIENCE).await));
-        assert!(too_big(receive(pieces(&["abc", "def"]), 5, PATIENCE).await));
-        assert!(too_big(receive(pieces(&["abcdef"]), 5, PATIENCE).await));
+        assert!(too_big(receive(Full::new(Bytes::from_static(b"abcdef")), 5, TIMEOUT).await));
+        assert!(too_big(receive(pieces(&["abc", "def"]), 5, TIMEOUT).await));
+        assert!(too_big(receive(pieces(&["abcdef"]), 5, TIMEOUT).await));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_never_ends_times_out() {
         let endless = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
-        let received = receive(endless, 5, PATIENCE).await;
+        let received = receive(endless, 5, TIMEOUT).await;
         assert_eq!(received.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
     }
 
@@ -299,7 +303,7 @@ mod tests {
     #[tokio::test]
     async fn a_body_beyond_the_memory_limit_is_refused_until_others_are_dropped() {
         let bodies = Pool::new(5);
-        let receive = |body: &[&'static str]| super::receive(pieces(body), 5, PATIENCE, &bodies);
+        let receive = |body: &[&'static str]| super::receive(pieces(body), 5, TIMEOUT, &bodies);
         let first = receive(&["ab", "c"]).await.unwrap();
         let refused = receive(&["ab", "c"]).await.unwrap_err();
         assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);

@@ -252,7 +252,8 @@ impl Conn {
         let session = channel.feed.session();
         drop(state);
         mailbox.check_write().ok()?; // Socket.IO cannot tell a client that an event is refused.
-        if let Some(push) = self.endpoint.front.to_push(path_of(&namespace).ok()?.as_str(), &event)
+        if let Some(push) =
+            self.endpoint.application.to_push(path_of(&namespace).ok()?.as_str(), &event)
         {
             let conn = Arc::clone(self);
             return Some(Box::pin(async move { conn.push_event(session, push, id).await }));

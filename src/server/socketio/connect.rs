@@ -29,7 +29,7 @@ pub(crate) const ROOT: &str = "/socket.io";
 const MAX_NAMESPACES: usize = 64;
 
 /// How long the CONNECT response waits at most for the namespace's connect handler.
-const GREETING_PATIENCE: Duration = Duration::from_secs(5);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many leading bytes of a session id its `sid` reveals: enough to find the session among a million.
 const SID_OPEN_BYTES: usize = 3;
@@ -131,15 +131,17 @@ impl Conn {
     async fn try_connect(self: &Arc<Self>, namespace: &str, auth: String) -> Result<(), Denied> {
         let endpoint = &self.endpoint;
         let path = path_of(namespace).ok().filter(|_| namespace != ROOT);
-        let path = path.filter(|path| endpoint.front.has_route(path.as_str()));
+        let path = path.filter(|path| endpoint.application.has_route(path.as_str()));
         let path = path.ok_or_else(|| Rejection::new("Invalid namespace"))?;
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
             return Err(Rejection::new("too many namespaces on one connection").into());
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let pass =
-            endpoint.front.admit(&self.client.with_auth(&auth), &path, Intent::Connect).await?;
+        let pass = endpoint
+            .application
+            .admit(&self.client.with_auth(&auth), &path, Intent::Connect)
+            .await?;
         if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
@@ -154,7 +156,7 @@ impl Conn {
         };
         let session = feed.session();
         let greeted = feed.mailbox().ask(Call::Connected { auth, recovered });
-        let greeted = tokio::time::timeout(GREETING_PATIENCE, greeted).await;
+        let greeted = tokio::time::timeout(GREETING_TIMEOUT, greeted).await;
         let is_sent_away = |close: Close| {
             matches!(
                 close.code,
@@ -181,9 +183,9 @@ impl Conn {
             greeting["pid"] = session.to_string().into();
         }
         let greeting = Some(greeting.to_string());
-        let knows_events = endpoint.front.knows_events(path.as_str());
+        let knows_events = endpoint.application.knows_events(path.as_str());
         let mut channel = Channel::new(namespace.to_owned(), feed, knows_events, offsets, greeting);
-        if endpoint.front.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
+        if endpoint.application.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
             channel.auth = Some(pass.applicant().auth().into());
         }
         self.add(channel);
@@ -271,7 +273,7 @@ impl Conn {
         let fresh = seeded.unwrap_or_else(SessionId::random);
         negotiation.fresh =
             Some(if endpoint.settings.recovery { fresh } else { fresh.for_one_connection() });
-        Feed::open(&endpoint.hub, &*endpoint.front, &endpoint.tasks, &negotiation, pass).await
+        Feed::open(&endpoint.hub, &*endpoint.application, &endpoint.tasks, &negotiation, pass).await
     }
 }
 

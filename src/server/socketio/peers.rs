@@ -194,13 +194,13 @@ pub(crate) trait Peers: Send + Sync {
 pub(crate) type Asking<'a> = Pin<Box<dyn Future<Output = Option<PeerAnswer>> + Send + 'a>>;
 
 /// How long a node retries a forwarded request while the connection is busy.
-const BUSY_PATIENCE: Duration = Duration::from_secs(15);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The delay between those retries.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
-const POST_PATIENCE: Duration = Duration::from_millis(500);
+const POST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Asks a node once, in parts if the question is long.
 async fn ask_in_parts(
@@ -235,7 +235,7 @@ impl Endpoint {
         question: PeerQuestion,
     ) -> Result<PeerAnswer, Refused> {
         let peers = self.peers.get().ok_or(Refused)?;
-        let until = clock::now() + BUSY_PATIENCE;
+        let until = clock::now() + BUSY_TIMEOUT;
         loop {
             match ask_in_parts(&**peers, node, &question).await {
                 Some(PeerAnswer::Busy) if clock::now() < until => {
@@ -364,7 +364,7 @@ impl Endpoint {
         if conn.parser.try_lock().is_err() {
             return PeerAnswer::Busy;
         }
-        match tokio::time::timeout(POST_PATIENCE, self.spawn_post(conn, body)).await {
+        match tokio::time::timeout(POST_TIMEOUT, self.spawn_post(conn, body)).await {
             Ok(Err(PostError::Unknown)) => PeerAnswer::Refused,
             Ok(Err(PostError::Malformed)) => PeerAnswer::Malformed,
             _ => PeerAnswer::Done,
@@ -375,7 +375,7 @@ impl Endpoint {
     async fn hand_over(&self, request: &ConnRequest, to: NodeId) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
         let moved = ConnTransport::Moved { to, since: clock::now() };
-        match tokio::time::timeout(POST_PATIENCE, conn.upgrade(moved)).await {
+        match tokio::time::timeout(POST_TIMEOUT, conn.upgrade(moved)).await {
             Err(_) => PeerAnswer::Busy,
             Ok(Err(Refused)) => PeerAnswer::Refused,
             Ok(Ok(parser)) => PeerAnswer::Moved(conn.hand_over(parser)),

@@ -19,10 +19,10 @@ use crate::{
 };
 
 /// How long a poll that arrives during an upgrade is parked. The upgrade usually finishes first.
-const PROBED_PATIENCE: Duration = Duration::from_millis(100);
+const PROBED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The timeout for an upgrade from polling to WebSocket.
-pub(super) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection refuses this request. The client must open a new connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -140,7 +140,7 @@ impl Conn {
         }
         match &mut state.carrier {
             ConnTransport::Polled => {}
-            ConnTransport::Probed { noop_at, .. } => *noop_at = now + PROBED_PATIENCE,
+            ConnTransport::Probed { noop_at, .. } => *noop_at = now + PROBED_TIMEOUT,
             ConnTransport::Ended { last, .. } => {
                 return last.take().map(|last| Some(last.to_owned())).ok_or(Refused);
             }
@@ -240,7 +240,7 @@ impl Conn {
         let mut state = self.state.lock();
         let ConnTransport::Polled = state.carrier else { return Err(Refused) };
         let now = clock::now();
-        state.carrier = ConnTransport::Probed { noop_at: now, until: now + UPGRADE_PATIENCE };
+        state.carrier = ConnTransport::Probed { noop_at: now, until: now + UPGRADE_TIMEOUT };
         state.wake();
         Ok(())
     }

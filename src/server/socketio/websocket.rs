@@ -21,7 +21,7 @@ use super::{
     conn::{Conn, ConnTransport, End, Work},
     packet::{self, EnginePacket, Parser, Sink},
     peers::{ConnRequest, Handover, MovedChannel, PeerAnswer, PeerQuestion},
-    polling::{Refused, UPGRADE_PATIENCE},
+    polling::{Refused, UPGRADE_TIMEOUT},
 };
 use crate::{
     base::{clock, logging::debug},
@@ -34,7 +34,7 @@ use crate::{
         marking::Marking,
         websocket::{
             frame,
-            socket_task::{CLOSE_PATIENCE, SocketProtocol, SocketTask},
+            socket_task::{CLOSE_TIMEOUT, SocketProtocol, SocketTask},
             upgraded::Upgrade,
         },
     },
@@ -120,7 +120,7 @@ impl Endpoint {
             }
             Ok::<_, Refused>(())
         };
-        tokio::time::timeout(UPGRADE_PATIENCE, probed).await.ok()?.ok()?;
+        tokio::time::timeout(UPGRADE_TIMEOUT, probed).await.ok()?.ok()?;
         socket.engine_packet(EnginePacket::PongUpgrade);
         let upgraded = async {
             expect(socket, EnginePacket::Upgrade).await?;
@@ -133,7 +133,7 @@ impl Endpoint {
                 Some(owner) => self.take_over(owner, request, client).await,
             }
         };
-        let upgraded = tokio::time::timeout(UPGRADE_PATIENCE, upgraded).await;
+        let upgraded = tokio::time::timeout(UPGRADE_TIMEOUT, upgraded).await;
         if let Ok(Ok(conn)) = upgraded {
             return Some(conn);
         }
@@ -172,7 +172,7 @@ impl Endpoint {
             let offset = offset.and_then(|token| Position::parse_token(&token).ok());
             let path = super::path_of(&namespace).map_err(|_| Refused)?;
             let client = conn.client.with_auth(auth.as_deref().unwrap_or("{}"));
-            let resumed = match self.front.admit(&client, &path, Intent::Move).await {
+            let resumed = match self.application.admit(&client, &path, Intent::Move).await {
                 Ok(pass) => conn.resume(session, offset.clone(), &pass).await,
                 Err(_) => None,
             };
@@ -180,7 +180,7 @@ impl Endpoint {
                 conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
-            let knows_events = self.front.knows_events(path.as_str());
+            let knows_events = self.application.knows_events(path.as_str());
             let offsets = offset.map(|_| offsets);
             let mut channel = Channel::new(namespace, feed, knows_events, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
@@ -218,7 +218,7 @@ async fn expect<IO: AsyncRead + AsyncWrite + Unpin>(
 async fn close<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>) {
     socket.start_close(CloseCode::Normal.get(), "");
     let closed = poll_fn(|cx| socket.poll_shutdown(cx));
-    let _ = tokio::time::timeout(CLOSE_PATIENCE, closed).await; // The client may be gone.
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await; // The client may be gone.
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {

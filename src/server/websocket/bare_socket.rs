@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Backpressure applies in both directions. The task reads from the client only as fast as the
-//! handler keeps up. The handler waits for room in the [`Line`], which the task drains only as fast as
+//! handler keeps up. The handler waits for room in the [`SocketQueue`], which the task drains only as fast as
 //! the client reads.
 
 use std::{
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     base::{Tasks, clock, logging::debug},
-    hub::{EXPIRED, GatedMailbox, Happening, Line, Saying, WebSocketEnd},
+    hub::{EXPIRED, GatedMailbox, SocketCall, SocketQueue, SocketWrite, WebSocketEnd},
     proto::CloseCode,
     server::{Framing, Incoming, Socket, SocketError, http::Io},
 };
@@ -39,11 +39,11 @@ const HEARTBEAT_PING: &[u8] = b"exosphere";
 
 /// A bare WebSocket.
 struct BareProtocol {
-    line: Arc<Line>,
-    mailbox: GatedMailbox<Happening>,
+    queue: Arc<SocketQueue>,
+    mailbox: GatedMailbox<SocketCall>,
     /// The event that waits for room in the handler's mailbox. Reading from the client pauses
     /// meanwhile.
-    blocked: Option<Happening>,
+    blocked: Option<SocketCall>,
     /// The close code and reason to send once all queued frames are written.
     closing: Option<(u16, Cow<'static, str>)>,
     heartbeat: Heartbeat,
@@ -75,15 +75,15 @@ struct Heartbeat {
 /// credential expires after `time_left`.
 pub(in crate::server) fn serve<IO: Io>(
     socket: Socket<IO>,
-    line: Arc<Line>,
-    mailbox: GatedMailbox<Happening>,
+    queue: Arc<SocketQueue>,
+    mailbox: GatedMailbox<SocketCall>,
     every: Duration,
     time_left: Option<Duration>,
     tasks: Tasks,
 ) -> impl Future<Output = ()> + use<IO> {
     let now = clock::now();
     let protocol = BareProtocol {
-        line,
+        queue,
         mailbox,
         blocked: None,
         closing: None,
@@ -119,9 +119,9 @@ impl SocketProtocol for BareProtocol {
     fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), WebSocketEnd> {
         self.heartbeat.silent = 0;
         self.blocked = match incoming {
-            Incoming::Message(message) => Some(Happening::Message(message)),
-            Incoming::Piece { piece, is_last } => Some(Happening::Piece { piece, is_last }),
-            Incoming::Ping(payload) => Some(Happening::Ping(payload)),
+            Incoming::Message(message) => Some(SocketCall::Message(message)),
+            Incoming::Piece { piece, is_last } => Some(SocketCall::Piece { piece, is_last }),
+            Incoming::Ping(payload) => Some(SocketCall::Ping(payload)),
             Incoming::Pong(payload) => self.handle_pong(payload),
             Incoming::Closed { code, reason } => return Err(WebSocketEnd::Client { code, reason }),
             Incoming::Failed(SocketError::Violation(violation)) => {
@@ -140,17 +140,17 @@ impl SocketProtocol for BareProtocol {
         socket: &mut Socket<impl Io>,
         cx: &Context<'_>,
     ) -> Result<bool, WebSocketEnd> {
-        let Poll::Ready(saying) = self.line.poll_next(cx) else { return Ok(false) };
-        match saying {
-            Saying::Message(message) => socket.push(match message.as_text() {
+        let Poll::Ready(write) = self.queue.poll_next(cx) else { return Ok(false) };
+        match write {
+            SocketWrite::Message(message) => socket.push(match message.as_text() {
                 Some(text) => frame::text(Framing::Bare, text),
                 None => frame::binary(message.as_bytes()),
             }),
-            Saying::Ping(payload) => {
+            SocketWrite::Ping(payload) => {
                 socket.push(frame::ping_of(&payload));
                 self.heartbeat.asked = Some(payload);
             }
-            Saying::Close { code, reason } => self.closing = Some((code, reason)),
+            SocketWrite::Close { code, reason } => self.closing = Some((code, reason)),
         }
         Ok(true)
     }
@@ -182,16 +182,16 @@ impl SocketProtocol for BareProtocol {
             socket.start_close(*code, reason);
         }
         debug!(?end, "bare WebSocket closed");
-        self.line.end();
-        self.mailbox.post(Happening::Closed(end));
+        self.queue.end();
+        self.mailbox.post(SocketCall::Closed(end));
     }
 }
 
 impl BareProtocol {
-    fn handle_pong(&mut self, payload: Bytes) -> Option<Happening> {
+    fn handle_pong(&mut self, payload: Bytes) -> Option<SocketCall> {
         self.heartbeat.asked.take_if(|asked| *asked == payload);
         let is_heartbeat = payload == HEARTBEAT_PING && mem::take(&mut self.heartbeat.is_asked);
-        (!is_heartbeat).then_some(Happening::Pong(payload))
+        (!is_heartbeat).then_some(SocketCall::Pong(payload))
     }
 
     /// Handles a heartbeat that is due. Returns `Some` if the client has timed out.
@@ -225,10 +225,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        hub::{Callee, HEARTBEAT, Mailbox, Over},
+        hub::{Callee, HEARTBEAT, Mailbox, QueueClosed},
         message::Message,
         proto::Close,
-        server::{FrameReader, websocket::socket_task::CLOSE_PATIENCE},
+        server::{FrameReader, websocket::socket_task::CLOSE_TIMEOUT},
     };
 
     /// A handler that records each event, and takes a while for each.
@@ -238,14 +238,14 @@ mod tests {
         takes: Duration,
     }
 
-    impl Callee<Happening> for Notes {
+    impl Callee<SocketCall> for Notes {
         fn call(
             &self,
-            happening: Happening,
+            call: SocketCall,
         ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
             Box::pin(async move {
                 tokio::time::sleep(self.takes).await;
-                self.told.lock().push(format!("{happening:?}"));
+                self.told.lock().push(format!("{call:?}"));
                 Ok(())
             })
         }
@@ -254,36 +254,36 @@ mod tests {
     }
 
     /// Starts a bare WebSocket over a pipe of `pipe_bytes`. Returns the client, the handler's
-    /// `Line` and the future to run.
+    /// `SocketQueue` and the future to run.
     fn begin(
         notes: &Notes,
         pipe_bytes: usize,
-    ) -> (DuplexStream, Arc<Line>, impl Future<Output = Duration> + use<>) {
+    ) -> (DuplexStream, Arc<SocketQueue>, impl Future<Output = Duration> + use<>) {
         let (client, server) = duplex(pipe_bytes);
-        let (tasks, line) = (Tasks::default(), Arc::new(Line::new()));
+        let (tasks, queue) = (Tasks::default(), Arc::new(SocketQueue::new()));
         let mailbox = GatedMailbox::unchecked(Arc::new(Mailbox::new(notes.clone(), tasks.clone())));
         let socket = Socket::new(server, Bytes::new(), FrameReader::in_pieces(1024));
-        let serving = serve(socket, Arc::clone(&line), mailbox, HEARTBEAT, None, tasks);
+        let serving = serve(socket, Arc::clone(&queue), mailbox, HEARTBEAT, None, tasks);
         let lived = async move {
             let begin = clock::now();
             serving.await;
             clock::now() - begin
         };
-        (client, line, lived)
+        (client, queue, lived)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_client_is_pinged_and_then_closed() {
         let notes = Notes::default();
-        let (mut client, line, lived) = begin(&notes, 4096);
+        let (mut client, queue, lived) = begin(&notes, 4096);
         let lived = lived.await;
-        assert!(lived > HEARTBEAT * 3 && lived <= HEARTBEAT * 3 + CLOSE_PATIENCE, "{lived:?}");
+        assert!(lived > HEARTBEAT * 3 && lived <= HEARTBEAT * 3 + CLOSE_TIMEOUT, "{lived:?}");
         let mut written = Vec::new();
         client.read_to_end(&mut written).await.unwrap();
         let pings =
             written.windows(11).filter(|window| window[..] == *b"\x89\x09exosphere").count();
         assert_eq!(pings, 2);
-        assert!(matches!(line.say(Saying::Ping(Bytes::new())).await, Err(Over)));
+        assert!(matches!(queue.push(SocketWrite::Ping(Bytes::new())).await, Err(QueueClosed)));
         assert_eq!(*notes.told.lock(), ["Closed(Lost)"]);
     }
 
@@ -292,8 +292,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_does_not_replace_a_ping_of_the_handler() {
         let notes = Notes::default();
-        let (mut client, line, lived) = begin(&notes, 4096);
-        line.say(Saying::Ping(Bytes::from_static(b"mine"))).await.unwrap();
+        let (mut client, queue, lived) = begin(&notes, 4096);
+        queue.push(SocketWrite::Ping(Bytes::from_static(b"mine"))).await.unwrap();
         let answers = async {
             tokio::time::sleep(HEARTBEAT * 3 / 2).await; // The client is busy.
             let mut latest = vec![0; 4096];
@@ -315,8 +315,8 @@ mod tests {
     /// Goal: a client that sends all the time but never reads is still closed.
     #[tokio::test(start_paused = true)]
     async fn a_client_that_never_reads_is_closed() {
-        let (mut client, line, lived) = begin(&Notes::default(), 4096);
-        line.say(Saying::Message(Message::binary(vec![0; 10_000]))).await.unwrap();
+        let (mut client, queue, lived) = begin(&Notes::default(), 4096);
+        queue.push(SocketWrite::Message(Message::binary(vec![0; 10_000]))).await.unwrap();
         let talks = async {
             for _ in 0..HEARTBEAT.as_secs() * 5 {
                 client.write_all(b"\x8a\x80mask").await.unwrap();
@@ -327,7 +327,7 @@ mod tests {
             lived = lived => lived,
             () = talks => panic!("the client is closed first"),
         };
-        assert!(lived > HEARTBEAT * 3 && lived <= HEARTBEAT * 4 + CLOSE_PATIENCE, "{lived:?}");
+        assert!(lived > HEARTBEAT * 3 && lived <= HEARTBEAT * 4 + CLOSE_TIMEOUT, "{lived:?}");
     }
 
     /// Goal: a slow handler holds up its client, but the client does not count as lost.
@@ -357,15 +357,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn messages_sent_before_a_close_are_written_first() {
-        let (mut client, line, lived) = begin(&Notes::default(), 64);
-        line.say(Saying::Message(Message::binary(vec![7; 50_000]))).await.unwrap();
-        line.close(4001, "done".into());
+        let (mut client, queue, lived) = begin(&Notes::default(), 64);
+        queue.push(SocketWrite::Message(Message::binary(vec![7; 50_000]))).await.unwrap();
+        queue.close(4001, "done".into());
         let reads = async {
             let mut read = vec![0; 4 + 50_000];
             for piece in read.chunks_mut(5000) {
-                // Reading everything takes longer than `CLOSE_PATIENCE`, which begins only with the
+                // Reading everything takes longer than `CLOSE_TIMEOUT`, which begins only with the
                 // close.
-                tokio::time::sleep(CLOSE_PATIENCE / 4).await;
+                tokio::time::sleep(CLOSE_TIMEOUT / 4).await;
                 client.read_exact(piece).await.unwrap();
             }
             let mut close = [0; 8];

@@ -38,7 +38,7 @@ const MAX_READ: usize = 32;
 pub(in crate::server) const MAX_MISSED: u32 = 2;
 
 /// How long a client may take to confirm that the connection is closed.
-pub(in crate::server) const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+pub(in crate::server) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is spoken on a WebSocket. A method that returns an error ends the connection.
 pub(in crate::server) trait SocketProtocol: Send + 'static {
@@ -133,7 +133,7 @@ impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
         .await;
         let closed = poll_fn(|cx| self.state.lock().socket.poll_shutdown(cx));
         // Boxed, or every client's task would reserve space for this timer all the time.
-        let _ = Box::pin(tokio::time::timeout(CLOSE_PATIENCE, closed)).await; // The client may be gone.
+        let _ = Box::pin(tokio::time::timeout(CLOSE_TIMEOUT, closed)).await; // The client may be gone.
     }
 }
 

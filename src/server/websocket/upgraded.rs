@@ -12,7 +12,7 @@ use tracing::Span;
 use super::{bare_socket, session_socket};
 use crate::{
     base::{Tasks, logging::debug},
-    hub::{Bare, Happening},
+    hub::{Bare, SocketCall},
     id::TopicName,
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
@@ -83,11 +83,11 @@ pub(in crate::server) struct Converse {
 impl Upgrade for Converse {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { bare, request, tasks, slot, heartbeat, time_left, memory } = self;
-        let Bare { mailbox, line, whole_bytes, counted } = bare;
+        let Bare { mailbox, queue, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes)).within(memory);
-        mailbox.post(Happening::Opened(request));
+        mailbox.post(SocketCall::Opened(request));
         let permit = slot.map(|slot| slot.permit);
-        bare_socket::serve(socket, line, mailbox, heartbeat, time_left, tasks)
+        bare_socket::serve(socket, queue, mailbox, heartbeat, time_left, tasks)
             .map(|()| drop((counted, permit)))
     }
 }

@@ -4,7 +4,7 @@ import { bare, brief, check, fresh, subscribe, until } from "../clients.mjs";
 import { Door } from "./door.mjs";
 
 // How long a client may take until it has everything. Long polls on a busy machine are slow.
-const PATIENCE_MS = 90_000;
+const TIMEOUT_MS = 90_000;
 
 /** Thrown if a scenario does not apply to a cell. The message gives the reason. */
 export class NotApplicable extends Error {}
@@ -124,7 +124,7 @@ export class Subject {
     const all = expected.join("");
     const got = () => this.received.slice(from);
     const enough = this.cell.glues ? () => got().join("").length >= all.length : () => got().length >= expected.length;
-    await until(enough, PATIENCE_MS, () => `the client has ${got().length} of ${expected.length} messages, at last ${brief(got().at(-1) ?? "")}; events ${this.events}`);
+    await until(enough, TIMEOUT_MS, () => `the client has ${got().length} of ${expected.length} messages, at last ${brief(got().at(-1) ?? "")}; events ${this.events}`);
     if (this.cell.glues) check(got().join("") === all, `received ${brief(got().join(""))} for ${brief(all)}`);
     else this.#same(got(), expected);
   }
@@ -137,10 +137,10 @@ export class Subject {
     const expected = texts.map((text) => this.cell.seen(text));
     if (this.cell.glues) {
       const last = expected.at(-1);
-      await until(() => this.received.join("").endsWith(last), PATIENCE_MS, () => `the client has ${brief(last)}; it has ${brief(this.received.join(""))}`);
+      await until(() => this.received.join("").endsWith(last), TIMEOUT_MS, () => `the client has ${brief(last)}; it has ${brief(this.received.join(""))}`);
       return this.#again(this.#split(expected), expected, returns);
     }
-    await until(() => this.received.at(-1) === expected.at(-1), PATIENCE_MS, () => `the client has the last of ${expected.length} messages; it has ${brief(this.received.at(-1) ?? "")}; events ${this.events}`);
+    await until(() => this.received.at(-1) === expected.at(-1), TIMEOUT_MS, () => `the client has the last of ${expected.length} messages; it has ${brief(this.received.at(-1) ?? "")}; events ${this.events}`);
     return this.#again(this.received, expected, returns);
   }
 
@@ -186,7 +186,7 @@ export class Subject {
   /** Publishes `text`, and checks that the client has received only that, possibly with `glued` in front of it. */
   async follows(text, glued) {
     await this.room.publishes(text);
-    await until(() => this.received.join("").endsWith(text), PATIENCE_MS, () => `the client has ${brief(text)}; it has ${brief(this.received.join(""))}`);
+    await until(() => this.received.join("").endsWith(text), TIMEOUT_MS, () => `the client has ${brief(text)}; it has ${brief(this.received.join(""))}`);
     const all = this.received.join("");
     check(all === text || all === `${glued}${text}`, `received ${brief(all)}`);
   }

@@ -10,7 +10,7 @@ use redis::{aio::MultiplexedConnection, cmd, pipe};
 use rustix::process::Signal;
 
 use super::{Other, nats, redis_server, runs, text};
-use crate::support::{Broker, PATIENCE, Place, meet, publish, serve, until, within};
+use crate::support::{Broker, Place, TIMEOUT, meet, publish, serve, until, within};
 
 pub(super) async fn connected(broker: &Broker) -> MultiplexedConnection {
     match Other::redis(broker).await {
@@ -37,7 +37,7 @@ pub(super) async fn has(redis: &mut MultiplexedConnection, key: &str, expected: 
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    within(PATIENCE, "Redis has the text", has).await;
+    within(TIMEOUT, "Redis has the text", has).await;
 }
 
 pub(super) fn subscribe(node: &Node, topic: &str) -> Subscription {
@@ -154,12 +154,12 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
     commands.cmd("XTRIM").arg("orders").arg("MAXLEN").arg(1).exec_async(&mut redis).await.unwrap();
     add(&mut redis, "/a", b"message", "5").await;
     for subscription in &mut subscriptions {
-        let gap = within(PATIENCE, "the gap comes", subscription.next()).await;
+        let gap = within(TIMEOUT, "the gap comes", subscription.next()).await;
         assert!(matches!(gap, Some(SubscriptionEvent::Gap(_))), "{gap:?}");
         assert_eq!((text(subscription).await, text(subscription).await), ("4".into(), "5".into()));
     }
     for expected in ["1", "gap", "4", "5"] {
-        let event = within(PATIENCE, "the client gets the gap", client.next()).await;
+        let event = within(TIMEOUT, "the client gets the gap", client.next()).await;
         let event = event.map(|event| match event {
             Event::Message(it) => it.message.as_text().unwrap().to_owned(),
             Event::Gap { .. } => "gap".to_owned(),
@@ -210,7 +210,7 @@ async fn a_broker_that_hangs_delays_messages_but_loses_none() {
     }
     // Bridges do not count messages that a broker stored but acknowledged too late, so check the streams.
     for other in &mut others {
-        within(PATIENCE, "the stream has everything", async {
+        within(TIMEOUT, "the stream has everything", async {
             while other.chats().await.len() < 100 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -242,7 +242,7 @@ async fn deleting_a_bridge_position_or_stream_loses_no_message() {
                 other.add(format!("{deleted} {text}")).await;
             }
             if deleted == "stream" && matches!(other, Other::Redis(_)) {
-                let gap = within(PATIENCE, "a gap comes", topic.next()).await;
+                let gap = within(TIMEOUT, "a gap comes", topic.next()).await;
                 assert!(
                     matches!(gap, Some(SubscriptionEvent::Gap(_))),
                     "it may have had unread entries: {gap:?}"
@@ -298,7 +298,7 @@ async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
     let Other::Redis(mut redis) = Other::redis(&broker).await else { unreachable!("it is Redis") };
     let add = ["orders", "MAXLEN", "0", "*", "message", "gone"];
     redis::cmd("XADD").arg(&add).exec_async(&mut redis).await.unwrap();
-    let gap = within(PATIENCE, "the gap comes", orders.next()).await;
+    let gap = within(TIMEOUT, "the gap comes", orders.next()).await;
     assert!(matches!(gap, Some(SubscriptionEvent::Gap(_))), "{gap:?}");
     assert_eq!(node.bridges()[0].lost, 1);
 }

@@ -8,7 +8,7 @@ use super::{
     faults::{connected, subscribe},
     redis_server, runs, text,
 };
-use crate::support::{Broker, PATIENCE, Place, has_program, nats_server, until, within};
+use crate::support::{Broker, Place, TIMEOUT, has_program, nats_server, until, within};
 
 async fn nats_with(place: &Place, settings: &str) -> Option<Broker> {
     let file = place.dir().join("nats.conf");
@@ -134,7 +134,7 @@ async fn a_stream_that_is_made_anew_loses_nothing_in_silence() {
         .exec_async(&mut redis)
         .await
         .unwrap();
-    let gap = within(PATIENCE, "a gap comes", orders.next()).await;
+    let gap = within(TIMEOUT, "a gap comes", orders.next()).await;
     assert!(matches!(gap, Some(SubscriptionEvent::Gap(_))), "{gap:?}");
     assert_eq!(text(&mut orders).await, "next");
 }

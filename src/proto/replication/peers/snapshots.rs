@@ -29,9 +29,9 @@ const MAX_DOUBLED: u32 = 4;
 /// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
 const TAKEN_OVER_PER_SECOND: u64 = 16 << 20;
 
-/// The donor's timeout: this base, plus `DONOR_PATIENCE_EACH` per session, plus time for the messages' bytes.
-const DONOR_PATIENCE: Duration = Duration::from_secs(2);
-const DONOR_PATIENCE_EACH: Duration = Duration::from_micros(50);
+/// The donor's timeout: this base, plus `DONOR_TIMEOUT_EACH` per session, plus time for the messages' bytes.
+const DONOR_TIMEOUT: Duration = Duration::from_secs(2);
+const DONOR_TIMEOUT_EACH: Duration = Duration::from_micros(50);
 
 /// How many operations a snapshot may be ahead of what their origin itself last reported. For an origin that
 /// is not linked, the sender is trusted.
@@ -70,7 +70,7 @@ impl Peers {
         let state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
         let mut refused = 0;
         if let Some(offer) = state.offer.as_ref().filter(|offer| offer.view.covers(lacked)) {
-            let waits = now.saturating_duration_since(offer.since) < offer.patience();
+            let waits = now.saturating_duration_since(offer.since) < offer.timeout();
             if state.snapshot.is_some() || waits {
                 return;
             }
@@ -95,10 +95,10 @@ impl Peers {
         let can_donate = |other: &Peer| other.linked && other.have.get(self.own) > Seq::FIRST;
         let earlier =
             self.all.range(..self.own).filter(|&(&id, other)| id != peer && can_donate(other));
-        let patience = DONOR_PATIENCE
-            + DONOR_PATIENCE_EACH * u32::try_from(sessions).unwrap_or(u32::MAX)
+        let timeout = DONOR_TIMEOUT
+            + DONOR_TIMEOUT_EACH * u32::try_from(sessions).unwrap_or(u32::MAX)
             + Duration::from_secs(topics.bytes() as u64 / TAKEN_OVER_PER_SECOND);
-        let own_turn = patience * earlier.count() as u32;
+        let own_turn = timeout * earlier.count() as u32;
         self.all[&peer].linked_at.is_some_and(|since| now < since + own_turn)
     }
 
@@ -193,7 +193,7 @@ impl Offer {
     }
 
     /// Returns how long to wait for the peer to restore a completely sent snapshot, before it is sent again.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
         SNAPSHOT_AGAIN * (1 << self.refused.min(MAX_DOUBLED)) + taken_over_in
     }

@@ -3,7 +3,7 @@
 import { randomEpoch } from "./common.js";
 
 // How long a reloaded page waits for the previous page load to release its lock.
-const RELOAD_PATIENCE_MS = 1000;
+const RELOAD_TIMEOUT_MS = 1000;
 const ELECTION_MS = 150;
 const SLOTS = 16;
 
@@ -21,7 +21,7 @@ export class Slot {
     const hint = `exosphere.slot.${name}`;
     const had = recall(hint);
     // A duplicated tab remembers the original tab's slot, but cannot lock it.
-    const release = had === null ? null : await lock(`exosphere ${name} ${had}`, RELOAD_PATIENCE_MS);
+    const release = had === null ? null : await lock(`exosphere ${name} ${had}`, RELOAD_TIMEOUT_MS);
     if (release !== null) return new Slot(`${name} ${had}`, release);
     for (let index = 0; index < SLOTS; index++) {
       const taken = await lock(`exosphere ${name} ${index}`, 0);
@@ -38,13 +38,13 @@ export class Slot {
 }
 
 /** Takes a lock among this origin's tabs. Resolves to a release function, or to null if another tab holds it. */
-function lock(name, patience) {
-  if (globalThis.navigator?.locks !== undefined) return webLock(name, patience);
+function lock(name, timeoutMs) {
+  if (globalThis.navigator?.locks !== undefined) return webLock(name, timeoutMs);
   if (globalThis.BroadcastChannel !== undefined) return election(name);
   return Promise.resolve(null);
 }
 
-function webLock(name, patience) {
+function webLock(name, timeoutMs) {
   return new Promise((resolve) => {
     const hold = (taken) => {
       if (taken === null) return resolve(null);
@@ -52,8 +52,8 @@ function webLock(name, patience) {
     };
     const ending = new AbortController();
     // Aborting has no effect once the lock is held.
-    if (patience > 0) setTimeout(() => ending.abort(), patience);
-    const how = patience > 0 ? { signal: ending.signal } : { ifAvailable: true };
+    if (timeoutMs > 0) setTimeout(() => ending.abort(), timeoutMs);
+    const how = timeoutMs > 0 ? { signal: ending.signal } : { ifAvailable: true };
     navigator.locks.request(name, how, hold).catch(() => resolve(null));
   });
 }

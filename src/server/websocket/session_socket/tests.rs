@@ -11,7 +11,7 @@ use crate::{
     proto::{Presence, Recipients},
     server::{
         feed::tests::{SESSION, connect, path},
-        websocket::socket_task::CLOSE_PATIENCE,
+        websocket::socket_task::CLOSE_TIMEOUT,
     },
 };
 
@@ -55,7 +55,7 @@ async fn the_reason_of_a_disconnect_is_recorded() {
 /// Goal: a client that wants no heartbeat messages is still pinged.
 #[tokio::test(start_paused = true)]
 async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
-    for (asked, texts, patience) in [("", 2, 3), ("0", 0, 3), ("4000000000", 2, 36)] {
+    for (asked, texts, timeout) in [("", 2, 3), ("0", 0, 3), ("4000000000", 2, 36)] {
         let (mut client, _hub, attachment) = attach(&format!(
             "X-atmo-protocol&X-Heartbeat-Server={asked}&X-Atmosphere-Framework=5.0.1\
              &X-Atmosphere-Transport=websocket"
@@ -63,7 +63,7 @@ async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
         let begin = clock::now();
         attachment.await;
         let lived = clock::now() - begin;
-        assert!(lived <= HEARTBEAT * patience + CLOSE_PATIENCE, "{asked}: {lived:?}");
+        assert!(lived <= HEARTBEAT * timeout + CLOSE_TIMEOUT, "{asked}: {lived:?}");
         let mut written = Vec::new();
         client.read_to_end(&mut written).await.unwrap();
         let count =

@@ -30,7 +30,7 @@ const EVENTS: usize = 1_024;
 const STUCK: Duration = Duration::from_secs(5);
 
 /// After so long, a measurement fails because clients or messages are missing.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum State {
@@ -129,7 +129,7 @@ impl Crowd {
                 next = 0; // Clients that failed try again.
             }
             self.turn(Duration::from_millis(100), &mut received)?;
-            if now() - started > PATIENCE {
+            if now() - started > TIMEOUT {
                 let message = format!("{} of {} clients joined", self.joined, self.clients.len());
                 return Err(io::Error::other(message));
             }
@@ -201,13 +201,13 @@ impl Crowd {
         write_all(stream, &frames)
     }
 
-    /// Waits for sockets to become ready, `patience` at most, and handles them.
+    /// Waits for sockets to become ready, `timeout` at most, and handles them.
     pub(crate) fn turn(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         received: &mut impl FnMut(Received),
     ) -> io::Result<()> {
-        let (tv_sec, tv_nsec) = (patience.as_secs() as i64, i64::from(patience.subsec_nanos()));
+        let (tv_sec, tv_nsec) = (timeout.as_secs() as i64, i64::from(timeout.subsec_nanos()));
         let timeout = Timespec { tv_sec, tv_nsec };
         let mut events = std::mem::take(&mut self.events);
         match epoll::wait(&self.poll, rustix::buffer::spare_capacity(&mut events), Some(&timeout)) {

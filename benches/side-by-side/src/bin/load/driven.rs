@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Target,
-    crowd::{Crowd, PATIENCE, Received},
+    crowd::{Crowd, TIMEOUT, Received},
     meter::now,
 };
 
@@ -114,15 +114,15 @@ impl Share {
 
     /// Waits until all messages have arrived, or none has for a long time.
     fn wait_for_deliveries(&mut self) -> io::Result<()> {
-        while self.tally.missing() > 0 && now() - self.tally.last < PATIENCE / 2 {
+        while self.tally.missing() > 0 && now() - self.tally.last < TIMEOUT / 2 {
             self.crowd.move_on()?;
             self.turn(Duration::from_millis(20))?;
         }
         Ok(())
     }
 
-    fn turn(&mut self, patience: Duration) -> io::Result<()> {
-        self.crowd.turn(patience, &mut |message| self.tally.receive(message))
+    fn turn(&mut self, timeout: Duration) -> io::Result<()> {
+        self.crowd.turn(timeout, &mut |message| self.tally.receive(message))
     }
 }
 

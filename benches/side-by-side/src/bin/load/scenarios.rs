@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Scenario, Target,
-    crowd::{Crowd, PATIENCE, Received},
+    crowd::{Crowd, TIMEOUT, Received},
     driven,
     meter::{self, Cost, Meter, now},
 };
@@ -252,7 +252,7 @@ fn wait_until(
     let started = now();
     while !is_done() {
         crowd.turn(Duration::from_millis(100), &mut received)?;
-        if now() - started > PATIENCE {
+        if now() - started > TIMEOUT {
             return Err(io::Error::other("messages are missing"));
         }
     }
