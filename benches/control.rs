@@ -97,7 +97,7 @@ fn serve(node: &Node) -> (SocketAddr, SocketAddr) {
     let [http, control] = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
     let addrs = (http.local_addr().unwrap(), control.local_addr().unwrap());
     let (clients, operators) = (node.clone(), node.clone());
-    spawn(async move { clients.serve_listener(http).await.unwrap() });
+    spawn(async move { clients.listen(http).unwrap().await.unwrap() });
     let tower = Control::new().token("bench", Role::Read, TOKEN);
     spawn(async move { operators.serve_control_listener(control, tower).await.unwrap() });
     addrs

@@ -119,8 +119,7 @@ async fn be_node(cluster: &str, home: &Path, stored: Stored, number: usize) -> R
     let node = builder.start().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
-    let server = node.clone();
-    tokio::spawn(async move { server.serve_listener(listener).await });
+    tokio::spawn(node.listen(listener)?.into_future());
     println!("{port}");
     let met = async {
         while node.members().current().members().len() < NODES {

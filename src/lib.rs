@@ -42,7 +42,7 @@
 //!
 //! # Features
 //!
-//! - `node` (default): nodes. Without it there is only [`proto`], which does no I/O.
+//! - `node` (default): nodes. Without it there is only the protocol's state machines, which do no I/O.
 //! - `control` (default): Tower Control, the console, HTTP API and metrics.
 //! - `client`: a client in Rust.
 //! - `grpc`: clients that speak gRPC.
@@ -113,6 +113,7 @@ pub mod network {
 }
 #[cfg(feature = "node")]
 mod node;
+#[doc(hidden)]
 pub mod proto;
 #[cfg(feature = "node")]
 pub mod report;

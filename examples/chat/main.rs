@@ -158,7 +158,8 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
 #[expect(clippy::disallowed_methods, reason = "the example is no node")]
 fn serve_grpc(node: Node, listener: TcpListener) {
     tokio::spawn(async move {
-        if let Err(error) = node.serve_grpc_listener(listener).await {
+        let served = async { node.listen(listener)?.grpc().await };
+        if let Err(error) = served.await {
             log::complain(&sentence(&error));
         }
     });

@@ -21,6 +21,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`PublishError`]: nothing was sent.
+    #[doc(alias = "ephemeral", alias = "volatile")]
     pub fn publish_fleeting(&self, message: impl Into<Message>) -> Result<(), PublishError> {
         self.send_fleeting(None, Recipients::Everyone, message.into())
     }
@@ -82,6 +83,7 @@ impl Session {
     /// # Errors
     ///
     /// [`PublishError`]: nothing was sent.
+    #[doc(alias = "ephemeral", alias = "volatile")]
     pub fn send_fleeting(&self, message: impl Into<Message>) -> Result<(), PublishError> {
         let topic = TopicName::private(self.id());
         let message = Fleeting::new(None, topic, Recipients::Everyone, message.into());

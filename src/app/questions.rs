@@ -127,6 +127,7 @@ impl Session {
     ///     Ok(answer.as_text() == Some("yes"))
     /// }
     /// ```
+    #[doc(alias = "RPC", alias = "request", alias = "call")]
     pub async fn ask(
         &self,
         message: impl Into<Message>,

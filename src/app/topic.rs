@@ -24,6 +24,7 @@ pub use steering::{ClosureError, JoinError, ResumeError, WithdrawError};
 /// A topic need not be created: it exists on every node as soon as a message is published to it or a
 /// session joins it. It is removed once it has no sessions and no messages.
 #[derive(Clone)]
+#[doc(alias = "channel", alias = "room", alias = "Broadcaster")]
 pub struct Topic {
     name: TopicName,
     pub(super) hub: Arc<Hub>,
@@ -60,6 +61,7 @@ impl Topic {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "broadcast")]
     pub async fn publish(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
         self.publish_for(Recipients::Everyone, message.into())
     }
@@ -346,7 +348,7 @@ pub enum PublishError {
         bytes: usize,
     },
     /// The topic is new, and the node has as many topics as it may have: see
-    /// [`Builder::max_topics`](crate::Builder::max_topics). Waiting helps, and so does leaving topics.
+    /// [`Limits::topics`](crate::Limits::topics). Waiting helps, and so does leaving topics.
     #[error(
         "this node has as many topics as `Limits::topics` allows: raise the limit, or wait until topics are unused"
     )]

@@ -42,6 +42,7 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "RPC", alias = "request", alias = "call")]
     pub async fn ask(
         &self,
         message: impl Into<Message>,

@@ -54,7 +54,7 @@ pub struct Builder {
     gate: Gate,
     gives_cookies: bool,
     routes: Table,
-    limits: Limits,
+    pub(super) limits: Limits,
     core: proto::CoreLimits,
     filters: Vec<Named>,
     retention: Retention,
@@ -266,53 +266,36 @@ impl Builder {
         self
     }
 
-    /// Sets how many clients may be connected to this node at the same time. Further clients get a response
-    /// with status 503.
-    ///
-    /// Defaults to 100,000. Each connection needs a file descriptor. If the system allows fewer, further
-    /// clients wait. Clients of your own server, in which the node is mounted, do not count, unless the
-    /// node [serves](crate::NodeServer::app) that server.
+    /// Sets [`Limits::connections`].
+    #[deprecated(note = "set `Limits::connections`, and pass it to `Builder::limits`")]
     pub fn max_connections(mut self, connections: usize) -> Self {
         self.limits.connections = connections;
         self
     }
 
-    /// Sets how many plain long polls, such as those of `curl`, may wait at the same time. Further ones are
-    /// answered at once: with the messages that there are, or with 204 and a `Retry-After`. The polls of
-    /// stock clients do not count.
-    ///
-    /// Defaults to 50,000. Each poll holds the buffers of its connection.
+    /// Sets [`Limits::parked_polls`].
+    #[deprecated(note = "set `Limits::parked_polls`, and pass it to `Builder::limits`")]
     pub fn max_parked_polls(mut self, polls: usize) -> Self {
         self.limits.parked_polls = polls;
         self
     }
 
-    /// Sets how many bytes the bodies of all requests may have together that this node has received and not
-    /// yet answered. At the limit, uploads that stall give way to other requests. A request that does not fit gets a
-    /// response with status 503: waiting helps.
-    ///
-    /// Defaults to 64 MiB. A body has at most 1 MiB, so a lower limit than that refuses some requests for
-    /// ever.
+    /// Sets [`Limits::posted_bytes`].
+    #[deprecated(note = "set `Limits::posted_bytes`, and pass it to `Builder::limits`")]
     pub fn max_posted_bytes(mut self, bytes: usize) -> Self {
         self.limits.posted_bytes = bytes;
         self
     }
 
-    /// Sets how many sessions the cluster may have before this node refuses new ones. Further clients then
-    /// get a response with status 503, and clients that have a session are not affected. A few more
-    /// sessions may begin at the very same moment.
-    ///
-    /// Defaults to 1,000,000. Every node keeps every session, which takes about 500 bytes each.
+    /// Sets [`Limits::sessions`].
+    #[deprecated(note = "set `Limits::sessions`, and pass it to `Builder::limits`")]
     pub fn max_sessions(mut self, sessions: usize) -> Self {
         self.limits.sessions = sessions;
         self
     }
 
-    /// Sets how many topics this node may have, not counting the private topics of sessions. At the limit,
-    /// the least recently used topic without sessions gives way to a new one, and loses its history. Only if all
-    /// topics are in use does the node refuse to publish to a new topic, or to let a session join one.
-    ///
-    /// Defaults to 100,000. A topic is removed when it has neither sessions nor messages.
+    /// Sets [`Limits::topics`].
+    #[deprecated(note = "set `Limits::topics`, and pass it to `Builder::limits`")]
     pub fn max_topics(mut self, topics: usize) -> Self {
         self.limits.topics = topics;
         self

@@ -60,8 +60,10 @@ const KEPT: Allowed = (SECOND..=Duration::from_hours(24), "it must be between 1 
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Limits {
-    /// See [`Builder::max_connections`](crate::Builder::max_connections). Lowering it closes no connection.
-    /// Defaults to 100,000.
+    /// How many clients may be connected to this node at the same time. Further clients get status 503.
+    /// Lowering it closes no connection. Each connection needs a file descriptor, and if the system allows
+    /// fewer, further clients wait. Clients of your own server, in which the node is mounted, do not count,
+    /// unless the node [serves](crate::NodeServer::app) that server. Defaults to 100,000.
     pub connections: usize,
     /// How often the node sends a client a heartbeat and expects an answer, from one second to an hour.
     /// After two heartbeats without an answer, the client counts as gone. A change applies to connections
@@ -80,12 +82,17 @@ pub struct Limits {
     /// and 65,000 sessions. Sessions and connections take memory beyond it. Defaults to none, so that each
     /// further node adds up to 32 MiB for its journal.
     pub memory_bytes: Option<usize>,
-    /// See [`Builder::max_parked_polls`](crate::Builder::max_parked_polls). Defaults to 50,000.
+    /// How many plain long polls, such as those of `curl`, may wait at the same time. Each holds the buffers
+    /// of its connection. Further ones are answered at once: with the messages that there are, or with 204 and
+    /// a `Retry-After`. The polls of stock clients do not count. Defaults to 50,000.
     pub parked_polls: usize,
     /// How many bytes the half-received messages of WebSockets and gRPC calls may take together. At the limit, those
     /// that stall give way to others, and their connections are closed. Defaults to 128 MiB.
     pub partial_bytes: usize,
-    /// See [`Builder::max_posted_bytes`](crate::Builder::max_posted_bytes). Defaults to 64 MiB.
+    /// How many bytes the bodies of all requests may have together that this node has received and not yet
+    /// answered. At the limit, uploads that stall give way to other requests. A request that does not fit gets
+    /// status 503: waiting helps. A body has at most 1 MiB, so a lower limit than that refuses some requests
+    /// for ever. Defaults to 64 MiB.
     pub posted_bytes: usize,
     /// How long a session is kept while its client is away, from one second to a day. A change applies to
     /// connections that end later. Defaults to two minutes.
@@ -98,7 +105,9 @@ pub struct Limits {
     /// client needs one file. systemd and container runtimes set the soft limit to 1,024 for old programs,
     /// and expect others to raise it. Programs that the process starts inherit the limit. Defaults to true.
     pub raise_open_files: bool,
-    /// See [`Builder::max_sessions`](crate::Builder::max_sessions). Defaults to 1,000,000.
+    /// How many sessions the cluster may have before this node refuses new ones with status 503. Clients that
+    /// have a session are not affected, and a few more sessions may begin at the very same moment. Every node
+    /// keeps every session, which takes about 500 bytes each. Defaults to 1,000,000.
     pub sessions: usize,
     /// How many bytes a topic may have, at least one. Beyond that, it drops its oldest messages. Each
     /// message takes some 600 bytes in addition to its own. Defaults to 16 MiB.
@@ -106,7 +115,10 @@ pub struct Limits {
     /// How many messages a topic may have, at least one. Beyond that, it drops its oldest ones. Defaults to
     /// 10,000.
     pub topic_messages: usize,
-    /// See [`Builder::max_topics`](crate::Builder::max_topics). Defaults to 100,000.
+    /// How many topics this node may have, not counting the private topics of sessions. At the limit, the least
+    /// recently used topic without sessions gives way to a new one, and loses its history. Only if all topics
+    /// are in use does the node refuse to publish to a new topic, or to let a session join one. A topic is
+    /// removed when it has neither sessions nor messages. Defaults to 100,000.
     pub topics: usize,
     /// How long a message is kept for sessions that have not fetched it, from one second to a day. Defaults
     /// to five minutes.
@@ -252,5 +264,18 @@ mod tests {
         let core = limits.of_core(&before);
         assert_eq!((core.topics, core.log.bytes.get(), core.sessions), (7, 9, 1_000_000));
         assert_eq!(core.log.floor, before.log.floor);
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "the released setters must still work")]
+    fn each_released_setter_changes_its_own_limit() {
+        let builder = crate::Node::builder("limits").max_connections(1).max_parked_polls(2);
+        let set = builder.max_posted_bytes(3).max_sessions(4).max_topics(5).limits;
+        let (connections, parked_polls, posted_bytes, sessions, topics) = (1, 2, 3, 4, 5);
+        let rest = Limits::default();
+        assert_eq!(
+            set,
+            Limits { connections, parked_polls, posted_bytes, sessions, topics, ..rest }
+        );
     }
 }

@@ -107,6 +107,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(addr)?.tls(files).await`")]
     pub async fn serve_tls(
         &self,
         addr: impl ToSocketAddrs,
@@ -125,6 +126,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(listener)?.await`")]
     pub async fn serve_listener(&self, listener: TcpListener) -> Result<(), ServeError> {
         self.listen(listener)?.await
     }
@@ -139,6 +141,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(listener)?.tls(files).await`")]
     pub async fn serve_listener_tls(
         &self,
         listener: TcpListener,
@@ -158,6 +161,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(listener)?.app(app).await`")]
     pub async fn serve_app<S, B>(&self, listener: TcpListener, app: S) -> Result<(), ServeError>
     where
         S: Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
@@ -169,7 +173,7 @@ impl Node {
         self.listen(listener)?.app(app).await
     }
 
-    /// Serves your own service as [`serve_app`](Self::serve_app) does, but over TLS. The same as
+    /// Serves your own service as `serve_app` does, but over TLS. The same as
     /// `node.listen(listener)?.app(app).tls(files).await`: see [`listen`](Self::listen).
     ///
     /// # Errors
@@ -179,6 +183,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(listener)?.app(app).tls(files).await`")]
     pub async fn serve_app_tls<S, B>(
         &self,
         listener: TcpListener,
@@ -231,11 +236,12 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(addr)?.grpc().await`")]
     pub async fn serve_grpc(&self, addr: impl ToSocketAddrs) -> Result<(), ServeError> {
         self.listen(Address(addr))?.grpc().await
     }
 
-    /// Serves gRPC clients as [`serve_grpc`](Self::serve_grpc) does, but over TLS. The same as
+    /// Serves gRPC clients as `serve_grpc` does, but over TLS. The same as
     /// `node.listen(addr)?.grpc().tls(files).await`: see [`listen`](Self::listen).
     ///
     /// # Errors
@@ -245,6 +251,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(addr)?.grpc().tls(files).await`")]
     pub async fn serve_grpc_tls(
         &self,
         addr: impl ToSocketAddrs,
@@ -253,7 +260,7 @@ impl Node {
         self.listen(Address(addr))?.grpc().tls(files).await
     }
 
-    /// Serves gRPC clients as [`serve_grpc`](Self::serve_grpc) does, on a socket that already listens. The
+    /// Serves gRPC clients as `serve_grpc` does, on a socket that already listens. The
     /// same as `node.listen(listener)?.grpc().await`: see [`listen`](Self::listen).
     ///
     /// # Errors
@@ -263,6 +270,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future stops accepting; connections that are open stay open.
+    #[deprecated(note = "use `node.listen(listener)?.grpc().await`")]
     pub async fn serve_grpc_listener(&self, listener: TcpListener) -> Result<(), ServeError> {
         self.listen(listener)?.grpc().await
     }

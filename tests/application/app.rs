@@ -30,7 +30,7 @@ async fn start(
         .fallback_service(node.service());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (http, served) = (listener.local_addr().unwrap(), node.clone());
-    (node, http, spawn(async move { served.serve_app(listener, app).await }))
+    (node, http, spawn(async move { served.listen(listener).unwrap().app(app).await }))
 }
 
 #[tokio::test]

@@ -350,7 +350,10 @@ async fn a_request_on_a_loopback_address_must_name_an_allowed_host() {
 #[tokio::test]
 async fn a_session_beyond_the_limit_gets_retry_after_and_the_others_go_on() {
     let place = Place::new("sessions");
-    let builder = place.node().route("/chat/{room}", publish).max_sessions(1);
+    let builder = place
+        .node()
+        .route("/chat/{room}", publish)
+        .limits(crate::support::limits(|limits| limits.sessions = 1));
     let node = builder.start().await.unwrap();
     let http = serve(&node);
     let client = Client::new(http, "/chat/room").await;
@@ -375,7 +378,10 @@ async fn a_session_beyond_the_limit_gets_retry_after_and_the_others_go_on() {
 #[tokio::test]
 async fn a_connection_beyond_the_limit_is_refused_until_another_closes() {
     let place = Place::new("connections");
-    let builder = place.node().route("/chat/{room}", publish).max_connections(2);
+    let builder = place
+        .node()
+        .route("/chat/{room}", publish)
+        .limits(crate::support::limits(|limits| limits.connections = 2));
     let node = builder.start().await.unwrap();
     let http = serve(&node);
     let mut client = Client::new(http, "/chat/room").await;
@@ -413,7 +419,13 @@ async fn a_topic_beyond_the_limit_is_refused_once_all_have_sessions_and_private_
         }
     };
     let place = Place::new("topics");
-    let node = place.node().route("/chat", join).max_topics(2).start().await.unwrap();
+    let node = place
+        .node()
+        .route("/chat", join)
+        .limits(crate::support::limits(|limits| limits.topics = 2))
+        .start()
+        .await
+        .unwrap();
     let mut client = Client::new(serve(&node), "/chat").await;
     let topic = |name| node.topic(name).unwrap();
     topic("idle").publish("x").await.unwrap();
@@ -443,7 +455,10 @@ async fn the_total_size_of_concurrent_posts_is_limited() {
         }
     };
     let place = Place::new("posted");
-    let node = place.node().route("/chat/{room}", wait).max_posted_bytes(MIB + 9);
+    let node = place
+        .node()
+        .route("/chat/{room}", wait)
+        .limits(crate::support::limits(|limits| limits.posted_bytes = MIB + 9));
     let node = node.start().await.unwrap();
     let http = serve(&node);
     let mut idle = TcpStream::connect(http).await.unwrap();

@@ -144,7 +144,8 @@ async fn an_event_stream_refused_by_a_draining_node_reconnects_to_another() {
 async fn an_event_stream_beyond_a_session_or_connection_limit_gets_a_retry_delay() {
     let place = Place::new("events-full");
     let builder = place.node().route("/chat/{room}", publish);
-    let node = builder.max_sessions(1).start().await.unwrap();
+    let node =
+        builder.limits(crate::support::limits(|limits| limits.sessions = 1)).start().await.unwrap();
     let http = serve(&node);
     let client = Client::new(http, "/chat/a").await;
     let accept = ["Accept: text/event-stream"];
@@ -179,7 +180,11 @@ async fn idle_connections_are_closed_after_the_configured_time() {
 async fn a_tls_connection_beyond_the_limit_gets_a_503() {
     let place = Place::new("full-tls");
     let builder = place.node().route("/chat/{room}", publish);
-    let node = builder.max_connections(0).start().await.unwrap();
+    let node = builder
+        .limits(crate::support::limits(|limits| limits.connections = 0))
+        .start()
+        .await
+        .unwrap();
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (key, certificate) = (place.dir().join("key.pem"), place.dir().join("cert.pem"));
     fs::write(&key, made.signing_key.serialize_pem()).unwrap();
@@ -187,7 +192,7 @@ async fn a_tls_connection_beyond_the_limit_gets_a_503() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let http = listener.local_addr().unwrap();
     let files = TlsFiles::new(certificate, key);
-    spawn(async move { node.serve_listener_tls(listener, files).await.unwrap() });
+    spawn(async move { node.listen(listener).unwrap().tls(files).await.unwrap() });
 
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();

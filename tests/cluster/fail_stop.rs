@@ -102,7 +102,7 @@ async fn cluster(place: &Place, part: &str) -> Cluster {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         urls.push(format!("ws://{}{PATH}", listener.local_addr().unwrap()));
         let serving = node.clone();
-        served.push(spawn(async move { serving.serve_listener(listener).await }));
+        served.push(spawn(async move { serving.listen(listener).unwrap().await }));
         nodes.push(node);
     }
     for node in &nodes {

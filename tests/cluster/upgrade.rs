@@ -28,7 +28,7 @@ async fn start(place: &Place, protocol: ProtocolRange, listener: TcpListener) ->
     let builder = place.node().route("/chat/{room}", publish).public_url(url).protocol(protocol);
     let node = builder.start().await.unwrap();
     let served = node.clone();
-    spawn(async move { served.serve_listener(listener).await.unwrap() });
+    spawn(async move { served.listen(listener).unwrap().await.unwrap() });
     node
 }
 

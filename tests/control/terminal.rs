@@ -320,7 +320,10 @@ async fn every_error_says_what_is_wrong_and_what_helps() {
 async fn an_operator_sees_the_warnings_of_another_node() {
     let place = Place::new("warnings");
     let tower = Tower::start(chat(place.node())).await;
-    let full = Tower::start(chat(place.node()).max_sessions(1)).await;
+    let full = Tower::start(
+        chat(place.node()).limits(crate::support::limits(|limits| limits.sessions = 1)),
+    )
+    .await;
     sees(&tower.node, 2).await;
     let _client = Client::new(full.http, ROOM).await;
     let id = full.node.id().to_string();

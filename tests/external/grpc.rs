@@ -209,7 +209,7 @@ pub(crate) fn serve_grpc(node: &Node) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     let served = node.clone();
-    spawn(async move { served.serve_grpc_listener(listener).await.unwrap() });
+    spawn(async move { served.listen(listener).unwrap().grpc().await.unwrap() });
     addr
 }
 

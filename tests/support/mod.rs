@@ -94,12 +94,19 @@ pub(crate) fn repository() -> &'static Path {
     folders.find(|folder| folder.join("tests/support").is_dir()).unwrap()
 }
 
+/// Returns the default limits, with a change.
+pub(crate) fn limits(change: impl FnOnce(&mut exosphere::Limits)) -> exosphere::Limits {
+    let mut limits = exosphere::Limits::default();
+    change(&mut limits);
+    limits
+}
+
 /// Serves a node of this process on a free port.
 pub(crate) fn serve(node: &exosphere::Node) -> std::net::SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     let node = node.clone();
-    spawn(async move { node.serve_listener(listener).await.unwrap() });
+    spawn(async move { node.listen(listener).unwrap().await.unwrap() });
     addr
 }
 

@@ -245,7 +245,10 @@ async fn a_client_cut_off_during_a_poll_gets_the_message_when_it_returns() {
 #[tokio::test]
 async fn a_poll_beyond_the_limit_is_answered_at_once() {
     let place = Place::new("parked");
-    let builder = place.node().route("/chat/{room}", publish).max_parked_polls(1);
+    let builder = place
+        .node()
+        .route("/chat/{room}", publish)
+        .limits(crate::support::limits(|limits| limits.parked_polls = 1));
     let node = builder.start().await.unwrap();
     let http = serve(&node);
     let polls = [poll(http, "/chat/a", None, None), poll(http, "/chat/a", None, None)];
@@ -518,7 +521,7 @@ async fn every_transport_gets_every_message_while_a_node_is_restarted() {
     sees(&again, 3).await;
     let listener = std::net::TcpListener::bind(http[2]).unwrap();
     let serving = again.clone();
-    spawn(async move { serving.serve_listener(listener).await.unwrap() });
+    spawn(async move { serving.listen(listener).unwrap().await.unwrap() });
     restarted.store(true, Ordering::Release);
     let topic = again.topic("/chat/a").unwrap();
     for n in 1..=EACH {

@@ -404,7 +404,7 @@ async fn a_client_connects_over_tls_and_renews_its_token() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("wss://localhost:{}{PATH}", listener.local_addr().unwrap().port());
     let (served, files) = (node.clone(), TlsFiles::new(&certificate, key));
-    spawn(async move { served.serve_listener_tls(listener, files).await.unwrap() });
+    spawn(async move { served.listen(listener).unwrap().tls(files).await.unwrap() });
 
     let unknown = Client::builder([&url]).connect().await.unwrap_err();
     assert!(unknown.to_string().to_lowercase().contains("certificate"), "{unknown}");

@@ -382,7 +382,10 @@ async fn an_acknowledgement_for_an_earlier_connection_is_ignored() {
 #[tokio::test]
 async fn origins_authentication_and_limits_apply_to_socket_io() {
     let io = SocketIo::new().ns("/", Namespace::new());
-    let builder = Place::new("guards").node().socket_io(io).max_sessions(1);
+    let builder = Place::new("guards")
+        .node()
+        .socket_io(io)
+        .limits(crate::support::limits(|limits| limits.sessions = 1));
     let builder = builder.authenticate(async |request| {
         match request.uri.query().unwrap().split_once("user=") {
             Some((_, user)) => Ok(Some(exosphere::Principal::new(user).unwrap())),

@@ -38,7 +38,13 @@ async fn upgrade(http: SocketAddr, path: &str) -> Client {
 #[tokio::test]
 async fn a_full_node_closes_the_websocket_of_a_further_socket_io_client() {
     let io = SocketIo::new().connect_timeout(Duration::from_secs(3_600)).ns("/", Namespace::new());
-    let node = Place::new("full").node().socket_io(io).max_sessions(1).start().await.unwrap();
+    let node = Place::new("full")
+        .node()
+        .socket_io(io)
+        .limits(crate::support::limits(|limits| limits.sessions = 1))
+        .start()
+        .await
+        .unwrap();
     let http = serve(&node);
     let _first = connect(http).await;
     let mut second = Client::bare(http, WEBSOCKET).await;
@@ -279,7 +285,7 @@ async fn events_for_empty_rooms_do_not_use_up_the_topics() {
     let place = Place::new("empty");
     let node = place
         .node()
-        .max_topics(100)
+        .limits(crate::support::limits(|limits| limits.topics = 100))
         .socket_io(SocketIo::new().ns("/", Namespace::new()))
         .start()
         .await

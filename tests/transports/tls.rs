@@ -60,7 +60,7 @@ async fn serve(node: &Node, files: TlsFiles) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let http = listener.local_addr().unwrap();
     let node = node.clone();
-    spawn(async move { node.serve_listener_tls(listener, files).await.unwrap() });
+    spawn(async move { node.listen(listener).unwrap().tls(files).await.unwrap() });
     http
 }
 
@@ -102,7 +102,7 @@ async fn an_unusable_certificate_is_refused_with_its_file() {
     let place = Place::new("tls-files");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let refused = async |what: &str| {
-        let served = node.serve_tls("127.0.0.1:0", files(place.dir())).await;
+        let served = node.listen("127.0.0.1:0").unwrap().tls(files(place.dir())).await;
         let error = served.unwrap_err();
         assert!(matches!(error, ServeError::Tls(_)), "{error:?}");
         assert!(error.to_string().contains(what), "{error}");

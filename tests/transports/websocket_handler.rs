@@ -436,7 +436,7 @@ async fn the_application_authenticates_clients_of_bare_sockets() {
 async fn a_bare_socket_counts_as_a_connection() {
     let place = Place::new("places");
     let (tells, mut told) = mpsc::unbounded_channel();
-    let builder = place.node().max_connections(1);
+    let builder = place.node().limits(crate::support::limits(|limits| limits.connections = 1));
     let node = builder.websocket("/bare", Tells { tells, whole_bytes: 0 }).start().await.unwrap();
     let http = serve(&node);
     let client = Client::bare(http, "/bare").await;

@@ -153,7 +153,7 @@ pub enum JoinError {
     #[error(transparent)]
     InvalidTopicName(#[from] InvalidTopicName),
     /// The topic is new, and the node has as many topics as it may have: see
-    /// [`Builder::max_topics`](crate::Builder::max_topics). Waiting helps.
+    /// [`Limits::topics`](crate::Limits::topics). Waiting helps.
     #[error(
         "this node has as many topics as `Limits::topics` allows: raise the limit, or wait until topics are unused"
     )]

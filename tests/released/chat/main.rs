@@ -19,6 +19,8 @@
 //! Every message that a client of `/chat/{room}` sends, text or bytes, is published as it is to all
 //! clients of that room, the sender among them.
 
+#![allow(deprecated, reason = "what was released must still compile")]
+
 mod licensed;
 mod nodes;
 
