@@ -55,21 +55,21 @@ mutate 'a log drops what not all sessions have' topic_log.rs \
   's/is_settled && stable\.covers/stable.covers/'
 mutate 'a log drops at once, without the floor' topic_log.rs \
   's/ && age >= self\.limits\.floor \{/ {/'
-mutate 'what a full log loses is not noted' topic_log.rs \
+mutate 'what a full log loses is not noted' log/topic_log.rs \
   's/self\.gone\.lost\.advance\(id\.origin, id\.seq\.next\(\)\);/let _ = id;/'
 mutate 'what is taken back before it is heard of is forgotten' replica/fold.rs \
   's/self\.withdraw\(topic, id, &from\);/let _ = from;/'
-mutate 'a snapshot does not say what was taken back' snapshot.rs \
+mutate 'a snapshot does not say what was taken back' replication/snapshot.rs \
   's/replica\.withdrawn\(\)\.map/replica.withdrawn().take(0).map/'
 mutate 'what is taken back is given all the same' topic_log.rs \
   's/Entry::new\(id, entry\.topic\.clone\(\), to, message\)/Entry::new(id, entry.topic.clone(), entry.to.clone(), message)/'
-mutate 'what is given is acknowledged before it is confirmed' attachment.rs \
+mutate 'what is given is acknowledged before it is confirmed' readers/attachment.rs \
   's/self\.marked\.is_none\(\) && !self\.unmarked && //'
-mutate 'what is passed over is never acknowledged' attachment.rs \
+mutate 'what is passed over is never acknowledged' readers/attachment.rs \
   's/self\.skipped \|= reader/let _ = reader/'
-mutate 'a reader passes what lies behind a leave for good' attachment.rs \
+mutate 'a reader passes what lies behind a leave for good' log/topics/state.rs \
   's/(if has_left \{)/$1 self.sent.advance(entry.id().origin, entry.id().seq.next());/'
-mutate 'a reader gives what lies behind a leave' attachment.rs \
+mutate 'a reader gives what lies behind a leave' log/topics/state.rs \
   's/let has_left = /let has_left = false \&\& /'
 mutate 'a report is applied before what it speaks of' core/reports.rs \
   's/if self\.replica\.knows\(&report\.as_of\) \{/if true {/'
@@ -81,11 +81,11 @@ mutate 'operations are applied out of order' replica.rs \
   's/if id\.seq != self\.applied\.get/if id.seq < self.applied.get/'
 mutate 'what a snapshot no longer names stays' replica/restore.rs \
   's/for session in gone \{/for session in gone.into_iter().take(0) {/'
-mutate 'a snapshot does not say what was lost' snapshot.rs \
+mutate 'a snapshot does not say what was lost' replication/snapshot.rs \
   's/\.filter\(\|lost\| \*\*lost != Position::new\(\)\)/.filter(|_| false)/'
-mutate 'a snapshot does not say what was closed' snapshot.rs \
+mutate 'a snapshot does not say what was closed' replication/snapshot.rs \
   's/let closed = replica\.closed_since\(have\);/let closed = replica.closed_since(have).take(0);/'
-mutate 'the parts of two snapshots mix' core/restoration.rs \
+mutate 'the parts of two snapshots mix' replication/peers/snapshots.rs \
   's/arriving\.as_ref\(\)\.is_none_or\(\|older\| older\.number < number\)/arriving.is_none()/; s/if snapshot\.number > number \{/if false {/'
 mutate 'operations are applied while a snapshot is taken over' core/links.rs \
   's/restoration\.hold\(id, op, encoded\);\n\s+return;/let _ = restoration;/'
@@ -107,23 +107,23 @@ mutate 'a session rejoins behind what it has yet to get' core.rs \
   's/return member\.acknowledged\.clone\(\);/let _ = member;\n            return self.replica.applied().clone();/'
 mutate 'nobody asks for what is missing' core/sweep.rs \
   's/self\.pull_missing\(now\);//'
-mutate 'strangers count as dead at once' core/sweep.rs \
+mutate 'strangers count as dead at once' membership/liveness.rs \
   's/const STRANGER_FOR: Duration = Duration::from_secs\(5\);/const STRANGER_FOR: Duration = Duration::ZERO;/'
 mutate 'strangers never count as dead' core/sweep.rs \
   's/self\.watch_strangers\(now\);//'
 mutate 'the sessions of the dead are left alone' core/sweep.rs \
   's/self\.orphans = orphans\.map/self.orphans = orphans.take(0).map/'
-mutate 'what was known of retired origins is forgotten' replica.rs \
+mutate 'what was known of retired origins is forgotten' replica/origins.rs \
   's/(        self\.applied\.forget\(origin\);)/$1\n        self.known.forget(origin);/'
-mutate 'a message is dropped without being counted' topic_log.rs \
+mutate 'a message is dropped without being counted' log/topic_log.rs \
   's/self\.lose\(Ending::Dropped\(DropCause::TopicBytes\), ledger\)/if let Some(entry) = self.pop(ledger) { self.gone.lost.advance(entry.id.origin, entry.id.seq.next()); }/'
-mutate 'what expired is counted as acknowledged' topic_log.rs \
+mutate 'what expired is counted as acknowledged' log/topic_log.rs \
   's/self\.lose\(Ending::Expired, ledger\)/self.lose(Ending::Acknowledged, ledger)/'
-mutate 'how a message ended is counted, but not remembered' topic_log.rs \
+mutate 'how a message ended is counted, but not remembered' log/topic_log.rs \
   's/ledger\.end\(&entry, how\);//'
 mutate 'a receipt is not told that its message is gone' core.rs \
   's/self\.look_at_ended\(\);//'
-mutate 'a receipt looks at its first session only' core/watches.rs \
+mutate 'a receipt looks at its first session only' pushing/watches.rs \
   's/\(Some\(session\), Some\(settling\)\) =>/(Some(session), Some(settling)) if before == FIRST_SESSION =>/'
 mutate 'a receipt counts the dead among those that have stored' core/explain.rs \
   's/let has = \|peer: &&_\|.*?;\s+self\.live\.iter\(\)\.filter\(has\)/self.peers.values().filter(|peer| peer.have.covers(id))/s'
@@ -133,33 +133,33 @@ mutate 'the dead count as having stored a push' core/explain.rs \
   's/self\.live\.iter\(\)\.filter\(has\)\.count\(\)/self.peers.keys().filter(has).count()/'
 mutate 'a push is known by its number only: nobody can handle it' replica/restore.rs \
   's/let news = inbox\.open\(\)/let news = inbox.open().take(0)/'
-mutate 'a snapshot tells the numbers of pushes, not the pushes' snapshot.rs \
+mutate 'a snapshot tells the numbers of pushes, not the pushes' replication/snapshot.rs \
   's/let open = known\.inbox\.open\(\)/let open = known.inbox.open().take(0)/'
 mutate 'nobody waits for what an operation follows' core/takeover.rs \
   's/is_next && !self\.replica\.applied\(\)\.covers\(\*after\)/false \&\& is_next \&\& !self.replica.applied().covers(*after)/'
 mutate 'a takeover says nothing of what it follows' core/takeover.rs \
   's/if \*followed < next \{/if false \&\& *followed < next {/'
-mutate 'a takeover waits for nothing' core/takeover.rs \
+mutate 'a takeover waits for nothing' sessions/takeovers.rs \
   's/Some\(next\) => here >= \*next,/Some(_) => true,/; s/const WAIT_FOR: Duration = Duration::from_secs\(3\);/const WAIT_FOR: Duration = Duration::ZERO;/'
 mutate 'every node tells the handler' core/pushes.rs \
   's/if owner != self\.id \|\| self\.is_taking_over\(session\) \|\| self\.leaving \{/if owner.to_bits() == u64::MAX {/; s/\n\s+&& known\.claim\.node == self\.id\n\s+&& !self\.is_taking_over\(session\)//'
-mutate 'the handler is told again after each takeover' inbox.rs \
+mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.begun = true;/push.begun = false;/; s/find\(\|push\| !push\.begun\)/next()/'
-mutate 'a push is accepted as often as it comes' inbox.rs \
+mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
   's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(epoch\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(epoch).is_none() \&\& false }/'
 mutate 'a message with a known key is published again' replica/fold.rs \
   's/Some\(key\) => self\.keys\.get\(topic, key, now\),/Some(key) => self.keys.get(topic, key, now).filter(|_| false),/'
 mutate 'both messages with one key are delivered' replica.rs \
   's/entry = Arc::new\(entry\.emptied\(\)\);/entry = Arc::clone(\&entry);/'
-mutate 'a snapshot does not say which keys are known' snapshot.rs \
+mutate 'a snapshot does not say which keys are known' replication/snapshot.rs \
   's/replica\.published_keys\(\)/replica.published_keys().take(0)/'
 mutate 'each node publishes with a key of its own what is due' core/schedules.rs \
   's/plan\.accepted, plan\.turn\)/self.id, plan.turn)/'
-mutate 'a snapshot does not say what is to be published' snapshot.rs \
+mutate 'a snapshot does not say what is to be published' replication/snapshot.rs \
   's/replica\.records\(\)\.iter\(\)/replica.records().iter().take(0)/'
 mutate 'who joins a topic is not shown there' core/presence.rs \
   's/self\.look_at_presence\(\*session, &\[\*topic\], now\);/let _ = topic;/'
-mutate 'a snapshot does not say what was dropped as settled' snapshot.rs \
+mutate 'a snapshot does not say what was dropped as settled' replication/snapshot.rs \
   's/let passed = replica\.topics\(\)\.passed\(\);/let passed = replica.topics().passed().take(0);/'
 mutate 'a log drops what a subscription has not read' core/sweep.rs \
   's/self\.subscriptions\.hold\(topic, name, (self\.replica\.settled\(topic\))\)/{ let _ = name; $1 }/'
@@ -167,17 +167,17 @@ mutate 'what a handler did is forgotten when its node dies' replica.rs \
   's/known\.inbox\.note\(cause, id\);/let _ = (\&known.inbox, cause);/'
 mutate 'what was done before need not come before' core.rs \
   's/self\.follow_journal\(id\.origin, id\.seq\.next\(\), now\);//'
-mutate 'a push that is done is opened again' inbox.rs \
+mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
-mutate 'a push that is handled before it is accepted opens' inbox.rs \
+mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
   's/(by\.seq\.next\(\)\);\n)\s+self\.remember\(key, now\);/$1        let _ = now;/'
 mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//'
 mutate 'what a push led to does not follow the push' core/pushes.rs \
   's/if !self\.replica\.is_retired\(id\.origin\) \{/if false {/'
-mutate 'what a live node has is given up' core/takeover.rs \
+mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_dead_for\(GIVE_UP_AFTER\) && !is_coming/is_dead_for(GIVE_UP_AFTER) \&\& (true || is_coming)/'
-mutate 'what is said behind what was given up is believed' core/doubts.rs \
+mutate 'what is said behind what was given up is believed' replication/dependencies.rs \
   's/if doubt\.handled\.len\(\) < MAX_DOUBTED =>/if doubt.handled.len() > MAX_DOUBTED =>/'
 mutate 'a node of which something is put off is forgotten' core/sweep.rs \
   's/is_long && !self\.takeovers\.puts_off\(node\)/is_long \&\& (true || self.takeovers.puts_off(node))/'
@@ -189,9 +189,9 @@ mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.index_session\(session, topic\);/let _ = topic;/'
 mutate 'a loan ends without what was read in it' attachment.rs \
   's/read\.for_each\(\|id\| _ = reader\.sent\.advance\(id\.origin, id\.seq\.next\(\)\)\);/drop(read);/'
-mutate 'a reader is woken only once in a loan' live_topic.rs \
+mutate 'a reader is woken only once in a loan' readers/live_topic.rs \
   's/(reader\.next = end;\n)\s+self\.waiting\.push\(waiter\.clone\(\)\);/$1 let _ = waiter;/'
-mutate 'a loan ignores whom a message is for' live_topic.rs \
+mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
   's/entry\.to\(\)\.include\(reader\.session\)/true/'
 
 exit "$((missed > 0))"

@@ -6,7 +6,7 @@
 mod rules;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs,
     path::{Path, PathBuf},
@@ -154,6 +154,33 @@ fn no_function_is_too_long() {
     let declared =
         format!("trait X {{\n    fn f(\n        a: u8,\n    ) -> u8;\n{}}}\n", "\n".repeat(90));
     assert!(long_functions(&File::new("src/x.rs", &declared)).is_none());
+}
+
+#[test]
+fn no_folder_of_the_source_has_more_than_twenty_files() {
+    let mut counts = BTreeMap::<PathBuf, usize>::new();
+    for file in files().iter().filter(|file| file.is_in("src")) {
+        *counts.entry(file.path.with_file_name("")).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > 20);
+    assert!(counts.is_empty(), "group these files by what they do: {counts:?}");
+}
+
+/// A new rule belongs into a small type of its own. Lower these numbers when the core shrinks.
+#[test]
+fn the_core_does_not_grow() {
+    let (mut fields, mut methods) = (0, 0);
+    for file in files().iter().filter(|file| file.is_in("src/proto")) {
+        let lines_of = |head: &'static str| {
+            let blocks = file.text.split(head).skip(1);
+            blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"))
+        };
+        fields += lines_of("\npub struct Core {").filter(|line| line.ends_with(',')).count();
+        let is_method = |line: &&str| !line.contains("//") && line.contains(" fn ");
+        methods += lines_of("\nimpl Core {").filter(is_method).count();
+    }
+    assert!((1..=25).contains(&fields), "`Core` has {fields} fields");
+    assert!((1..=253).contains(&methods), "`Core` has {methods} methods");
 }
 
 #[test]
