@@ -134,6 +134,7 @@ impl Node {
         MemberReport {
             this: true,
             answered: true,
+            host: Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
             version: VERSION.to_owned(),
             uptime_ms: millis(clock::now().saturating_duration_since(self.inner.since)),
             sessions: self.inner.hub.with(|core, _| core.view().attached()),

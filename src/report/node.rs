@@ -219,6 +219,8 @@ pub struct WebSocketReport {
 pub struct MemberReport {
     /// The id of the node, which is new at each start.
     pub id: String,
+    /// The host name of the node's machine or container. None if the node did not answer, or is too old to say.
+    pub host: Option<String>,
     /// The address at which peers reach the node.
     pub address: String,
     /// The state of the node: `active`, `draining`, or `joining`.

@@ -208,6 +208,7 @@ async fn each_node_reports_the_whole_cluster() {
             assert_eq!((&node["answered"], &node["sessions"]), (&json!(true), &json!(1)), "{node}");
             assert_eq!(node["self"], json!(node["id"] == tower.node.id().to_string()));
             assert!(node["address"].as_str().unwrap().starts_with("127.0.0.1:"), "{node}");
+            assert!(node["host"].as_str().is_some_and(|host| !host.is_empty()), "{node}");
             assert_eq!(node["state"], "active");
         }
         assert_eq!(

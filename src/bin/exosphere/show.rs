@@ -21,7 +21,8 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// Formats the nodes of a cluster, and their warnings.
 pub(crate) fn members(cluster: &Value) -> String {
-    let mut table = Table::new(&["node", "address", "state", "sessions", "up", "version", "url"]);
+    let mut table =
+        Table::new(&["node", "address", "state", "sessions", "up", "version", "url", "host"]);
     for node in items(&cluster["nodes"]) {
         let state = match node["answered"].as_bool() {
             Some(true) => text(&node["state"]),
@@ -36,6 +37,7 @@ pub(crate) fn members(cluster: &Value) -> String {
             up,
             text(&node["version"]),
             text(&node["url"]),
+            text(&node["host"]),
         ]);
     }
     let mut output = table.to_string();

@@ -2,6 +2,7 @@
 // and subscribe to its changes.
 
 import { follow, get, path, Problem } from "./api.js";
+import { short } from "./format.js";
 
 const EVERY_MS = 1_000;
 const HIDDEN_EVERY_MS = 5_000;
@@ -226,4 +227,17 @@ export function connections(cluster) {
 
 export function sum(items, of) {
   return items.reduce((total, item) => total + of(item), 0);
+}
+
+/**
+ * Returns what operators call a node: its host's name, unless it shares the host or is gone. Then its short id.
+ * @param {string} id
+ * @returns {string}
+ */
+export function nodeName(id) {
+  const nodes = live.cluster?.nodes ?? [];
+  const hostOf = (node) => node?.host?.split(".")[0];
+  const host = hostOf(nodes.find((node) => node.id === id));
+  if (!host || nodes.some((node) => node.id !== id && hostOf(node) === host)) return short(id);
+  return host.length > 24 ? `${host.slice(0, 14)}\u2026${host.slice(-9)}` : host;
 }

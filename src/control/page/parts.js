@@ -3,7 +3,7 @@
 import { Problem } from "./api.js";
 import { fill, h, icon, keep, mark, say } from "./dom.js";
 import { plural, short, time, value, words } from "./format.js";
-import { may, refresh } from "./live.js";
+import { may, nodeName, refresh } from "./live.js";
 
 let numbered = 0;
 
@@ -186,7 +186,7 @@ export function link(page, id, text, facts = {}) {
   return h("a", { href: `#/${page}/${encodeURIComponent(id)}`, ...facts }, text ?? id);
 }
 
-export const nodeLink = (id) => (id === null || id === undefined ? "\u2013" : link("nodes", id, short(id), { class: "mono", title: id }));
+export const nodeLink = (id) => (id === null || id === undefined ? "\u2013" : link("nodes", id, nodeName(id), { class: "mono", title: id }));
 /** A topic of a single session has a name that begins with `~`, and no page. */
 export const topicLink = (name) => (name.startsWith("~") ? h("span", { class: "name" }, name) : link("topics", name, name, { class: "name" }));
 export const sessionLink = (id, whole = false) => link("sessions", id, whole ? id : short(id), { class: "mono", title: id });

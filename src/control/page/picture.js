@@ -2,8 +2,8 @@
 // and lines between nodes show link traffic. The same information is also available as text.
 
 import { h, keep, mark, s, say } from "./dom.js";
-import { ago, bytes, plural, rate, roundTrip, short, transport, transports } from "./format.js";
-import { linkKey, live, sum } from "./live.js";
+import { ago, bytes, plural, rate, roundTrip, transport, transports } from "./format.js";
+import { linkKey, live, nodeName, sum } from "./live.js";
 import { Motes } from "./motes.js";
 import { fresh } from "./parts.js";
 
@@ -125,7 +125,7 @@ function drawNodes(state) {
     mark(group.halo, "r", (radius + 11).toFixed(1));
     drawAir(air, isGone ? {} : (node.connections ?? {}), radius + 5.5);
     putNames(it, name, more);
-    say(name, node.self === true ? `${short(node.id)} (this one)` : short(node.id));
+    say(name, node.self === true ? `${nodeName(node.id)} (this one)` : nodeName(node.id));
     const delivered = live.rates.get(node.id)?.delivered;
     const figures = [plural(node.sessions ?? 0, "session"), delivered === undefined ? null : `${rate(delivered)}/s`].filter(Boolean).join(" \u00b7 ");
     say(more, isGone ? `gone ${ago(node.goneAt)}` : node.answered === false ? "does not answer" : node.state !== "active" && node.state ? `${node.state}, ${plural(node.sessions ?? 0, "session")}` : figures);
@@ -269,7 +269,7 @@ function ripple(state, id, kind) {
 }
 
 function inWords(node, isGone) {
-  const name = `Node ${short(node.id)}${node.self ? ", which serves this page" : ""}`;
+  const name = `Node ${nodeName(node.id)}${node.self ? ", which serves this page" : ""}`;
   if (isGone) return `${name}: gone ${ago(node.goneAt)}`;
   if (node.answered === false) return `${name}: does not answer`;
   const by = transports.filter((it) => node.connections?.[it] > 0).map((it) => `${node.connections[it]} by ${transport(it)}`);
@@ -281,7 +281,7 @@ function describe(summary, words) {
   say(summary, `The cluster: ${plural(nodes.length, "node")} and ${plural(links.length, "link")}. A text description follows the picture.`);
   const lines = [
     ...[...nodes, ...live.gone.values()].map((node) => ({ key: node.id, text: `${inWords(node, node.goneAt !== undefined)}.` })),
-    ...links.map((link) => ({ key: linkKey(link), text: `From ${short(link.from)} to ${short(link.to)}: round trip ${roundTrip(link.rtt_us)}, replication lag of ${plural(link.lag ?? 0, "operation")}, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} per second.` })),
+    ...links.map((link) => ({ key: linkKey(link), text: `From ${nodeName(link.from)} to ${nodeName(link.to)}: round trip ${roundTrip(link.rtt_us)}, replication lag of ${plural(link.lag ?? 0, "operation")}, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} per second.` })),
   ];
   keep(words, lines, (line) => line.key, () => h("li"), (item, line) => say(item, line.text));
 }

@@ -3,12 +3,12 @@
 import { get, patch, path, post, put, query, remove } from "../api.js";
 import { fill, h } from "../dom.js";
 import { short, value, words } from "../format.js";
-import { live, may } from "../live.js";
+import { live, may, nodeName } from "../live.js";
 import { act, facts, field, form, head, panel, poll, showOnce, table } from "../parts.js";
 
 export function configuration({ signal, search, setSearch }) {
   const chosen = search.get("node") ?? "";
-  const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, `${short(it.id)}${it.self ? " (this one)" : ""}`]);
+  const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, `${nodeName(it.id)}${it.self ? " (this one)" : ""}`]);
   const select = field("node", "Node", { kind: "select", value: chosen, options: [["", "all nodes"], ...nodes], note: "Changes apply to the selected nodes" });
   const scope = { id: chosen, get query() { return query({ node: this.id }); }, get words() { return this.id === "" ? "all nodes" : `node ${short(this.id)}`; } };
   select.addEventListener("change", () => setSearch({ node: select.querySelector("select").value }, true));

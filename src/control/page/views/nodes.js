@@ -24,6 +24,7 @@ function stateOf(node) {
 export function nodes({ signal }) {
   const list = table("Nodes of the cluster", [
     { name: "Node", text: (node) => `${node.id}${node.self}`, draw: (node) => [link("nodes", node.id, short(node.id), { class: "mono strong", title: node.id }), node.self ? h("span", { class: "tag" }, "this one") : null] },
+    { name: "Host", text: (node) => node.host ?? "\u2013", kind: "mono" },
     { name: "State", text: stateOf, draw: (node) => badge(stateOf(node)) },
     { name: "Address", text: (node) => node.address, kind: "mono" },
     { name: "Sessions", text: (node) => number(node.sessions), kind: "num" },
@@ -77,7 +78,7 @@ export function node({ signal, id }) {
     const state = stateOf(it);
     gone.hidden = state !== "gone";
     say(gone, "This node is gone. The page shows its last report.");
-    figures.state.update(words(state), it.self ? "serves this page" : (it.address ?? ""), { active: "good", gone: "bad", silent: "bad" }[state] ?? "warn");
+    figures.state.update(words(state), [it.host, it.self ? "serves this page" : it.address].filter(Boolean).join(", "), { active: "good", gone: "bad", silent: "bad" }[state] ?? "warn");
     figures.sessions.update(number(it.sessions), it.role ?? "");
     const delivered = live.rates.get(id)?.delivered ?? 0;
     figures.delivered.update(rate(delivered), `${number(it.totals?.delivered)} total`);

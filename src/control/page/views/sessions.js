@@ -3,7 +3,7 @@
 import { get, path, post, put, query, remove } from "../api.js";
 import { h, mark } from "../dom.js";
 import { ago, number, short, transport, transports, words } from "../format.js";
-import { live, may } from "../live.js";
+import { live, may, nodeName } from "../live.js";
 import { act, badge, facts, field, figure, form, head, nodeLink, pager, panel, poll, sessionLink, settled, showOnce, table, topicLink, when } from "../parts.js";
 
 const FILTERS = ["prefix", "topic", "path", "node", "state", "transport", "principal"];
@@ -11,7 +11,7 @@ const FILTERS = ["prefix", "topic", "path", "node", "state", "transport", "princ
 export function sessions({ signal, search, setSearch }) {
   const turn = pager("sessions", () => again());
   const known = (name) => search.get(name) ?? "";
-  const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, short(it.id)]);
+  const nodes = (live.cluster?.nodes ?? []).map((it) => [it.id, nodeName(it.id)]);
   if (known("node") !== "" && !nodes.some(([id]) => id === known("node"))) nodes.push([known("node"), short(known("node"))]);
   const fields = [
     field("prefix", "ID prefix", { kind: "search", value: known("prefix"), "data-filter": true }),
@@ -83,7 +83,7 @@ export function session({ signal, id, leave }) {
     const way = it.connection ?? {};
     figures.state.update(words(it.state ?? "\u2013"), it.detached ?? `connection ${number(told.epoch)}`, it.state === "attached" ? "good" : "warn");
     figures.transport.update(way.transport ? transport(way.transport) : "\u2013", way.evidence ? words(way.evidence) : "");
-    figures.node.update(short(it.node), way.address ?? "");
+    figures.node.update(nodeName(it.node), way.address ?? "");
     figures.pending.update(number(it.pending), "", it.pending > 100 ? "warn" : null);
     figures.since.update(way.since_ms ? ago(way.since_ms) : "\u2013");
     memberships.update(topics ?? []);
