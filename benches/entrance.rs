@@ -99,7 +99,7 @@ async fn be_node(home: &Path, seed: Option<&str>) -> Result<(), Failure> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     println!("{} {}", node.addr(), listener.local_addr()?);
     let server = node.clone();
-    tokio::spawn(async move { server.listen(listener).unwrap().await });
+    tokio::spawn(async move { server.listen(listener)?.await });
     let room = node.topic(ROOM)?.presence();
     let mut asked =
         tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(tokio::io::stdin()));

@@ -83,7 +83,7 @@ async fn start(cluster: &str, secret: &Path, seed: Option<&str>) -> Result<(Node
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
     let server = node.clone();
-    tokio::spawn(async move { server.listen(listener).unwrap().await });
+    tokio::spawn(async move { server.listen(listener)?.await });
     Ok((node, port))
 }
 

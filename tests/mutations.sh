@@ -49,20 +49,20 @@ mutate() {
   cp "$copy/original" "$file"
 }
 
-mutate 'a log drops what not all live nodes have' topic_log.rs \
-  's/is_settled && stable\.covers\(entry\.id\) && age/is_settled && age/'
-mutate 'a log drops what not all sessions have' topic_log.rs \
-  's/is_settled && stable\.covers/stable.covers/'
-mutate 'a log drops at once, without the floor' topic_log.rs \
-  's/ && age >= self\.limits\.floor \{/ {/'
+mutate 'a log drops what not all live nodes have' log/topic_log.rs \
+  's/entry\.is_past \|\| stable\.covers/true || stable.covers/'
+mutate 'a log drops what not all sessions have' log/topic_log.rs \
+  's/if is_settled && \(/if (true || is_settled) && (/'
+mutate 'a log drops at once, without the floor' log/topic_log.rs \
+  's/let may_go = /let may_go = true || /'
 mutate 'what a full log loses is not noted' log/topic_log.rs \
   's/self\.gone\.lost\.advance\(id\.origin, id\.seq\.next\(\)\);/let _ = id;/'
 mutate 'what is taken back before it is heard of is forgotten' replica/fold.rs \
   's/self\.withdraw\(topic, id, &from\);/let _ = from;/'
 mutate 'a snapshot does not say what was taken back' replication/snapshot.rs \
   's/replica\.withdrawn\(\)\.map/replica.withdrawn().take(0).map/'
-mutate 'what is taken back is given all the same' topic_log.rs \
-  's/Entry::new\(id, entry\.topic\.clone\(\), to, message\)/Entry::new(id, entry.topic.clone(), entry.to.clone(), message)/'
+mutate 'what is taken back is given all the same' log/topic_log.rs \
+  's/entry\.with\(to, message\)/entry.with(entry.to.clone(), message)/'
 mutate 'what is given is acknowledged before it is confirmed' readers/attachment.rs \
   's/self\.marked\.is_none\(\) && !self\.unmarked && //'
 mutate 'what is passed over is never acknowledged' readers/attachment.rs \
@@ -72,11 +72,11 @@ mutate 'a reader passes what lies behind a leave for good' log/topics/state.rs \
 mutate 'a reader gives what lies behind a leave' log/topics/state.rs \
   's/let has_left = /let has_left = false \&\& /'
 mutate 'a report is applied before what it speaks of' core/reports.rs \
-  's/if self\.replica\.knows\(&report\.as_of\) \{/if true {/'
+  's/self\.replica\.missing\(&report\.as_of\)/$&.filter(|_| false)/'
 mutate 'a report speaks of sessions its sender did not know' progress.rs \
   's/\s+&& session\.claim\.is_known_at\(&self\.as_of\)\s+&& membership\.is_known_at\(&self\.as_of\)//'
-mutate 'a report speaks of what its sender applied only' core/reports.rs \
-  's/let as_of = self\.replica\.known\(\)/let as_of = self.replica.applied()/'
+mutate 'a report speaks of what its sender applied only' readers/large_topics.rs \
+  's/let as_of = replica\.known\(\)/let as_of = replica.applied()/'
 mutate 'operations are applied out of order' replica.rs \
   's/if id\.seq != self\.applied\.get/if id.seq < self.applied.get/'
 mutate 'what a snapshot no longer names stays' replica/restore.rs \
@@ -89,8 +89,8 @@ mutate 'the parts of two snapshots mix' replication/peers/snapshots.rs \
   's/arriving\.as_ref\(\)\.is_none_or\(\|older\| older\.number < number\)/arriving.is_none()/; s/if snapshot\.number > number \{/if false {/'
 mutate 'operations are applied while a snapshot is taken over' core/links.rs \
   's/restoration\.hold\(id, op, encoded\);\n\s+return;/let _ = restoration;/'
-mutate 'reports are sent while a snapshot is taken over' core/reports.rs \
-  's/if self\.restoring\.is_some\(\) \{\n(\s+return; \/\/ Owners)/if false {\n$1/'
+mutate 'reports are sent while a snapshot is taken over' core/links.rs \
+  's/if self\.restoring\.is_none\(\) \{/if true {/'
 mutate 'handlers are told while a snapshot is taken over' core/pushes.rs \
   's/restoration\.hold_pushes\(session\);\n\s+return None;/let _ = restoration;/'
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
@@ -106,13 +106,13 @@ mutate 'a session that left departs nowhere' core/sweep.rs \
 mutate 'a session rejoins behind what it has yet to get' core.rs \
   's/return member\.acknowledged\.clone\(\);/let _ = member;\n            return self.replica.applied().clone();/'
 mutate 'nobody asks for what is missing' core/sweep.rs \
-  's/self\.pull_missing\(now\);//'
+  's/self\.peers\.pull_missing/false && $&/'
 mutate 'strangers count as dead at once' membership/liveness.rs \
   's/const STRANGER_FOR: Duration = Duration::from_secs\(5\);/const STRANGER_FOR: Duration = Duration::ZERO;/'
 mutate 'strangers never count as dead' core/sweep.rs \
   's/self\.watch_strangers\(now\);//'
 mutate 'the sessions of the dead are left alone' core/sweep.rs \
-  's/self\.orphans = orphans\.map/self.orphans = orphans.take(0).map/'
+  's/orphans\.push\(session\.id\);/orphans.extend(Some(session.id).filter(|_| false));/'
 mutate 'what was known of retired origins is forgotten' replica/origins.rs \
   's/(        self\.applied\.forget\(origin\);)/$1\n        self.known.forget(origin);/'
 mutate 'a message is dropped without being counted' log/topic_log.rs \
@@ -122,23 +122,21 @@ mutate 'what expired is counted as acknowledged' log/topic_log.rs \
 mutate 'how a message ended is counted, but not remembered' log/topic_log.rs \
   's/ledger\.end\(&entry, how\);//'
 mutate 'a receipt is not told that its message is gone' core.rs \
-  's/self\.look_at_ended\(\);//'
+  's/self\.watches\.handle_ended\(&mut self\.replica\);//'
 mutate 'a receipt looks at its first session only' pushing/watches.rs \
   's/\(Some\(session\), Some\(settling\)\) =>/(Some(session), Some(settling)) if before == FIRST_SESSION =>/'
-mutate 'a receipt counts the dead among those that have stored' core/explain.rs \
-  's/let has = \|peer: &&_\|.*?;\s+self\.live\.iter\(\)\.filter\(has\)/self.peers.values().filter(|peer| peer.have.covers(id))/s'
-mutate 'a push is acknowledged before it is stored elsewhere' core/pushes.rs \
-  's/reachable => self\.stored_on_peers\(reachable\),/_ => own,/'
-mutate 'the dead count as having stored a push' core/explain.rs \
-  's/self\.live\.iter\(\)\.filter\(has\)\.count\(\)/self.peers.keys().filter(has).count()/'
+mutate 'a push is acknowledged before it is stored elsewhere' pushing/pushes.rs \
+  's/peers\.stored_on\(reachable\)/Seq::new(u64::MAX).max($&)/'
+mutate 'the dead count as having stored a push' replication/peers.rs \
+  's/self\.liveness\s+\.live\(\)(\s+\.filter\(move \|&node\| self\.get\(node\)\.is_some_and\(\|peer\| peer\.have)/self.all.keys().copied()$1/'
 mutate 'a push is known by its number only: nobody can handle it' replica/restore.rs \
   's/let news = inbox\.open\(\)/let news = inbox.open().take(0)/'
 mutate 'a snapshot tells the numbers of pushes, not the pushes' replication/snapshot.rs \
   's/let open = known\.inbox\.open\(\)/let open = known.inbox.open().take(0)/'
-mutate 'nobody waits for what an operation follows' core/takeover.rs \
-  's/is_next && !self\.replica\.applied\(\)\.covers\(\*after\)/false \&\& is_next \&\& !self.replica.applied().covers(*after)/'
-mutate 'a takeover says nothing of what it follows' core/takeover.rs \
-  's/if \*followed < next \{/if false \&\& *followed < next {/'
+mutate 'nobody waits for what an operation follows' replication/dependencies.rs \
+  's/if id\.seq != replica\.applied/if true || id.seq != replica.applied/'
+mutate 'a takeover says nothing of what it follows' replication/dependencies.rs \
+  's/if \*followed >= next/if true || *followed >= next/'
 mutate 'a takeover waits for nothing' sessions/takeovers.rs \
   's/Some\(next\) => here >= \*next,/Some(_) => true,/; s/const WAIT_FOR: Duration = Duration::from_secs\(3\);/const WAIT_FOR: Duration = Duration::ZERO;/'
 mutate 'every node tells the handler' core/pushes.rs \
@@ -150,19 +148,19 @@ mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
 mutate 'a message with a known key is published again' replica/fold.rs \
   's/Some\(key\) => self\.keys\.get\(topic, key, now\),/Some(key) => self.keys.get(topic, key, now).filter(|_| false),/'
 mutate 'both messages with one key are delivered' replica.rs \
-  's/entry = Arc::new\(entry\.emptied\(\)\);/entry = Arc::clone(\&entry);/'
+  's/Arc::new\(entry\.emptied\(is_history\)\)/{ let _ = is_history; Arc::clone(&entry) }/'
 mutate 'a snapshot does not say which keys are known' replication/snapshot.rs \
   's/replica\.published_keys\(\)/replica.published_keys().take(0)/'
-mutate 'each node publishes with a key of its own what is due' core/schedules.rs \
-  's/plan\.accepted, plan\.turn\)/self.id, plan.turn)/'
+mutate 'each node publishes with a key of its own what is due' duties/schedules.rs \
+  's/self\.plan\.accepted, self\.plan\.turn\)/format_args!("{:p}", &self.plan), self.plan.turn)/'
 mutate 'a snapshot does not say what is to be published' replication/snapshot.rs \
   's/replica\.records\(\)\.iter\(\)/replica.records().iter().take(0)/'
-mutate 'who joins a topic is not shown there' core/presence.rs \
-  's/self\.look_at_presence\(\*session, &\[\*topic\], now\);/let _ = topic;/'
+mutate 'who joins a topic is not shown there' sessions/audience/changes.rs \
+  's/self\.note_presence\(\*session, &\[\*topic\], replica, grace, now\);/let _ = (session, topic);/'
 mutate 'a snapshot does not say what was dropped as settled' replication/snapshot.rs \
   's/let passed = replica\.topics\(\)\.passed\(\);/let passed = replica.topics().passed().take(0);/'
-mutate 'a log drops what a subscription has not read' core/sweep.rs \
-  's/self\.subscriptions\.hold\(topic, name, (self\.replica\.settled\(topic\))\)/{ let _ = name; $1 }/'
+mutate 'a log drops what a subscription has not read' replica/readers.rs \
+  's/subscriptions\.hold\(key, &topic\.name, (settled\(topic, early\))\)/{ let _ = key; $1 }/'
 mutate 'what a handler did is forgotten when its node dies' replica.rs \
   's/known\.inbox\.note\(cause, id\);/let _ = (\&known.inbox, cause);/'
 mutate 'what was done before need not come before' core.rs \
@@ -179,16 +177,16 @@ mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_dead_for\(GIVE_UP_AFTER\) && !is_coming/is_dead_for(GIVE_UP_AFTER) \&\& (true || is_coming)/'
 mutate 'what is said behind what was given up is believed' replication/dependencies.rs \
   's/if doubt\.handled\.len\(\) < MAX_DOUBTED =>/if doubt.handled.len() > MAX_DOUBTED =>/'
-mutate 'a node of which something is put off is forgotten' core/sweep.rs \
-  's/is_long && !self\.takeovers\.puts_off\(node\)/is_long \&\& (true || self.takeovers.puts_off(node))/'
+mutate 'a node of which something is put off is forgotten' core/retirement.rs \
+  's/!self\.dependencies\.puts_off\(node\)/(true || $&)/'
 mutate 'a session waits for ever for what another node handled' core/sweep.rs \
   's/self\.close_idle\(now\);/let _ = Self::close_idle;/'
 mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if is_own && !is_idle \{/if is_own \&\& !is_idle \&\& false {/'
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.index_session\(session, topic\);/let _ = topic;/'
-mutate 'a loan ends without what was read in it' attachment.rs \
-  's/read\.for_each\(\|id\| _ = reader\.sent\.advance\(id\.origin, id\.seq\.next\(\)\)\);/drop(read);/'
+mutate 'a loan ends without what was read in it' readers/attachment.rs \
+  's/read\.for_each\(.*\);/drop(read);/'
 mutate 'a reader is woken only once in a loan' readers/live_topic.rs \
   's/(reader\.next = end;\n)\s+self\.waiting\.push\(waiter\.clone\(\)\);/$1 let _ = waiter;/'
 mutate 'a loan ignores whom a message is for' readers/live_topic.rs \

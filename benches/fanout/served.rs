@@ -63,7 +63,7 @@ impl Served {
             .route("/chat/{room}", publish);
         let node = runtime.block_on(set(node).start()).map_err(io::Error::other)?;
         let server = node.clone();
-        runtime.spawn(async move { server.listen(listener).unwrap().await });
+        runtime.spawn(async move { server.listen(listener)?.await });
         Ok(Self { runtime, node, port, _home: home })
     }
 

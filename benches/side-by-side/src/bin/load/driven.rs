@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Target,
-    crowd::{Crowd, TIMEOUT, Received},
+    crowd::{Crowd, Received, TIMEOUT},
     meter::now,
 };
 

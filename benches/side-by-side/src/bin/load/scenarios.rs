@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Scenario, Target,
-    crowd::{Crowd, TIMEOUT, Received},
+    crowd::{Crowd, Received, TIMEOUT},
     driven,
     meter::{self, Cost, Meter, now},
 };
