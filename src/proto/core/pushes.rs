@@ -22,7 +22,7 @@ const MAX_UNSTORED: usize = 1_024;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Push {
-    /// The push is accepted, now or before. [`Core::read`] will return a [`StoredPush`].
+    /// The push is accepted, now or before. [`Core::read`] will return a [`StoredPush`](crate::proto::StoredPush).
     Accepted,
     /// The push cannot be accepted yet: too many are open, or the session is being taken over.
     /// The attachment is [woken](super::Outputs::wakes) when the client may try again.

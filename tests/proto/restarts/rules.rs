@@ -146,7 +146,7 @@ impl World {
         core.join(session, &topic("/price"), now).expect("there is room");
         let last_value = core.read(key, ALL).entries.iter().map(|entry| number(entry)).collect();
         core.close(session, CloseReason::Client, now);
-        let exclusive = core.exclusive_readers_after("").count();
+        let exclusive = core.view().exclusive_readers_after("").count();
         Answers { history, older, last_value, scheduled: core.scheduled(), exclusive }
     }
 }
