@@ -13,6 +13,8 @@ pub(crate) mod rest;
 pub(crate) mod rooms;
 pub(crate) mod route;
 pub(crate) mod session;
+pub(crate) mod streams;
 pub(crate) mod subscription;
 pub(crate) mod topic;
+pub(crate) mod users;
 pub(crate) mod websocket;

@@ -3,7 +3,7 @@
 //!
 //! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
 //! for answers (`questions`). It tracks what the application has consumed (`inbox`), and detects duplicates
-//! (`seen`). It chooses where and when to connect next (`backoff`). A task supplies the time and a connection
+//! (`seen`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next (`backoff`). A task supplies the time and a connection
 //! (`connector`): a WebSocket, or else `polls`, which use HTTP `requests`.
 //!
 //! ```text
@@ -14,6 +14,7 @@
 
 mod asking;
 mod backoff;
+mod channels;
 mod connector;
 mod errors;
 mod handle;
@@ -28,15 +29,17 @@ mod questions;
 mod requests;
 mod seen;
 mod shared;
+mod subscribing;
 mod task;
 
-pub use errors::{ConnectError, PushError};
+pub use errors::{ConnectError, PushError, SubscribeError};
 pub use handle::{Client, ClientBuilder, Pusher};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Received};
 pub use outbox::Acknowledgement;
 pub use person::Person;
 pub use shared::Pushed;
+pub use subscribing::{Channel, Subscribe};
 
 #[cfg(feature = "node")]
 #[doc(hidden)]

@@ -10,6 +10,7 @@ use crate::{
     app::{
         dismissal::DismissError,
         handler::with_causes,
+        streams::StreamError,
         topic::{JoinError, PublishError},
     },
     hub::InvalidPattern,
@@ -54,6 +55,9 @@ pub enum Error {
     /// See [`StartError`].
     #[error(transparent)]
     Start(#[from] StartError),
+    /// See [`StreamError`].
+    #[error(transparent)]
+    Stream(#[from] StreamError),
 }
 
 impl fmt::Debug for Error {
@@ -74,6 +78,7 @@ impl fmt::Debug for Error {
                 Self::Publish(error) => f.debug_tuple("Publish").field(error).finish(),
                 Self::Serve(error) => f.debug_tuple("Serve").field(error).finish(),
                 Self::Start(error) => f.debug_tuple("Start").field(error).finish(),
+                Self::Stream(error) => f.debug_tuple("Stream").field(error).finish(),
             };
         }
         f.write_str(&with_causes(self))

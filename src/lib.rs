@@ -74,6 +74,7 @@ mod docs {
     #[doc = include_str!("../docs/access.md")]
     #[doc = include_str!("../docs/backplane.md")]
     #[cfg_attr(feature = "redis", doc = include_str!("../docs/bridges.md"))]
+    #[doc = include_str!("../docs/channels.md")]
     #[doc = include_str!("../docs/control.md")]
     #[doc = include_str!("../docs/deployment.md")]
     #[doc = include_str!("../docs/embedding.md")]
@@ -85,11 +86,14 @@ mod docs {
     #[doc = include_str!("../docs/presence.md")]
     #[doc = include_str!("../docs/scaling.md")]
     #[doc = include_str!("../docs/security.md")]
+    #[doc = include_str!("../docs/state.md")]
+    #[doc = include_str!("../docs/streams.md")]
     #[doc = include_str!("../docs/subscriptions.md")]
     #[doc = include_str!("../docs/topics.md")]
+    #[doc = include_str!("../docs/users.md")]
     #[cfg_attr(feature = "client", doc = include_str!("../docs/rust-client.md"))]
-    #[cfg_attr(feature = "socketio", doc = include_str!("../docs/socket-io.md"))]
-    #[cfg_attr(feature = "sim", doc = include_str!("../docs/testing.md"))]
+    #[cfg_attr(all(feature = "socketio", feature = "redis"), doc = include_str!("../docs/socket-io.md"))]
+    #[cfg_attr(all(feature = "sim", feature = "socketio"), doc = include_str!("../docs/testing.md"))]
     struct Manual;
 }
 #[cfg(any(feature = "client", feature = "node"))]
@@ -137,7 +141,7 @@ pub use http;
 pub use app::{
     claims::InvalidClaims,
     dismissal::DismissError,
-    handler::{BoxHandler, Fallible, Handler, HandlerError, fallible},
+    handler::{BoxHandler, Fallible, Handler, HandlerError, WithState, fallible, with_state},
     history::HistoryPage,
     json::{Json, Reply, json},
     members::Members,
@@ -146,11 +150,15 @@ pub use app::{
     rooms::Rooms,
     route::{InvalidRoute, RouteInfo, SwapError},
     session::{AttributeError, ClusterHandle, Session},
+    streams::{
+        StreamBody, StreamEnd, StreamError, StreamEvent, StreamReader, StreamWriter, TextStream,
+    },
     subscription::{PublishedMessage, Subscription, SubscriptionEvent},
     topic::{
         ClosureError, JoinError, MessageReport, NoDisk, PublishError, Receipt, ResumeError, Stored,
         Topic, Topics, WithdrawError,
     },
+    users::User,
     websocket::{SendError, WebSocket, WebSocketEnd, WebSocketHandler},
 };
 #[cfg(any(feature = "nats", feature = "redis"))]

@@ -123,6 +123,14 @@ impl From<Bytes> for Message {
     }
 }
 
+/// The value as JSON text, so that `json!` makes a message.
+#[cfg(any(feature = "client", feature = "node"))]
+impl From<serde_json::Value> for Message {
+    fn from(value: serde_json::Value) -> Self {
+        Self::text(value.to_string())
+    }
+}
+
 #[cfg(any(feature = "client", feature = "node"))]
 impl Message {
     /// Returns a text message that carries a value as JSON.

@@ -105,6 +105,8 @@ pub use replication::{
 };
 #[cfg(feature = "node")]
 pub(crate) use sessions::audience::Identity;
+#[cfg(feature = "node")]
+pub(crate) use sessions::dismissal::Consequence;
 #[cfg(feature = "socketio")]
 pub(crate) use sessions::offsets::{Offsets, in_order};
 pub use sessions::{

@@ -10,12 +10,12 @@ mod encoding;
 pub(crate) mod feed;
 #[cfg(feature = "grpc")]
 mod grpc;
-mod history;
+pub(crate) mod history;
 pub(crate) mod http;
 mod marking;
 mod opening;
 mod poll;
-mod presence;
+pub(crate) mod presence;
 mod request;
 mod script;
 pub(crate) mod service;
@@ -27,6 +27,7 @@ pub(crate) mod websocket;
 mod write_queue;
 
 pub(crate) use dispatch::Server;
+pub(crate) use encoding::dialect::postman_frame;
 pub(crate) use encoding::{framing::Framing, greeting::Greeting};
 pub(crate) use feed::Feed;
 #[cfg(feature = "grpc")]

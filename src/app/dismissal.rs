@@ -2,18 +2,19 @@
 
 use thiserror::Error;
 
-use super::{session::ClusterHandle, topic::Topic};
+use super::{route::channels::tell_end, session::ClusterHandle, topic::Topic};
 use crate::{
     hub::Hub,
     id::{Principal, TopicName},
-    proto::{Close, Dismissal, Dismissed},
+    proto::{Close, Consequence, Dismissal, Dismissed},
 };
 
 impl Topic {
     /// Removes a person from this topic, on all nodes.
     ///
     /// The person's sessions and bare WebSockets at this topic's path end, and their clients get `close`. The person's
-    /// other sessions leave the topic, and go on. Change what your [guard](crate::Builder::authorize) answers first,
+    /// other sessions leave the topic, and go on: a channel ends with the reason of `close`.
+    /// Change what your [guard](crate::Builder::authorize) answers first,
     /// or the person can come back.
     ///
     /// # Errors
@@ -74,7 +75,15 @@ fn dismiss(
     close: &Close,
 ) -> Result<(), DismissError> {
     let dismissal = Dismissal::new(Dismissed::Person { principal: person.clone(), topic }, close);
-    hub.effect(|core, now| core.dismiss(dismissal, now)).map_err(|_| DismissError::ShuttingDown)
+    let dismissed = hub.effect(|core, now| {
+        for (session, consequence) in dismissal.consequences(core.replica()) {
+            if let Consequence::Leaves(topic) = consequence {
+                tell_end(core, session, topic, &dismissal.close.reason, now);
+            }
+        }
+        core.dismiss(dismissal, now)
+    });
+    dismissed.map_err(|_| DismissError::ShuttingDown)
 }
 
 /// Why a person's access was not taken away.

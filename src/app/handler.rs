@@ -1,23 +1,27 @@
-//! [`Handler`]: the application's code for the sessions of a route, and the errors that it may return.
+//! [`Handler`]: the application's code for the sessions of a route.
 
-use std::{any::Any, error::Error as StdError, fmt};
+mod errors;
+mod state;
+
+use std::fmt;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-use super::{
-    session::{AttributeError, Session},
-    topic::{JoinError, PublishError},
-};
+use super::session::Session;
 #[cfg(feature = "socketio")]
 use crate::hub::{Emitted, Payload};
 use crate::{
     hub::{Applicant, Call, Denial},
     id::TopicName,
-    message::{JsonError, Message},
-    proto::{Close, CloseCode, CloseReason, Detachment, Gap},
+    message::Message,
+    proto::{Close, CloseReason, Detachment, Gap},
 };
+
+pub use errors::HandlerError;
+pub(crate) use errors::with_causes;
+pub use state::{WithState, with_state};
 
 /// The application's code for the sessions of a route.
 ///
@@ -88,7 +92,7 @@ pub trait Handler: Send + Sync + 'static {
     ///
     /// A [`Close`] that you create ends the session. Its code tells the client whether to come back.
     ///
-    /// A [`PublishError`], a [`JoinError`] or a [`JsonError`] that `?` turns into a `Close` does not end the
+    /// An error of this crate that `?` turns into a `Close` does not end the
     /// session. The node logs it, and a client that posted the message receives it as the answer. For
     /// errors of your own, write `.map_err(HandlerError::from)?`, or see [`fallible`](crate::fallible).
     fn message(
@@ -275,63 +279,6 @@ impl<H: Handler> AnyHandler for H {
             }
             Ok(())
         })
-    }
-}
-
-impl Close {
-    const NO_TOPICS: &str = "the limit of topics is reached; try again later";
-
-    fn for_want_of_topics() -> Self {
-        Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
-    }
-
-    /// Returns whether a handler has failed because all topics of the node are in use.
-    pub(super) fn is_for_want_of_topics(&self) -> bool {
-        self.failure.as_deref() == Some(Self::NO_TOPICS)
-    }
-}
-
-impl From<AttributeError> for Close {
-    fn from(err: AttributeError) -> Self {
-        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
-    }
-}
-
-impl From<JoinError> for Close {
-    fn from(err: JoinError) -> Self {
-        if err == JoinError::NoRoom {
-            return Self::for_want_of_topics();
-        }
-        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
-    }
-}
-
-impl From<JsonError> for Close {
-    fn from(err: JsonError) -> Self {
-        let cause = err.to_string();
-        match err {
-            JsonError::Read { .. } => Self::of_message(CloseCode::Policy, cause.clone(), &cause),
-            // The client must not learn what the application wanted to send.
-            _ => Self::of_message(CloseCode::Internal, NOT_HANDLED, &cause),
-        }
-    }
-}
-
-impl From<PublishError> for Close {
-    fn from(err: PublishError) -> Self {
-        let cause = err.to_string();
-        let code = match err {
-            PublishError::TooLarge { .. } => CloseCode::TooLarge,
-            PublishError::TooManyTopics => return Self::for_want_of_topics(),
-            // The client should continue on another node.
-            PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
-            // The client must not learn the names of the application's filters.
-            PublishError::Filtered { reason, .. } => {
-                return Self::of_message(CloseCode::Policy, reason, &cause);
-            }
-            _ => CloseCode::Policy,
-        };
-        Self::of_message(code, cause.clone(), &cause)
     }
 }
 
@@ -545,50 +492,3 @@ impl<F> fmt::Debug for Fallible<F> {
         f.debug_struct("Fallible").finish_non_exhaustive()
     }
 }
-
-/// Why a message was not handled: any error, or a [`Close`], which ends the session.
-///
-/// In a [`Handler`], whose methods return a [`Close`], `.map_err(HandlerError::from)?` has the same effect as
-/// `?` in a [`fallible`] function.
-#[derive(Debug)]
-pub struct HandlerError(Close);
-
-impl From<HandlerError> for Close {
-    fn from(error: HandlerError) -> Self {
-        error.0
-    }
-}
-
-impl From<Close> for HandlerError {
-    fn from(close: Close) -> Self {
-        Self(close)
-    }
-}
-
-impl<E: StdError + Send + Sync + 'static> From<E> for HandlerError {
-    fn from(error: E) -> Self {
-        // These error types have their own conversion to `Close`, which keeps internal details out of the
-        // client's answer.
-        let any: &dyn Any = &error;
-        if let Some(refused) = any.downcast_ref::<PublishError>() {
-            return Self(Close::from(refused.clone()));
-        }
-        if let Some(refused) = any.downcast_ref::<JoinError>() {
-            return Self(Close::from(*refused));
-        }
-        if let Some(invalid) = any.downcast_ref::<JsonError>() {
-            return Self(Close::from(invalid.clone()));
-        }
-        Self(Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&error)))
-    }
-}
-
-/// Returns the text of an error, followed by those of its causes.
-pub(crate) fn with_causes(error: &dyn StdError) -> String {
-    error
-        .source()
-        .map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
-}
-
-/// The answer to a client that must not learn why its message failed.
-const NOT_HANDLED: &str = "the message could not be handled";

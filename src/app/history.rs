@@ -2,7 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::{subscription::PublishedMessage, topic::Topic};
+use super::{
+    streams::{KEPT, STREAMS},
+    subscription::PublishedMessage,
+    topic::Topic,
+};
 use crate::proto::{
     Core, History, HistoryReader, Older, Page, Pattern, Position, wire::MAX_MESSAGE_BYTES,
 };
@@ -82,6 +86,8 @@ impl Topic {
 pub(crate) struct Retention {
     history: Vec<(Pattern, History)>,
     latest: Vec<Pattern>,
+    /// How long streams are kept, if not for the default time.
+    pub(crate) streams_for: Option<Duration>,
 }
 
 impl Retention {
@@ -111,7 +117,10 @@ impl Retention {
     }
 
     /// Passes these rules to the core of a new node.
-    pub(crate) fn apply(self, core: &mut Core, now: Instant) {
+    pub(crate) fn apply(mut self, core: &mut Core, now: Instant) {
+        let streams = format!("{STREAMS}*").parse().expect("the pattern of streams is valid");
+        let kept_for = self.streams_for.unwrap_or(KEPT.kept_for);
+        self.history.insert(0, (streams, History { kept_for, ..KEPT }));
         core.set_latest(self.latest);
         core.set_history(self.history, now);
     }

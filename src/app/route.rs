@@ -1,6 +1,7 @@
 //! The routes of a node: which handler serves which path.
 
 mod bound;
+pub(super) mod channels;
 mod guards;
 mod table;
 
@@ -11,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tracing::Span;
@@ -24,7 +25,7 @@ use crate::{
         Mailbox, Pass, RouteGuards, SocketQueue, Subject,
     },
     id::{Principal, SessionId, TopicName},
-    proto::{Dismissal, SessionRecord},
+    proto::{Attached, Dismissal, SessionRecord},
 };
 #[cfg(feature = "socketio")]
 use crate::{hub::Emitted, message::Message};
@@ -198,6 +199,22 @@ impl Application for Routes {
             self.directory.applicants.insert(id, &mailbox, pass.applicant());
         }
         Some(GatedMailbox::new(mailbox, pass, session, &self.directory.hub))
+    }
+
+    fn open_channels(
+        &self,
+        pass: &Pass,
+        attached: &Attached,
+        is_new: bool,
+    ) -> Option<BoxFuture<'_, ()>> {
+        if !self.directory.hub.gate().covers_any() {
+            return None;
+        }
+        let Attached { session, key, resumed, .. } = *attached;
+        let mailbox = self.session_mailbox(session, pass.topic(), pass.principal())?;
+        self.directory.applicants.insert(session, &mailbox, pass.applicant());
+        let applicant = self.directory.applicants.get(session).filter(|_| is_new);
+        resumed.then(|| self.directory.resume_channels((session, key), applicant).boxed())
     }
 
     fn request<'a>(

@@ -71,3 +71,24 @@ pub enum PushError {
         limit: usize,
     },
 }
+
+/// Why a client is not subscribed to a channel.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum SubscribeError {
+    /// The session has ended.
+    #[error("the client's session has ended")]
+    Ended,
+    /// The node is of an earlier version. Another node may help.
+    #[error("the node is of an earlier version, which has no channels: upgrade it")]
+    OldNode,
+    /// A guard has refused the client, or the name is invalid. Trying again does not help.
+    #[error("the channel was refused: {reason}")]
+    Refused {
+        /// What the node has said.
+        reason: String,
+    },
+    /// No node has accepted the channel within 30 s. A client whose queue of events is full reads no answer.
+    #[error("no node has accepted the channel in time: try again, and keep calling `next`")]
+    TimedOut,
+}

@@ -458,6 +458,7 @@ mod tests {
                 series: None,
                 expires: None,
                 answers: true,
+                channels: true,
             }
             .encode(),
         );

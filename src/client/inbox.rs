@@ -35,7 +35,7 @@ pub(super) struct ReceiveQueue {
     /// The position in the route's topic from this session's first mark that had one.
     live_since: Option<String>,
     /// The latest presence event, until the application receives it. A newer one replaces it.
-    presence: Option<Event>,
+    presence: VecDeque<Event>,
     /// Fleeting messages that the application has not received.
     fleeting: VecDeque<Event>,
     pub(super) seen: Seen,
@@ -95,6 +95,14 @@ impl ReceiveQueue {
         self.add(Event::Message(received), bytes);
     }
 
+    /// Queues a message of a channel, which knows by itself which ids are new.
+    pub(super) fn handle_channel_message(&mut self, received: Received, cause: Option<String>) {
+        if !self.is_push_only && cause.is_none_or(|cause| self.seen.is_first_of(cause)) {
+            let bytes = received.message.len();
+            self.add(Event::Message(received), bytes);
+        }
+    }
+
     /// Queues a gap, or an event about the connection.
     pub(super) fn handle_event(&mut self, event: Event) {
         match &event {
@@ -105,8 +113,18 @@ impl ReceiveQueue {
                     self.fleeting.pop_front();
                 }
             }
-            Event::Presence { .. } | Event::PresenceRefused { .. } => self.presence = Some(event),
-            Event::Message(_) | Event::Gap { .. } | Event::Ended { .. } => self.add(event, 0),
+            Event::Presence { topic, .. } | Event::PresenceRefused { topic, .. } => {
+                self.presence.retain(|older| {
+                    !matches!(older, Event::Presence { topic: of, .. } | Event::PresenceRefused { topic: of, .. } if of == topic)
+                });
+                self.presence.push_back(event);
+            }
+            Event::ChannelEnded { .. } | Event::ChannelError { .. } if self.is_push_only => {}
+            Event::Message(_)
+            | Event::Gap { .. }
+            | Event::ChannelEnded { .. }
+            | Event::ChannelError { .. }
+            | Event::Ended { .. } => self.add(event, 0),
             Event::Interrupted { .. } => self.interrupt(event),
             Event::Refused { .. } => self.refuse(event),
             Event::Resumed { .. } | Event::Moved { .. } | Event::Expired { .. } => {
@@ -137,7 +155,7 @@ impl ReceiveQueue {
     /// Returns the next event, and confirms the one before.
     pub(super) fn next(&mut self) -> Option<Event> {
         self.done();
-        if let Some(event) = self.presence.take().or_else(|| self.fleeting.pop_front()) {
+        if let Some(event) = self.presence.pop_front().or_else(|| self.fleeting.pop_front()) {
             return Some(event);
         }
         let item = self.waiting.pop_front()?;
@@ -234,7 +252,13 @@ impl ReceiveQueue {
 }
 
 const fn is_counted(event: &Event) -> bool {
-    matches!(event, Event::Message(_) | Event::Gap { .. })
+    matches!(
+        event,
+        Event::Message(_)
+            | Event::Gap { .. }
+            | Event::ChannelEnded { .. }
+            | Event::ChannelError { .. }
+    )
 }
 
 /// An event that a client reports to its application.
@@ -276,6 +300,20 @@ pub enum Event {
         /// The topic.
         topic: TopicName,
         /// A human-readable reason.
+        reason: String,
+    },
+    /// The node has ended a [channel](super::Channel), because the client may no longer read it. It does not come back.
+    ChannelEnded {
+        /// The name by which the client has subscribed.
+        channel: String,
+        /// What the node has said.
+        reason: String,
+    },
+    /// The node has refused a push to a channel after storing it, or the channel's presence. The channel goes on.
+    ChannelError {
+        /// The name by which the client has subscribed.
+        channel: String,
+        /// What the node has said.
         reason: String,
     },
     /// The connection was lost, and the client is reconnecting. No message is lost yet.

@@ -26,6 +26,8 @@ use std::{
 
 use super::{
     backoff::{Backoff, Renewal},
+    channels::Channels,
+    errors::SubscribeError,
     inbox::{ConnectionNumber, Event, ReceiveQueue, Received, ReceivedMark},
     outbox::{Acknowledgement, Outbox, Ticket},
     questions::ClientQuestions,
@@ -36,7 +38,10 @@ use crate::{
     proto::{
         Close, CloseCode, Position,
         dice::Dice,
-        wire::postman::{FromClient, FromNode},
+        wire::{
+            channels::{Envelope, is_news},
+            postman::{FromClient, FromNode},
+        },
     },
 };
 
@@ -52,6 +57,9 @@ pub(super) struct Machine {
     pub(super) takes_questions: bool,
     /// True if the node is of an earlier version, which answers no questions.
     is_old_node: bool,
+    pub(super) channels: Channels,
+    /// True if the node is of a version without channels.
+    lacks_channels: bool,
     pub(super) inbox: ReceiveQueue,
     backoff: Backoff,
     /// How many nodes there are in the list.
@@ -143,6 +151,8 @@ impl Machine {
             questions: ClientQuestions::new(&mut dice),
             takes_questions: false,
             is_old_node: false,
+            channels: Channels::default(),
+            lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
             backoff: Backoff::new(config.nodes),
             listed: config.nodes,
@@ -274,6 +284,7 @@ impl Machine {
         }
         if matches!(self.state, State::Live { .. }) {
             self.outbox.handle_timeout(&mut self.dice, now);
+            self.sync_channels(now);
             if self.renewal.take_due(now) {
                 self.renew(now);
             }
@@ -353,10 +364,35 @@ impl Machine {
             *ping = Ping::Sent;
             return Some(Transmit::Ping);
         }
+        self.sync_channels(now);
+        loop {
+            match self.poll_frame(now)? {
+                // The handler of an earlier version would take it for a message to the client's own path.
+                FromClient::Push { key, message }
+                    if self.lacks_channels && Envelope::is_one(&message) =>
+                {
+                    let error = SubscribeError::OldNode.to_string();
+                    self.handle_frame(FromNode::Refused { key, error }, now);
+                }
+                frame => return Some(Transmit::Frame(frame)),
+            }
+        }
+    }
+
+    /// Tells the node what has changed in the channels.
+    pub(super) fn sync_channels(&mut self, now: Instant) {
+        if self.lacks_channels {
+            self.channels.handle_old_node();
+        } else if let Some((session, _)) = self.session {
+            self.channels.sync(session, &mut self.questions, now);
+        }
+    }
+
+    fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
         let pushed = passed.or_else(|| self.outbox.poll_transmit(now));
         let asked = pushed.or_else(|| self.questions.poll_transmit());
-        asked.or_else(|| self.poll_fleeting()).map(Transmit::Frame)
+        asked.or_else(|| self.poll_fleeting())
     }
 
     fn poll_fleeting(&mut self) -> Option<FromClient> {
@@ -377,7 +413,8 @@ impl Machine {
                 let beats = if ping == Ping::NotNeeded { 1 } else { 2 };
                 let silent = heard + self.heartbeat * beats;
                 let others = self.outbox.poll_timeout().into_iter().chain(self.renewal.due());
-                others.chain([silent]).min()
+                let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);
+                others.chain(retry).chain([silent]).min()
             }
             State::Ended | State::Closed => None,
         }
@@ -450,8 +487,11 @@ impl Machine {
     }
 
     fn handle_frame(&mut self, frame: FromNode, now: Instant) {
+        let Some(frame) = self.handle_channel_frame(frame, now) else { return };
         match frame {
-            FromNode::Hello { session, node, resumed, expires, answers, .. } => {
+            FromNode::Hello { session, node, resumed, expires, answers, channels, .. } => {
+                self.lacks_channels = !channels;
+                self.channels.handle_hello();
                 self.handle_hello(session, node, resumed, now);
                 self.is_old_node = !answers;
                 if self.is_old_node {
@@ -500,6 +540,26 @@ impl Machine {
                 self.outbox.handle_refused(&key, error, now);
             }
         }
+    }
+
+    /// Takes a frame that concerns channels. Returns any other.
+    fn handle_channel_frame(&mut self, frame: FromNode, now: Instant) -> Option<FromNode> {
+        match (frame, self.session) {
+            (FromNode::Answer { to, said: Ok(Some(news)) }, _) if is_news(&to) => {
+                self.channels.handle_news(&news, &mut self.inbox);
+            }
+            (FromNode::Answer { to, said }, Some((session, _))) if self.channels.has_asked(&to) => {
+                self.questions.forget(&to);
+                self.channels.handle_answer(
+                    said.ok().flatten().as_ref(),
+                    session,
+                    &mut self.inbox,
+                    now,
+                );
+            }
+            (frame, _) => return self.channels.handle_frame(frame, &mut self.inbox),
+        }
+        None
     }
 
     fn end(&mut self, state: State, event: Event) {

@@ -317,8 +317,15 @@ mod tests {
         shared.handle(|machine, _| machine.handle_open());
         let (session, node) = (SessionId::from_bits(7), NodeId::from_bits(1));
         let series = Some("00000000000000ab".to_owned());
-        let hello =
-            FromNode::Hello { session, node, resumed: false, series, expires: None, answers: true };
+        let hello = FromNode::Hello {
+            session,
+            node,
+            resumed: false,
+            series,
+            expires: None,
+            answers: true,
+            channels: true,
+        };
         assert!(!polls.count(&hello.encode()), "it is the first series");
         hear(&shared, &hello);
         let mut unconfirmed = None;

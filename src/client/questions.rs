@@ -130,6 +130,11 @@ impl ClientQuestions {
         self.answered.pop_front()
     }
 
+    /// Returns whether a question still waits for its answer.
+    pub(super) fn is_open(&self, key: &PushKey) -> bool {
+        self.open.contains_key(key)
+    }
+
     /// Returns whether an incoming question waits for the client's application.
     pub(super) fn has_incoming(&self) -> bool {
         !self.incoming.is_empty()

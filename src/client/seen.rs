@@ -87,7 +87,7 @@ impl Seen {
         self.progress.get_or_insert_mut((topic.clone(), origin), Progress::default)
     }
 
-    fn is_first_of(&mut self, cause: String) -> bool {
+    pub(super) fn is_first_of(&mut self, cause: String) -> bool {
         self.causes.put(cause, ()).is_none()
     }
 }

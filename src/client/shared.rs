@@ -19,10 +19,7 @@ use tokio::{
 
 use super::{
     connector::{Address, Connector},
-    errors::PushError,
-};
-
-use super::{
+    errors::{PushError, SubscribeError},
     machine::Machine,
     outbox::{Acknowledgement, Ticket},
     questions::Answer,
@@ -60,6 +57,8 @@ struct State {
     waiting: BTreeMap<Ticket, Waiting>,
     /// The callers that wait for answers.
     asking: BTreeMap<PushKey, oneshot::Sender<Answer>>,
+    /// The callers that wait for channels, by name.
+    subscribing: BTreeMap<String, Vec<oneshot::Sender<Result<(), SubscribeError>>>>,
 }
 
 /// A push that has no result yet.
@@ -82,7 +81,12 @@ impl Shared {
 
     pub(super) fn new(machine: Machine) -> Self {
         Self {
-            state: Mutex::new(State { machine, waiting: BTreeMap::new(), asking: BTreeMap::new() }),
+            state: Mutex::new(State {
+                machine,
+                waiting: BTreeMap::new(),
+                asking: BTreeMap::new(),
+                subscribing: BTreeMap::new(),
+            }),
             room: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
@@ -152,12 +156,18 @@ impl Shared {
                 let _ = caller.send(answer);
             }
         }
+        while let Some((name, result)) = state.machine.channels.poll_settled() {
+            for caller in state.subscribing.remove(&name).into_iter().flatten() {
+                let _ = caller.send(result.clone());
+            }
+        }
         if state.machine.questions.has_incoming() {
             self.asked.notify_one();
         }
         if state.machine.is_ended() {
             state.waiting.clear();
             state.asking.clear();
+            state.subscribing.clear();
             self.room.close();
         }
         done
@@ -204,6 +214,33 @@ impl Shared {
         timeout(within, answered).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
+    /// Subscribes to a channel, and waits for the node's answer.
+    pub(super) async fn subscribe(
+        &self,
+        name: &str,
+        history: usize,
+        presence: bool,
+    ) -> Result<(), SubscribeError> {
+        let (caller, result) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            state.subscribing.entry(name.to_owned()).or_default().push(caller);
+            state.machine.channels.subscribe(name, history, presence);
+        }
+        self.handle(Machine::sync_channels);
+        let _cancel = OnDrop::new(|| {
+            let mut state = self.state.lock();
+            let Some(callers) = state.subscribing.get_mut(name) else { return };
+            callers.retain(|caller| !caller.is_closed());
+            if callers.is_empty() {
+                state.subscribing.remove(name);
+                state.machine.channels.cancel(name);
+            }
+        });
+        let result = timeout(SUBSCRIBE_TIMEOUT, result).await.map_err(|_| SubscribeError::TimedOut);
+        result?.unwrap_or(Err(SubscribeError::Ended))
+    }
+
     /// Waits for a question of the application on the node. Returns its id and the question.
     pub(super) async fn next_question(&self) -> (String, Message) {
         loop {
@@ -222,6 +259,9 @@ impl Shared {
         Arc::clone(&self.room).acquire_many_owned(room).await.ok()
     }
 }
+
+/// How long a node may take to accept a channel.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of one message byte after JSON escaping, in bytes.
 const MAX_ESCAPED_BYTES: usize = 6;

@@ -9,7 +9,10 @@ use http::{HeaderMap, Request, Response};
 use super::{
     Applicant, CountedSocket, Denial, GatedMailbox, Intent, Pass, SocketCall, SocketQueue,
 };
-use crate::id::{SessionId, TopicName};
+use crate::{
+    id::{SessionId, TopicName},
+    proto::Attached,
+};
 
 /// The gate and the handlers of a node.
 pub(crate) trait Application: Send + Sync {
@@ -45,6 +48,15 @@ pub(crate) trait Application: Send + Sync {
     /// Returns the mailbox of a session, which is the same while the session is known here. Without a session,
     /// returns one for a single message. Returns `None` if the path has no handler of sessions.
     fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox>;
+
+    /// Prepares the channels of a client that speaks postman, on its new connection. Call it while the session has a
+    /// mailbox. `is_new` is false if the client only polls again. The client must not read before the future is ready.
+    fn open_channels(
+        &self,
+        pass: &Pass,
+        attached: &Attached,
+        is_new: bool,
+    ) -> Option<BoxFuture<'_, ()>>;
 
     /// Returns the handler's answer to a request that does not connect a client. `None` if it does not answer.
     fn request<'a>(

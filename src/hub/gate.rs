@@ -15,7 +15,7 @@
 //! 3. Each `Builder::authorize` whose pattern matches.
 //! 4. The handler's `ready`, in a [`Trial`], for a client without a session where no pattern matches.
 //!
-//! A guard that panics or takes too long refuses.
+//! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
 
 mod access;
 mod applicant;
@@ -23,6 +23,7 @@ mod denial;
 mod mailbox;
 mod rates;
 mod refusals;
+mod removals;
 mod template;
 mod trial;
 
@@ -38,6 +39,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Response, request::Parts};
 
+pub(super) use self::removals::Removals;
 pub use self::{
     access::Access,
     rates::{Rate, Rates},
@@ -60,6 +62,9 @@ use crate::{
 
 /// How long a guard may take.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the guards are asked for a person who is removed each time that they decide.
+const MAX_ASKINGS: usize = 3;
 
 /// The guards and the rate limits of a node.
 #[derive(Default)]
@@ -100,6 +105,8 @@ pub(crate) enum Intent {
     Request,
     /// To read or write a further topic, whose name the handler of its session may have taken from it.
     Further { is_write: bool },
+    /// To read a further topic as a channel, and to write if it may.
+    Subscribe,
 }
 
 /// The guards that belong to routes.
@@ -167,6 +174,16 @@ impl Gate {
         self.authenticate.is_some() || !self.guards.is_empty()
     }
 
+    /// Returns whether any `Builder::authorize` covers a topic.
+    pub(crate) fn covers(&self, topic: &TopicName) -> bool {
+        self.guards.iter().any(|(template, _)| template.matches(topic))
+    }
+
+    /// Returns whether the application has called `Builder::authorize`, so that there may be channels.
+    pub(crate) fn covers_any(&self) -> bool {
+        !self.guards.is_empty()
+    }
+
     pub(crate) fn limiter(&self) -> &RateLimiter {
         &self.limiter
     }
@@ -227,11 +244,25 @@ impl Gate {
             writing: Writing::NotAsked,
             visitor: None,
             granted: Granted::new(),
+            removals: None,
         };
-        match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
-            Ok(()) => Ok(pass),
-            Err(denial) => Err(self.refusals.refuse(&pass.subject(None), denial)),
+        let is_guarded = has_guard || self.has_guards();
+        let mut denial = None;
+        for _ in 0..MAX_ASKINGS {
+            pass.removals =
+                pass.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
+            match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
+                Ok(()) if pass.is_outdated(hub) => {}
+                Ok(()) => return Ok(pass),
+                Err(refusal) => {
+                    denial = Some(refusal);
+                    break;
+                }
+            }
         }
+        let changing = || Denial::for_now(Cause::Guard, "the user's access is changing: try again");
+        let denial = denial.unwrap_or_else(changing);
+        Err(self.refusals.refuse(&pass.subject(None), denial))
     }
 
     async fn ask_guards(
@@ -267,11 +298,10 @@ impl Gate {
                 Err(denial) => return Err(denial),
             };
         }
-        if !matches!(intent, Intent::Write | Intent::Further { .. }) {
+        if !matches!(intent, Intent::Write | Intent::Further { .. } | Intent::Subscribe) {
             self.limiter.check_request(hub, pass, intent)?;
         }
-        let is_authorized = || self.guards.iter().any(|(template, _)| template.matches(&topic));
-        if matches!(intent, Intent::Post | Intent::Further { .. }) && !is_authorized() {
+        if matches!(intent, Intent::Post | Intent::Further { .. }) && !self.covers(&topic) {
             let session = SessionId::random();
             let tried = in_time(routes.try_ready(&pass.applicant, &topic, session)).await?;
             pass.visitor = tried.map_err(Denial::of_trial)?.map(|visit| (session, visit));
@@ -367,6 +397,8 @@ pub(crate) struct Pass {
     /// The id under which a client without a session has passed `ready`, and its visit.
     visitor: Option<(SessionId, Visit)>,
     granted: Granted,
+    /// The count of the person's removals before the guards were asked.
+    removals: Option<u32>,
 }
 
 /// Whether the holder of a pass may write.
@@ -392,6 +424,7 @@ impl Pass {
             writing: Writing::Allowed,
             visitor: None,
             granted: Granted::new(),
+            removals: None,
         }
     }
 
@@ -409,6 +442,18 @@ impl Pass {
 
     pub(crate) fn principal(&self) -> Option<&Principal> {
         self.holder().principal.as_ref()
+    }
+
+    /// Returns whether the person may have been removed since the guards were asked.
+    pub(crate) fn is_outdated(&self, hub: &Hub) -> bool {
+        self.removals
+            .zip(self.principal())
+            .is_some_and(|(before, user)| hub.removals_of(user) != before)
+    }
+
+    /// Returns why the client may only read, if a guard has said so.
+    pub(crate) fn read_only(&self) -> Option<&str> {
+        if let Writing::Refused(reason) = &self.writing { Some(reason) } else { None }
     }
 
     /// Returns the id and the visit of a client without a session, if its handler's `ready` has seen it.

@@ -135,6 +135,7 @@ struct State {
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
     /// The presence state that is sent to clients, by topic.
     boards: BTreeMap<TopicName, PresenceBoard>,
+    removals: super::gate::Removals,
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
@@ -192,6 +193,7 @@ impl Hub {
                 questions: Default::default(),
                 audiences: BTreeMap::new(),
                 boards: BTreeMap::new(),
+                removals: Default::default(),
                 closing: None,
                 early: Some(Vec::new()),
                 expiries: BTreeSet::new(),

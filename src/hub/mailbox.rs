@@ -74,6 +74,11 @@ pub(crate) trait HandlerCall: Send + 'static {
     /// Returns whether this is something that the client has written.
     fn is_message(&self) -> bool;
 
+    /// Returns whether this is for a channel, whose own guards decide whether the client may write.
+    fn has_own_gate(&self) -> bool {
+        false
+    }
+
     /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
     fn join<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let _ = waiting;
@@ -101,6 +106,10 @@ impl HandlerCall for Call {
 
     fn is_last(&self) -> bool {
         matches!(self, Self::Disconnect(_))
+    }
+
+    fn has_own_gate(&self) -> bool {
+        matches!(self, Self::Message(message) if crate::proto::wire::channels::Envelope::is_one(message))
     }
 
     fn is_message(&self) -> bool {

@@ -146,6 +146,12 @@ impl Hash for Principal {
     }
 }
 
+impl AsRef<str> for Principal {
+    fn as_ref(&self) -> &str {
+        self.as_str()
+    }
+}
+
 impl fmt::Debug for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Principal").field(&self.name).finish()

@@ -309,6 +309,23 @@ impl Core {
         topic: &TopicName,
         now: Instant,
     ) -> Result<(), Refused> {
+        let resumes =
+            self.attachments.of(session).and_then(|attachment| attachment.resumes.as_deref());
+        let from =
+            resumes.filter(|(named, _)| named == topic).map(|(_, position)| position.clone());
+        self.join_from(session, topic, from, now)
+    }
+
+    /// Does the same as [`join`](Self::join), from a [resume point](Replica::resume_point). Without one, the session
+    /// reads from the end of what this node knows, or from the topic's last value. A session that has left with unread
+    /// messages continues with those.
+    pub(crate) fn join_from(
+        &mut self,
+        session: SessionId,
+        topic: &TopicName,
+        from: Option<Position>,
+        now: Instant,
+    ) -> Result<(), Refused> {
         self.check_staying()?;
         let epoch = self.replica.epoch_for(session, topic).ok_or(Refused::NoSession)?;
         if self.replica.is_member(session, topic) {
@@ -318,7 +335,11 @@ impl Core {
             return Err(Refused::TooManyTopics);
         }
         self.make_room_for(topic, now)?;
-        let from = self.start_of(session, topic);
+        let unread =
+            self.replica.membership(session, topic).map(|member| member.acknowledged.clone());
+        let from = unread
+            .or(from)
+            .unwrap_or_else(|| self.replica.topics().start_of(topic, self.replica.applied()));
         self.commit(Op::Joined { session, epoch, topic: topic.clone(), from }, now);
         Ok(())
     }
@@ -467,19 +488,6 @@ impl Core {
         self.replica.set_polled(false);
         self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
-    }
-
-    /// Returns the position from which a joining session reads: the end of what this node knows, or
-    /// before the topic's latest message. A session that left with unread messages continues with
-    /// those instead. A client that [reported](Self::resume_at) a position continues from it.
-    fn start_of(&self, session: SessionId, topic: &TopicName) -> Position {
-        if let Some(member) = self.replica.membership(session, topic) {
-            return member.acknowledged.clone();
-        }
-        match self.attachments.of(session).and_then(|attachment| attachment.resumes.as_deref()) {
-            Some((named, position)) if named == topic => position.clone(),
-            _ => self.replica.topics().start_of(topic, self.replica.applied()),
-        }
     }
 
     /// Sets a replicated record to a value, or removes it.

@@ -14,6 +14,12 @@
 //! time. An operation's first array is always its origin and its number. So even an operation of an
 //! unknown kind is counted, kept and passed on.
 
+#[cfg(any(feature = "client", feature = "node"))]
+#[cfg_attr(
+    not(all(feature = "client", feature = "node")),
+    allow(dead_code, reason = "a client and a node each use their half of what is said")
+)]
+pub(crate) mod channels;
 mod encoded;
 mod frame;
 mod hello;

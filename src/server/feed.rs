@@ -87,7 +87,7 @@ impl Feed {
     ///
     /// The client may only read.
     pub(crate) fn push(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
-        if super::request::received::is_write(key) {
+        if super::request::received::is_write(key, message) {
             self.mailbox.check_write()?;
         }
         Ok(self.hub.with(|core, now| core.push(self.key(), key, message, now)))
@@ -165,6 +165,17 @@ pub(crate) struct PooledBatch(Option<Box<Batch>>);
 
 thread_local! {
     static SPARE_BATCH: Cell<Option<Box<Batch>>> = const { Cell::new(None) };
+}
+
+impl PooledBatch {
+    pub(super) fn has_only_presence(&self) -> bool {
+        let Batch { entries, fleeting, gaps, acknowledged, presence, .. } = &**self;
+        presence.is_some()
+            && entries.is_empty()
+            && fleeting.is_empty()
+            && gaps.is_empty()
+            && acknowledged.is_empty()
+    }
 }
 
 impl Deref for PooledBatch {

@@ -8,10 +8,7 @@ use super::{
     encoding::dialect::postman_frame,
     http::responses,
     opening,
-    request::{
-        history_terms::{at_most, name_of},
-        negotiation::name,
-    },
+    request::{history_terms::at_most, negotiation::name},
 };
 use crate::{
     base::Tasks,
@@ -19,6 +16,8 @@ use crate::{
     id::{SessionId, TopicName},
     proto::{Core, HistoryReader, Page, Position},
 };
+
+pub(crate) use super::request::history_terms::{MAX_MESSAGES, name_of};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -68,7 +67,7 @@ pub(super) async fn answer(
 
 /// Returns the latest messages, before a position if one is given, except those that filters
 /// withhold from the session. Returns `None` if the session is not in the topic.
-pub(super) fn page_for(
+pub(crate) fn page_for(
     hub: &Hub,
     session: SessionId,
     topic: &TopicName,

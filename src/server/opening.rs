@@ -74,6 +74,12 @@ impl Feed {
             application.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
+        let is_new = attached.was_gone || negotiation.series.is_none();
+        if negotiation.postman
+            && let Some(opening) = application.open_channels(pass, &attached, is_new)
+        {
+            opening.await;
+        }
         if feed.is_back(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }

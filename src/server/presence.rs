@@ -1,4 +1,4 @@
-//! Shows clients who is present in the topic of their path, where the application allows it.
+//! Shows clients who is present in the topic of their path and in their channels, where the application allows it.
 //!
 //! One task for each topic follows joins and leaves, and encodes one presence update for all
 //! clients of this node. A client that watches only specific people has a task of its own, which
@@ -27,7 +27,8 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// The answer to a client that may not see who is present.
-const NOT_SHARED: &str = "this route does not share presence: see `Builder::share_presence`";
+pub(crate) const NOT_SHARED: &str =
+    "this route does not share presence: see `Builder::share_presence`";
 
 /// The answer to a client whose parameter is invalid.
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
@@ -73,7 +74,7 @@ impl View {
             (Viewed::Nobody, _) => {}
             (_, None) => hub.show_alone(key, encode(&topic, Err(NOT_SHARED.to_owned()))),
             (Viewed::Everybody, Some(attributes)) => {
-                if hub.show_presence(key, &topic) {
+                if hub.show_presence(key, &topic, false) {
                     let task = show_to_all(Arc::clone(&hub), topic, attributes);
                     hub.tasks().spawn(Span::current(), task);
                 }
@@ -87,6 +88,19 @@ impl View {
                 hub.show_alone(key, encode(&topic, Err(INVALID.to_owned())))
             }
         }
+    }
+}
+
+/// Shows a client who is present in one of its channels, for as long as its session is in that topic.
+pub(crate) fn show_channel(
+    hub: &Arc<Hub>,
+    key: AttachmentKey,
+    topic: &TopicName,
+    attributes: &Arc<[String]>,
+) {
+    if hub.show_presence(key, topic, true) {
+        let task = show_to_all(Arc::clone(hub), topic.clone(), Arc::clone(attributes));
+        hub.tasks().spawn(Span::current(), task);
     }
 }
 

@@ -4,9 +4,10 @@
 //! The source is the modules in `script/parts`, which a node joins into one classic script. So each `import` must
 //! be one line and rename nothing, `export` must stand before a declaration, and top-level names must be unique.
 
-use std::sync::LazyLock;
+use std::{io::Read, sync::LazyLock};
 
 use bytes::Bytes;
+use flate2::{Compression, read::GzEncoder};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use super::{Body, http::responses};
@@ -16,6 +17,7 @@ struct File {
     path: &'static str,
     kind: HeaderValue,
     text: Bytes,
+    gzipped: Bytes,
     /// The entity tag, which differs for each version of the file.
     tag: HeaderValue,
 }
@@ -23,7 +25,16 @@ struct File {
 impl File {
     fn new(path: &'static str, kind: &'static str, text: String) -> Self {
         let tag = responses::entity_tag(&text);
-        Self { path, kind: HeaderValue::from_static(kind), text: text.into(), tag }
+        let mut gzipped = Vec::new();
+        let packed = GzEncoder::new(text.as_bytes(), Compression::best()).read_to_end(&mut gzipped);
+        packed.expect("memory can be compressed");
+        Self {
+            path,
+            kind: HeaderValue::from_static(kind),
+            text: text.into(),
+            gzipped: gzipped.into(),
+            tag,
+        }
     }
 }
 
@@ -46,6 +57,13 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
         return None;
     }
     let mut response = Response::new(Body::from(file.text.clone()));
+    let mut tag = file.tag.clone();
+    if accepts_gzip(headers) {
+        *response.body_mut() = Body::from(file.gzipped.clone());
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        // Weak, because the bytes differ from those of the plain file.
+        tag = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).unwrap_or(tag);
+    }
     if responses::is_known(headers, &file.tag) {
         (*response.status_mut(), *response.body_mut()) =
             (StatusCode::NOT_MODIFIED, Body::default());
@@ -57,8 +75,20 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     }
     answer.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     answer.insert(header::CONTENT_TYPE, file.kind.clone());
-    answer.insert(header::ETAG, file.tag.clone());
+    answer.insert(header::ETAG, tag);
+    answer.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     Some(response)
+}
+
+/// Returns whether a request names gzip as an encoding that it accepts.
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let values =
+        headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|encoding| {
+        let (name, weight) = encoding.split_once(';').unwrap_or((encoding, "q=1"));
+        let is_refused = weight.trim().strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0_f32));
+        name.trim().eq_ignore_ascii_case("gzip") && !is_refused
+    })
 }
 
 /// Joins the modules into one classic script. `script/join.mjs` makes the same text for the npm package.
@@ -80,6 +110,9 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/transports.js"),
     include_str!("script/parts/turns.js"),
     include_str!("script/parts/postman.js"),
+    include_str!("script/parts/channels.js"),
+    include_str!("script/parts/channel.js"),
+    include_str!("script/parts/errors.js"),
     include_str!("script/parts/outbox.js"),
     include_str!("script/parts/inbox.js"),
     include_str!("script/parts/storage.js"),

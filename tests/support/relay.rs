@@ -8,6 +8,7 @@ use std::sync::{
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
+    sync::Notify,
 };
 
 use super::spawn;
@@ -16,25 +17,40 @@ use super::spawn;
 pub(crate) struct Relay {
     pub(crate) port: u16,
     target: Arc<AtomicU16>,
+    cuts: Arc<Notify>,
 }
 
 impl Relay {
     pub(crate) async fn to(target: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let relay =
-            Self { port: listener.local_addr().unwrap().port(), target: Arc::new(target.into()) };
+        let relay = Self {
+            port: listener.local_addr().unwrap().port(),
+            target: Arc::new(target.into()),
+            cuts: Arc::default(),
+        };
         let target = Arc::clone(&relay.target);
+        let cuts = Arc::clone(&relay.cuts);
         spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let port = target.load(Ordering::Relaxed);
+                let cut = Arc::clone(&cuts).notified_owned();
                 spawn(async move {
                     let mut far = TcpStream::connect(("127.0.0.1", port)).await?;
                     near.set_nodelay(true).and_then(|()| far.set_nodelay(true))?;
-                    copy_bidirectional(&mut near, &mut far).await
+                    tokio::select! {
+                        () = cut => Ok((0, 0)),
+                        copied = copy_bidirectional(&mut near, &mut far) => copied,
+                    }
                 });
             }
         });
         relay
+    }
+
+    /// Ends all connections, and all new ones until the next [`switch`](Self::switch).
+    pub(crate) fn cut(&self) {
+        self.switch(0);
+        self.cuts.notify_waiters();
     }
 
     /// Leads new connections to another port. Those that are open stay.

@@ -11,6 +11,7 @@ use super::{is_ci, repository};
 /// set.
 pub(crate) fn has_stock_clients() -> bool {
     let packages = [
+        "@ai-sdk/react",
         "@socket.io/redis-emitter",
         "atmosphere.js",
         "atmosphere.js-2",

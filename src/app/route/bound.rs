@@ -34,6 +34,7 @@ use crate::{
         SocketQueue, Subject, Visit, because, counting_topics,
     },
     id::{Principal, SessionId, TopicName},
+    message::Message,
     proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
 };
 
@@ -122,10 +123,35 @@ impl BoundSession {
                 hub.counters().received();
                 self.charge(call.bytes());
                 self.ready_for_message().await?;
-                self.route.handler().call(&self.session, call).await
+                self.handle(call).await
             }
             _ => self.route.handler().call(&self.session, call).await,
         }
+    }
+
+    /// Passes what the client has written to the handler of its path, or to that of a channel.
+    async fn handle(&self, call: Call) -> Result<(), Close> {
+        match &call {
+            // Boxed, so that other messages reserve no memory for it.
+            Call::Message(message) if call.has_own_gate() => Box::pin(self.open(message)).await,
+            _ => self.route.handler().call(&self.session, call).await,
+        }
+    }
+
+    /// Handles a message that a client at the path of `connected` has pushed to this route as a channel. The rate
+    /// limits of both paths apply.
+    pub(super) async fn handle_from(
+        &self,
+        connected: &Self,
+        message: Message,
+    ) -> Result<(), Close> {
+        if self.share != connected.share {
+            if !self.wait_for_rate().await {
+                return Ok(());
+            }
+            self.charge(message.len());
+        }
+        self.metered(self.route.handler().call(&self.session, Call::Message(message))).await
     }
 
     /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
@@ -197,9 +223,8 @@ impl BoundSession {
             return Ok(());
         }
         hub.counters().received();
-        let handler = self.route.handler();
         let handling = async {
-            let result = handler.call(&self.session, Call::Message(message)).await;
+            let result = self.handle(Call::Message(message)).await;
             self.session.conclude(&result);
             result
         };
@@ -391,9 +416,9 @@ impl Callee<SocketCall> for BoundSocket {
 
 /// The bare WebSockets of this node whose clients have a principal.
 #[derive(Default)]
-pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), PathAndLine>>);
+pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), PathAndQueue>>);
 
-type PathAndLine = (TopicName, Arc<SocketQueue>);
+type PathAndQueue = (TopicName, Arc<SocketQueue>);
 
 impl BareSockets {
     /// Closes the WebSockets that a dismissal concerns.

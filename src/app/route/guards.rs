@@ -123,12 +123,16 @@ impl Session {
     /// and an empty request.
     pub(crate) async fn pass_gate(&self, topic: &TopicName, is_write: bool) -> Result<(), Denial> {
         let directory = self.directory();
-        let applicant = directory.applicants.get(self.id());
-        let applicant =
-            applicant.unwrap_or_else(|| Applicant::without_request(self.latest_principal()));
+        let applicant = self.applicant();
         let hub = &directory.hub;
         let intent = Intent::Further { is_write };
         hub.gate().admit(hub, directory, &applicant, topic, intent).await.map(drop)
+    }
+
+    /// Returns the client as guards see it.
+    pub(super) fn applicant(&self) -> Applicant {
+        let applicant = self.directory().applicants.get(self.id());
+        applicant.unwrap_or_else(|| Applicant::without_request(self.latest_principal()))
     }
 
     /// Runs a task for this session's client. The node's shutdown waits for it.
@@ -137,7 +141,7 @@ impl Session {
     }
 }
 
-/// The requests of the sessions whose handlers let clients name further topics. Each lasts as long as the session's
+/// The requests of the sessions whose clients may name further topics. Each lasts as long as the session's
 /// mailbox.
 #[derive(Default)]
 pub(super) struct Applicants(Mutex<HashMap<SessionId, (Weak<Mailbox>, Applicant)>>);
@@ -156,7 +160,7 @@ impl Applicants {
         }
     }
 
-    fn get(&self, session: SessionId) -> Option<Applicant> {
+    pub(super) fn get(&self, session: SessionId) -> Option<Applicant> {
         self.0.lock().get(&session).map(|(_, applicant)| applicant.clone())
     }
 }

@@ -53,6 +53,7 @@ impl World {
             series: None,
             expires: None,
             answers: true,
+            channels: true,
         });
         dial
     }
@@ -116,6 +117,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
         series: None,
         expires: None,
         answers: true,
+        channels: true,
     });
     world.hear_message(1);
     world.hear(&FromNode::Mark { number: 1, position: Some("one".to_owned()) });
@@ -294,6 +296,7 @@ fn a_connection_can_continue_on_another_node() {
             series: None,
             expires: None,
             answers: true,
+            channels: true,
         });
         world.hear_message(1);
     }
@@ -309,6 +312,7 @@ fn a_connection_can_continue_on_another_node() {
         series: None,
         expires: None,
         answers: true,
+        channels: true,
     });
     let pushes = world.pushes();
     assert!(pushes[0].0 != epoch && pushes[0].2 == "a", "the new session knows no push");
@@ -380,6 +384,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
             series: None,
             expires,
             answers: true,
+            channels: true,
         });
     };
     hear(&mut world, 4_000);
@@ -411,6 +416,7 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
         series: None,
         expires: None,
         answers: true,
+        channels: true,
     });
     assert!(!world.machine.is_connected(), "its headers may be older");
     world.connect(1, 1, true);

@@ -94,6 +94,11 @@ impl Applicant {
         self.identified_for = topic;
     }
 
+    /// Records that `authenticate` has accepted this client for a topic before.
+    pub(crate) fn vouch_for(&mut self, topic: &TopicName) {
+        self.identified_for = Some(topic.clone());
+    }
+
     pub(super) fn is_identified_for(&self, topic: &TopicName) -> bool {
         self.identified_for.as_ref() == Some(topic)
     }

@@ -114,7 +114,7 @@ impl<C: HandlerCall> GatedMailbox<C> {
     }
 
     fn check(&self, call: &C) -> Result<(), Close> {
-        if call.is_message() { self.check_write() } else { Ok(()) }
+        if call.is_message() && !call.has_own_gate() { self.check_write() } else { Ok(()) }
     }
 }
 

@@ -120,7 +120,7 @@ impl Rate {
 }
 
 /// Whose buckets a client draws from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Share {
     /// The index of the pattern whose limits apply. It is beyond the patterns for the defaults.
     rule: usize,

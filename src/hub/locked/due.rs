@@ -120,6 +120,7 @@ impl State {
                             slot.ended = Some(dismissal.close.clone());
                         }
                     }
+                    self.removals.note(&dismissal);
                     due.dismissals.push(dismissal);
                 }
                 CoreEvent::LastWords { key, batch } => {

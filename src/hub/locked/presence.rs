@@ -264,23 +264,45 @@ pub(super) struct PresenceBoard {
 pub(super) struct PresenceView {
     topic: Option<TopicName>,
     /// The frame that the client is to receive next.
-    pub(super) news: Option<Arc<str>>,
+    news: Option<Arc<str>>,
+    /// The same for each channel whose presence the client sees.
+    channels: BTreeMap<TopicName, Option<Arc<str>>>,
     /// Dropped when the client disconnects, which stops a task that serves only this client.
     gone: Option<oneshot::Sender<()>>,
+}
+
+impl PresenceView {
+    /// Takes the next frame for the client.
+    pub(super) fn take_news(&mut self) -> Option<Arc<str>> {
+        self.news.take().or_else(|| self.channels.values_mut().find_map(Option::take))
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        self.channels.values().any(Option::is_some)
+    }
 }
 
 impl Hub {
     /// Subscribes a client to a topic's presence updates. Returns true for the first such client. The caller
     /// must then start a task that calls [`tell_presence`](Self::tell_presence).
-    pub(crate) fn show_presence(&self, key: AttachmentKey, topic: &TopicName) -> bool {
+    pub(crate) fn show_presence(
+        &self,
+        key: AttachmentKey,
+        topic: &TopicName,
+        is_channel: bool,
+    ) -> bool {
         let (is_first, waker) = self.locked(|state| {
             let Some(slot) = state.slots.get_mut(&key) else { return (false, None) };
             let is_first = !state.boards.contains_key(topic);
             let board = state.boards.entry(topic.clone()).or_default();
             board.viewers.insert(key);
             let news = board.latest.clone();
-            slot.view =
-                Some(Box::new(PresenceView { topic: Some(topic.clone()), news, gone: None }));
+            let view = slot.view.get_or_insert_default();
+            if is_channel {
+                view.channels.insert(topic.clone(), news);
+            } else {
+                (view.topic, view.news) = (Some(topic.clone()), news);
+            }
             (is_first, slot.alert())
         });
         if let Some(waker) = waker {
@@ -308,8 +330,15 @@ impl Hub {
     /// Queues the new presence frame, if there is one, for all subscribed clients of a topic. Returns false
     /// if none is left. The calling task must then end.
     pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
-        let wakers = self.locked(|State { boards, slots, .. }| {
+        let wakers = self.locked(|State { boards, slots, core, .. }| {
             let board = boards.get_mut(topic)?;
+            // Who has left a channel no longer sees who is there.
+            board.viewers.retain(|key| {
+                let Some(Slot { view: Some(view), session, .. }) = slots.get_mut(key) else {
+                    return false;
+                };
+                core.replica().is_member(*session, topic) || view.channels.remove(topic).is_none()
+            });
             if board.viewers.is_empty() {
                 boards.remove(topic);
                 return None;
@@ -320,7 +349,8 @@ impl Hub {
                     if let Some(slot) = slots.get_mut(key)
                         && let Some(view) = &mut slot.view
                     {
-                        view.news = Some(Arc::clone(&text));
+                        *view.channels.get_mut(topic).unwrap_or(&mut view.news) =
+                            Some(Arc::clone(&text));
                         wakers.extend(slot.alert());
                     }
                 }
@@ -339,10 +369,11 @@ impl Hub {
 impl State {
     /// Unsubscribes a disconnected client from presence updates.
     pub(super) fn end_view(&mut self, key: AttachmentKey, slot: &Slot) {
-        if let Some(topic) = slot.view.as_ref().and_then(|view| view.topic.as_ref())
-            && let Some(board) = self.boards.get_mut(topic)
-        {
-            board.viewers.remove(&key);
+        let Some(view) = &slot.view else { return };
+        for topic in view.topic.iter().chain(view.channels.keys()) {
+            if let Some(board) = self.boards.get_mut(topic) {
+                board.viewers.remove(&key);
+            }
         }
     }
 }

@@ -84,7 +84,9 @@ impl Hub {
                 return Poll::Ready(Turn::End(close.clone()));
             }
             core.read_into(key, budget, batch);
-            batch.presence = slot.view.as_mut().and_then(|view| view.news.take());
+            batch.presence = slot.view.as_mut().and_then(|view| view.take_news());
+            let has_news = slot.view.as_ref().is_some_and(|view| view.has_news());
+            batch.more |= has_news;
             // Register the waker even if more messages are ready: the attachment may end while its task
             // awaits the socket.
             match &mut slot.waker {
@@ -98,7 +100,7 @@ impl Hub {
             if let Some(wanted) = mark.filter(|wanted| *now >= wanted.from) {
                 batch.mark = mark_in(core, key, wanted.topic);
             }
-            if let Some(last) = loan
+            if let Some(last) = loan.filter(|_| !has_news)
                 && let Some(loan) = live.lend(core, key, slot, cx)
             {
                 last.set(loan);

@@ -102,6 +102,23 @@ impl Builder {
         self
     }
 
+    /// Gives each [user](crate::User) an inbox of this size and age. A client that was away for longer than its session
+    /// lasts then gets what was sent to its user meanwhile, or a gap if the inbox has dropped some of it. A new client
+    /// reads the inbox as the history of the channel `@me`.
+    ///
+    /// An inbox that has messages counts as a [topic](crate::Limits::topics). Give all nodes the same setting, and
+    /// call this before a [`history`](Self::history) for `*`.
+    pub fn inbox(self, history: History) -> Self {
+        self.history(&format!("{}*", crate::proto::wire::channels::USERS), history)
+    }
+
+    /// Sets how long each part of a [stream](crate::TextStream) is kept, at least a second. A stream that has lost its
+    /// start cannot be read any more, so choose more than the longest stream takes. Defaults to an hour.
+    pub fn streams_kept_for(mut self, kept_for: std::time::Duration) -> Self {
+        self.retention.streams_for = Some(kept_for.max(std::time::Duration::from_secs(1)));
+        self
+    }
+
     /// Keeps the latest message of each matching topic, whatever its age. Each session that joins the topic gets it
     /// at once. So a topic can stand for a value, such as a price.
     ///

@@ -287,15 +287,9 @@ impl Core {
     /// joins. If its session was on another node, it reads `topic` at once, because that node cannot know
     /// better.
     pub fn resume_at(&mut self, session: SessionId, topic: &TopicName, position: &Position) {
-        let (from, mut position) = (position, position.clone());
-        self.replica.translate_in(topic, &mut position);
-        position.meet(&self.replica.topics().end_of(topic, self.replica.applied()));
+        let from = position;
+        let (position, is_missed) = self.replica.resume_point(topic, from);
         if self.replica.membership(session, topic).is_none() {
-            let gone =
-                self.replica.topics().gone(topic).filter(|gone| position.includes(&gone.passed()));
-            let is_missed = gone.is_some_and(|gone| {
-                gone.is_missed_in_past(from, |origin| self.replica.retired_as(origin))
-            });
             if let Some(attachment) = self.attachments.of_mut(session) {
                 let gap = || Gap { topic: topic.clone(), from: from.clone(), to: position.clone() };
                 attachment.missed = is_missed.then(|| Box::new(gap()));

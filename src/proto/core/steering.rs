@@ -7,7 +7,8 @@ use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{
-        CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey, replica::people::Consequence,
+        CloseReason, Detachment, Dismissal, Op, Recipients, TopicKey,
+        sessions::dismissal::Consequence,
     },
 };
 

@@ -1,15 +1,8 @@
-//! The sessions of each person, and what a dismissal means for them.
+//! The sessions of each person.
 
 use std::collections::BTreeSet;
 
-use crate::id::{Principal, SessionId, TopicName};
-
-/// What a dismissal means for one session.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::proto) enum Consequence<'a> {
-    Ends,
-    Leaves(&'a TopicName),
-}
+use crate::id::{Principal, SessionId};
 
 /// The sessions of each principal, so that a dismissal need not scan all sessions.
 #[derive(Debug, Default)]

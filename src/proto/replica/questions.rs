@@ -3,10 +3,22 @@
 use super::Replica;
 use crate::{
     id::{Epoch, MessageId, PushKey, SessionId, TopicName},
-    proto::{OpenPush, Recipients, TopicKey},
+    proto::{OpenPush, Position, Recipients, TopicKey},
 };
 
 impl Replica {
+    /// Returns where a reader of `topic` continues that has come back with the position `from`. Also returns whether
+    /// it has missed messages that no position can show, because their origins are retired.
+    pub(crate) fn resume_point(&self, topic: &TopicName, from: &Position) -> (Position, bool) {
+        let mut position = from.clone();
+        self.translate_in(topic, &mut position);
+        position.meet(&self.topics().end_of(topic, self.applied()));
+        let gone = self.topics().gone(topic).filter(|gone| position.includes(&gone.passed()));
+        let is_missed =
+            gone.is_some_and(|gone| gone.is_missed_in_past(from, |origin| self.retired_as(origin)));
+        (position, is_missed)
+    }
+
     /// Returns whether the core is handling changes. Those that it causes meanwhile wait for their turn.
     pub(in crate::proto) fn is_polled(&self) -> bool {
         self.is_polled
@@ -64,7 +76,7 @@ impl Replica {
     }
 
     /// Returns whether a session is in a topic, and has not left it.
-    pub(in crate::proto) fn is_member(&self, session: SessionId, topic: &TopicName) -> bool {
+    pub(crate) fn is_member(&self, session: SessionId, topic: &TopicName) -> bool {
         self.membership(session, topic).is_some_and(|member| member.until.is_none())
     }
 

@@ -5,7 +5,7 @@
 
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::{Close, Replica, replica::people::Consequence},
+    proto::{Close, Replica},
 };
 
 /// A decision to take access away, and what its clients are told.
@@ -44,10 +44,7 @@ impl Dismissal {
     }
 
     /// Returns the sessions that this concerns, as far as `replica` knows them.
-    pub(in crate::proto) fn consequences(
-        &self,
-        replica: &Replica,
-    ) -> Vec<(SessionId, Consequence<'_>)> {
+    pub(crate) fn consequences(&self, replica: &Replica) -> Vec<(SessionId, Consequence<'_>)> {
         let (principal, topic) = match &self.whom {
             Dismissed::Session(session) => return vec![(*session, Consequence::Ends)],
             Dismissed::Person { principal, topic } => (principal, topic),
@@ -65,6 +62,13 @@ impl Dismissal {
         }
         consequences
     }
+}
+
+/// What a dismissal means for one session.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Consequence<'a> {
+    Ends,
+    Leaves(&'a TopicName),
 }
 
 #[cfg(test)]

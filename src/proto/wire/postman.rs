@@ -45,6 +45,8 @@
 //! whose KEY is `answer:ID`, or refuses with `refusal:ID` and the reason as the message. Only nodes whose hello has
 //! `"answers": true` support questions and answers. Other nodes pass them to the handler as ordinary pushes.
 //!
+//! Further topics on the same connection need no frames of their own: see [`channels`](super::channels).
+//!
 //! `expires` is the number of milliseconds until the client's credential expires. The client connects again
 //! before that, with a new credential. Otherwise the node closes the connection, with 1001.
 //!
@@ -102,6 +104,8 @@ pub(crate) enum FromNode {
         expires: Option<u64>,
         /// True if the node answers questions, and accepts answers.
         answers: bool,
+        /// True if the node opens [envelopes](super::channels).
+        channels: bool,
     },
     /// A message.
     Message {
@@ -213,14 +217,15 @@ impl Serialize for FromNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut out = Object(serializer.serialize_map(None)?);
         match self {
-            Self::Hello { session, node, resumed, series, expires, answers } => out
+            Self::Hello { session, node, resumed, series, expires, answers, channels } => out
                 .field("hello", VERSION)?
                 .field("session", session.to_string())?
                 .field("node", node.to_string())?
                 .field("resumed", resumed)?
                 .optional("series", series)?
                 .optional("expires", expires)?
-                .field("answers", answers)?,
+                .field("answers", answers)?
+                .field("channels", channels)?,
             Self::Message { id, topic, cause, message, ask } => out
                 .field("id", id.to_string())?
                 .field("topic", topic)?
@@ -291,6 +296,8 @@ struct NodeFields {
     expires: Option<u64>,
     #[serde(default)]
     answers: bool,
+    #[serde(default)]
+    channels: bool,
     answer: Option<PushKey>,
     ask: Option<String>,
     id: Option<String>,
@@ -333,6 +340,7 @@ impl FromNode {
                 series: fields.series,
                 expires: fields.expires,
                 answers: fields.answers,
+                channels: fields.channels,
             }
         } else if fields.id.is_some() {
             let message = required(message_of(fields.message, fields.binary)?)?;
@@ -468,6 +476,7 @@ mod tests {
                 series: None,
                 expires: Some(7),
                 answers: false,
+                channels: false,
             },
             FromNode::Hello {
                 session,
@@ -476,6 +485,7 @@ mod tests {
                 series: Some("ab".into()),
                 expires: None,
                 answers: true,
+                channels: true,
             },
             FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },
             FromNode::Message {

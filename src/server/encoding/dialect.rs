@@ -113,7 +113,15 @@ impl Dialect {
             holder.principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
         let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
         let node = feed.hub().id();
-        let hello = FromNode::Hello { session, node, resumed, series, expires, answers: true };
+        let hello = FromNode::Hello {
+            session,
+            node,
+            resumed,
+            series,
+            expires,
+            answers: true,
+            channels: true,
+        };
         Some(self.frame(&hello))
     }
 
@@ -258,7 +266,7 @@ impl Dialect {
 }
 
 /// Returns the frame of a message, for a client that speaks postman.
-pub(in crate::server) fn postman_frame(entry: &Entry) -> FromNode {
+pub(crate) fn postman_frame(entry: &Entry) -> FromNode {
     let cause = entry.cause();
     let message = entry.message().clone();
     if let Some(cause) = cause

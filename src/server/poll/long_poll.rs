@@ -7,7 +7,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -25,6 +25,10 @@ use crate::{
         signals::Alarm,
     },
 };
+
+/// How long presence waits for messages if a poll has come from another node. Each node begins with the current presence,
+/// so a client behind a balancer would otherwise poll without pause, and move on before it could read.
+const PRESENCE_WAITS: Duration = Duration::from_secs(2);
 
 /// A long poll and its answer.
 pub(in crate::server) struct LongPoll {
@@ -54,6 +58,8 @@ pub(in crate::server) struct LongPoll {
     /// The client's position after the answer.
     token: Option<String>,
     alarm: Alarm,
+    /// When presence that waits with `hello` is sent.
+    presence_due: Instant,
     progress: Progress,
 }
 
@@ -135,6 +141,7 @@ impl LongPoll {
             has_etag: false,
             token: None,
             alarm: Alarm::new(clock::now() + timeout),
+            presence_due: clock::now() + timeout.min(PRESENCE_WAITS),
             progress: Progress::Parked,
         }
     }
@@ -233,6 +240,14 @@ impl LongPoll {
         loop {
             let connection = self.connection.as_ref();
             let answer = match self.poller.poll(self.ticket, self.budget, connection, cx) {
+                Poll::Ready(Polled::Some(Some(batch), None))
+                    if batch.has_only_presence() && self.hello.is_some() =>
+                {
+                    self.poller.uncount();
+                    self.hello = Some(self.encode(Some(batch), None));
+                    self.alarm.set(self.alarm.due().min(self.presence_due));
+                    continue;
+                }
                 Poll::Ready(Polled::Some(batch, question)) => match self.encode(batch, question) {
                     answer if answer.is_empty() => {
                         self.poller.skip();

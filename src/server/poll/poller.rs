@@ -284,6 +284,12 @@ impl Poller {
         Poll::Ready(Polled::Some(batch, question))
     }
 
+    /// Takes back the count of an answer whose content waits for a later one.
+    pub(in crate::server) fn uncount(&self) {
+        let mut state = self.state.lock();
+        state.answers = state.answers.saturating_sub(1);
+    }
+
     /// Acknowledges a batch that produced no output for the client, so that it does not stay pending.
     pub(in crate::server) fn skip(&self) {
         if let Some(mark) = mem::take(&mut self.state.lock().given).mark {

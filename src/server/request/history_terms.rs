@@ -9,7 +9,7 @@ pub(in crate::server) fn at_most(text: &str) -> Result<usize, &'static str> {
 }
 
 /// Returns the word that tells a client whether messages before a page exist.
-pub(in crate::server) fn name_of(older: Older) -> &'static str {
+pub(crate) fn name_of(older: Older) -> &'static str {
     match older {
         Older::Kept => "kept",
         Older::Dropped => "dropped",
@@ -18,4 +18,4 @@ pub(in crate::server) fn name_of(older: Older) -> &'static str {
 }
 
 /// The most messages that one answer has.
-const MAX_MESSAGES: usize = 1_000;
+pub(crate) const MAX_MESSAGES: usize = 1_000;

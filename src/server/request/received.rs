@@ -15,7 +15,10 @@ use crate::{
     proto,
     proto::{
         Mark, Post, StoredPush,
-        wire::postman::{FromClient, FromNode, InvalidFrame},
+        wire::{
+            channels::Envelope,
+            postman::{FromClient, FromNode, InvalidFrame},
+        },
     },
     server::{
         Body, Negotiation, NoRoom, Pool, Purpose, Reservation,
@@ -161,17 +164,17 @@ pub(in crate::server) async fn answer_posts(
     };
     let (mut post, fleeting) =
         post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
-    let is_written = !fleeting.is_empty() || post.pushes.iter().any(|(key, _)| is_write(key));
+    let has_writes = post.pushes.iter().any(|(key, message)| is_write(key, message));
+    let is_written = has_writes || !fleeting.is_empty();
     let intent = if is_written { Intent::Connect } else { Intent::Read };
     let pass = application.admit(applicant, path, intent).await?;
     let mut refused = Vec::new();
     if is_written && let Some(mailbox) = application.mailbox(&pass, Some(session)) {
-        if let Err(close) = mailbox.check_write() {
+        if has_writes && let Err(close) = mailbox.check_write() {
             refused = refuse_writes(&mut post, &close.reason);
-        } else {
-            for message in fleeting {
-                let _ = mailbox.try_post(Call::Message(message)); // Dropped if the handler is busy.
-            }
+        }
+        for message in fleeting {
+            let _ = mailbox.try_post(Call::Message(message)); // Dropped if it is refused, or the handler is busy.
         }
     }
     let is_empty = is_written && post.pushes.is_empty() && post.confirmed.is_none();
@@ -180,22 +183,22 @@ pub(in crate::server) async fn answer_posts(
     Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
 }
 
-/// Returns whether a push is something that the client writes. A client that may only read still answers the
-/// application's questions.
-pub(in crate::server) fn is_write(key: &PushKey) -> bool {
-    key.answered().is_none()
+/// Returns whether a push is something that the client writes to its path. A client that may only read still
+/// answers the application's questions, and its channels have guards of their own.
+pub(in crate::server) fn is_write(key: &PushKey, message: &Message) -> bool {
+    key.answered().is_none() && !Envelope::is_one(message)
 }
 
 /// Takes the pushes out of the post of a client that may only read, and returns the lines that refuse them. Each
 /// line stands for one of the post's first pushes, so a post either refuses or stores.
 fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
-    let answers = post.pushes.iter().take_while(|(key, _)| !is_write(key)).count();
+    let answers = post.pushes.iter().take_while(|(key, message)| !is_write(key, message)).count();
     let rest = post.pushes.split_off(answers);
     if answers > 0 {
         return Vec::new();
     }
-    let writes = rest.into_iter().map(|(key, _)| key).take_while(is_write);
-    writes.map(|key| FromNode::Refused { key, error: reason.to_owned() }).collect()
+    let writes = rest.into_iter().take_while(|(key, message)| is_write(key, message));
+    writes.map(|(key, _)| FromNode::Refused { key, error: reason.to_owned() }).collect()
 }
 
 async fn store(hub: &Hub, pass: &Pass, post: Post) -> Result<Vec<FromNode>, Response<Body>> {

@@ -12,6 +12,9 @@ export type Transport = "websocket" | "sse" | "long-polling";
 /** Text, bytes, or any value that JSON can express. The handler receives such a value as JSON text. */
 export type Outgoing = string | ArrayBuffer | ArrayBufferView | object | number | boolean | null;
 
+/** What a message is without the option `json`. */
+export type Incoming = string | Uint8Array;
+
 export interface Info {
   /** The id of the message, which is the same for all clients. */
   id: string;
@@ -22,6 +25,8 @@ export interface Info {
    * only the first is delivered.
    */
   cause?: string;
+  /** True if a channel delivers the message as a part of its history. */
+  history?: boolean;
 }
 
 export interface Acknowledged {
@@ -50,14 +55,29 @@ export interface Gap {
   to: string;
 }
 
-/** The error of a message that the node or its handler refused. Its `message` is the reason. */
-export interface Refusal extends Error {
+/** The error of a message or a channel that the node, a guard or a handler refused. Its `message` is the reason. */
+export class Refusal extends Error {
   name: "Refusal";
 }
 
+/** The error of a question that was not answered in time. */
+export class TimeoutError extends Error {
+  name: "TimeoutError";
+}
+
+/** The error of a connection that was refused or has ended. */
+export class ConnectionError extends Error {
+  constructor(message: string, facts?: { status?: number; code?: number });
+  name: "ConnectionError";
+  /** The HTTP status, such as 401, 403 or 404, if a node has refused the client. */
+  status?: number;
+  /** The close code, if a node has ended the session. */
+  code?: number;
+}
+
 /** Some older messages of the topic, the oldest first. */
-export interface History {
-  messages: (Info & { message: string | Uint8Array })[];
+export interface History<In = Incoming> {
+  messages: (Info & { message: In })[];
   /** The position before these messages, at which the next older page ends. */
   start: string;
   /** What is older than this page: `kept` messages, messages that were `dropped`, or `none`. */
@@ -90,7 +110,10 @@ export interface Presence {
  * - `connected`: the node has accepted the client.
  * - `reconnecting`: the connection is lost, and the client makes another one.
  * - `offline`: the same, and the browser reports that there is no network.
- * - `expired`: the client was away for too long and has a new session. It misses what was published meanwhile.
+ * - `expired`: the client was away for too long and has a new session. It misses what was published to its path
+ *   meanwhile. Its channels come back by themselves.
+ * - `unauthorized`: a node answers with 401, so the user must sign in again. The client keeps trying, and `renew`
+ *   tries at once. A browser hides the status of a WebSocket, so this needs "sse" or "long-polling" in `transports`.
  * - `superseded`: another connection took the session over, and this client begins a new one.
  * - `closed`: `close` was called, or the node ended the session.
  */
@@ -99,29 +122,35 @@ export type State =
   | "connected"
   | "reconnecting"
   | "offline"
+  | "unauthorized"
   | "expired"
   | "superseded"
   | "closed";
 
-export interface PostmanOptions {
+export interface PostmanOptions<In = Incoming, Out = Outgoing> {
+  /**
+   * If true, each text is read as JSON, and each string is sent as JSON: on the client's path and in all channels.
+   * A text that is not JSON goes to `onError`. Bytes stay bytes.
+   */
+  json?: boolean;
   /**
    * Called for each message. The message is acknowledged, and the next one is delivered, once this has
    * returned or its promise is settled. If it throws, the message counts as delivered, and `onError` gets
    * the error and the message.
    */
-  onMessage?(message: string | Uint8Array, info: Info): void | Promise<unknown>;
+  onMessage?(message: In, info: Info): void | Promise<unknown>;
   /**
    * Answers a question that the application on the node asks with `Session::ask`. The return value, or the
    * value of a returned promise, is the answer. If this throws, the question is refused, with the error's
    * message as the reason. Later messages do not wait for the answer. Without this callback, questions arrive
    * as ordinary messages and stay unanswered.
    */
-  onQuestion?(question: string | Uint8Array): Outgoing | void | Promise<Outgoing | void>;
+  onQuestion?(question: In): Out | void | Promise<Out | void>;
   /**
    * Called for each fleeting message, such as a typing indicator, as soon as it arrives. It has no id, and may
    * overtake other messages.
    */
-  onFleeting?(message: string | Uint8Array, info: { topic: string }): void;
+  onFleeting?(message: In, info: { topic: string }): void;
   /** Called when the nodes dropped messages for this client because a limit was reached. */
   onGap?(gap: Gap): void;
   /**
@@ -156,7 +185,7 @@ export interface PostmanOptions {
   ackInterval?: number;
 }
 
-export interface Options extends PostmanOptions {
+export interface Options<In = Incoming, Out = Outgoing> extends PostmanOptions<In, Out> {
   /**
    * A name under which the browser keeps the session and the pushes that are not acknowledged (in
    * localStorage and IndexedDB), so that the page continues its session when it is loaded again. Each tab
@@ -183,13 +212,65 @@ export interface Options extends PostmanOptions {
   parameters?(): Record<string, string> | Promise<Record<string, string>>;
 }
 
-export interface Client {
+/**
+ * The state of a channel. A lost connection does not change it, because the session goes on.
+ *
+ * - `subscribing`: the node has not accepted it yet, or not yet for a new session.
+ * - `subscribed`: its history was delivered, and live messages follow.
+ * - `refused`: a guard has refused it, or the application has removed the user. It does not come back.
+ * - `closed`: `unsubscribe` was called, or the client is closed.
+ */
+export type ChannelState = "subscribing" | "subscribed" | "refused" | "closed";
+
+export interface ChannelOptions<In = Incoming> extends Pick<PostmanOptions<In>, "onMessage" | "onFleeting" | "onGap" | "onPresence"> {
+  /**
+   * How many of the topic's older messages `onMessage` gets before the live ones, up to 1,000 and 512 KiB. Without it, the channel
+   * begins now, or with `persist` where the last page load has stopped.
+   */
+  history?: number;
+  /** Called when the state changes. `why` says why the channel was refused or closed. */
+  onState?(state: ChannelState, why?: Error): void;
+  /** Called for the channel's errors, in place of the client's `onError`. Without `onState`, a refusal is one. */
+  onError?(error: any): void;
+}
+
+/** A further topic on a client's connection. The route that matches the topic handles what is sent to it. */
+export interface Channel<In = Incoming, Out = Outgoing> extends Pick<Client<In, Out>, "push" | "ask" | "pushFleeting" | "presence"> {
+  readonly topic: string;
+  readonly state: ChannelState;
+  /** Resolves once the channel is subscribed or `unsubscribe` is called. Rejects with a `Refusal` if it is refused. */
+  readonly ready: Promise<void>;
+  /** Reads older messages. Each call returns the page before what this channel has so far, unless `before` says otherwise. */
+  history(options?: { limit?: number; before?: string }): Promise<History<In>>;
+  /** Ends the calls of this channel's callbacks. The session leaves the topic once nothing else subscribes to it. */
+  unsubscribe(): void;
+}
+
+/** The callbacks that `on` adds, by event. */
+export interface Events<In = Incoming> {
+  message: PostmanOptions<In>["onMessage"];
+  state: PostmanOptions["onState"];
+  error: PostmanOptions["onError"];
+  gap: PostmanOptions["onGap"];
+  presence: PostmanOptions["onPresence"];
+  fleeting: PostmanOptions<In>["onFleeting"];
+  move: PostmanOptions["onMove"];
+}
+
+export interface Client<In = Incoming, Out = Outgoing> {
+  /**
+   * Subscribes to a further topic, such as "/project/7", which a `Builder::authorize` must cover. "@me" is the topic of
+   * the client's own user. The channel comes back by itself after a lost connection and after an expired session.
+   */
+  subscribe<ChannelIn = In, ChannelOut = Out>(topic: string, options?: ChannelOptions<ChannelIn>): Channel<ChannelIn, ChannelOut>;
+  /** Adds a callback for what happens from now on, beside that of the option. Returns a function that removes it. */
+  on<Event extends keyof Events>(event: Event, listener: NonNullable<Events<In>[Event]>): () => void;
   /**
    * Sends a message to the handler of the path, and retries until it is acknowledged. Messages that the
    * handler publishes in response appear only once. Resolves when the message is stored. Rejects if the node
    * refuses the message, if the message is too long, or if the client is closed.
    */
-  push(message: Outgoing): Promise<Acknowledged>;
+  push(message: Out): Promise<Acknowledged>;
   /**
    * Sends a message to the handler as `push` does, and resolves with what the handler answers: text, bytes, or
    * `undefined` if it has accepted the message and answered nothing.
@@ -197,20 +278,20 @@ export interface Client {
    * Rejects with a `Refusal` if the handler refuses the message, or if a filter or a limit does. Rejects with a
    * `TimeoutError` if no answer comes within `timeout` ms, by default 30,000. Then the message may have been handled.
    */
-  ask(message: Outgoing, options?: { timeout?: number }): Promise<string | Uint8Array | undefined>;
+  ask(message: Out, options?: { timeout?: number }): Promise<In | undefined>;
   /**
    * Sends an ephemeral message, such as a typing indicator, to the handler of the path. The message is
    * neither stored nor sent again, and is dropped if the handler is busy. Returns whether there is a
    * connection. Throws if the message is too long.
    */
-  pushFleeting(message: Outgoing): boolean;
+  pushFleeting(message: Out): boolean;
   /**
    * Reads a page of the topic's history: at most `limit` messages (1 to 1,000, by default 50). Returns the
    * newest page, unless `before` is the `start` of another page. Each message arrives once, on a page or
    * through `onMessage`, with no gap between the two. After the state `expired`, start again from the newest
    * page.
    */
-  history(options?: { limit?: number; before?: string }): Promise<History>;
+  history(options?: { limit?: number; before?: string }): Promise<History<In>>;
   /**
    * Connects again at once, with a new credential: what `parameters` returns, and the browser's cookies. The session
    * continues, and no message is lost. The client does this by itself before a credential expires, if the
@@ -249,7 +330,7 @@ export interface Plugged {
 /**
  * Connects to a path on one of these nodes. Relative URLs are relative to the page.
  */
-export function connect(urls: string | string[], options?: Options): Client;
+export function connect<In = Incoming, Out = Outgoing>(urls: string | string[], options?: Options<In, Out>): Client<In, Out>;
 
 /**
  * Subscribes with atmosphere.js 2.3, 3 or 5 over a WebSocket, with the given `request`. Without
@@ -264,6 +345,13 @@ export function plug(
 /** The version of the protocol. */
 export const version: number;
 
-declare const exosphere: { connect: typeof connect; plug: typeof plug; version: number };
+declare const exosphere: {
+  connect: typeof connect;
+  plug: typeof plug;
+  version: number;
+  ConnectionError: typeof ConnectionError;
+  Refusal: typeof Refusal;
+  TimeoutError: typeof TimeoutError;
+};
 export default exosphere;
 export as namespace exosphere;

@@ -2,5 +2,5 @@
 
 import "./parts/api.js";
 
-export const { connect, plug, version } = globalThis.exosphere;
+export const { connect, plug, version, ConnectionError, Refusal, TimeoutError } = globalThis.exosphere;
 export default globalThis.exosphere;

@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 
-const PARTS = ["client", "transports", "turns", "postman", "outbox", "inbox", "storage", "common", "api"];
+const PARTS = ["client", "transports", "turns", "postman", "channels", "channel", "errors", "outbox", "inbox", "storage", "common", "api"];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");
 const parts = PARTS.map((name) => read(`parts/${name}.js`)).join("\n");

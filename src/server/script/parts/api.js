@@ -1,6 +1,7 @@
 // The public API: `connect` and `plug`, in the global `exosphere`.
 
 import { Client } from "./client.js";
+import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { Postman, VERSION, viewed } from "./postman.js";
 
 /** Connects to one of these URLs, which have the same path. Reconnects until the client is closed. */
@@ -66,7 +67,7 @@ function plug(atmosphere, request, options = {}) {
 
 // The compiler compares this constant with `exosphere.d.ts`. It would not check an assignment to `page`.
 /** @type {typeof import("../exosphere.js").default} */
-const api = Object.freeze({ connect, plug, version: VERSION });
+const api = Object.freeze({ connect, plug, version: VERSION, ConnectionError, Refusal, TimeoutError });
 /** @type {any} */
 const page = globalThis;
 page.exosphere = api;

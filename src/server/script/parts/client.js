@@ -1,6 +1,7 @@
 // A client with its own connections: it chooses a node and a transport, and reconnects.
 
 import { listen, now, sleep } from "./common.js";
+import { ConnectionError } from "./errors.js";
 import { Postman, VERSION, viewed } from "./postman.js";
 import { Slot } from "./storage.js";
 import { TRANSPORTS } from "./transports.js";
@@ -23,6 +24,9 @@ const LONGEST_TIMER_MS = 2 ** 31 - 1;
 // has taken the session over.
 const FINAL = [1000, 1002, 1003, 1007, 1008, 1009, 4403];
 const SUPERSEDED = 4409;
+
+// What `on` accepts.
+const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "move"];
 
 export class Client {
   #options;
@@ -92,6 +96,24 @@ export class Client {
     return this.#postman.pushFleeting(message);
   }
 
+  /** @type {import("../exosphere.js").Client<any, any>["subscribe"]} */
+  subscribe(topic, options) {
+    return this.#postman.channels.subscribe(topic, options);
+  }
+
+  /** @type {import("../exosphere.js").Client<any, any>["on"]} */
+  on(event, listener) {
+    if (!EVENTS.includes(event)) throw new TypeError(`there is no event "${event}", only ${EVENTS.join(", ")}`);
+    const remove = this.#postman.listen(`on${event[0].toUpperCase()}${event.slice(1)}`, listener);
+    if (this.#state === "connected" && this.#viewed === null && this.#wanted !== null) this.renew();
+    return remove;
+  }
+
+  /** Whose presence the application wants to see, as `viewed` encodes it. Null for nobody's. */
+  get #wanted() {
+    return this.#postman.callbacks("onPresence").length > 0 ? viewed(this.#postman.watched) : null;
+  }
+
   /** Reads older messages of the topic: those that do not come by `onMessage`. */
   async history({ limit = 50, before = this.#postman.liveSince } = {}) {
     if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
@@ -127,6 +149,7 @@ export class Client {
 
   /** Connects again at once, with a new credential. The session continues. */
   async renew() {
+    if (this.#state === "unauthorized") return this.#hurry();
     // The old connection goes on until the application has the new credential.
     if (!(await this.#ask()) || this.#state !== "connected") return;
     this.#wire.close();
@@ -143,7 +166,7 @@ export class Client {
 
   /** Ends the session. Rejects the pushes that are not acknowledged. */
   close() {
-    this.#end(new Error("the client was closed"));
+    this.#end(new ConnectionError("the client was closed"));
   }
 
   get state() {
@@ -219,14 +242,17 @@ export class Client {
 
   #dial() {
     const url = this.#candidates[this.#at];
-    this.#viewed = viewed(this.#postman.watched);
+    this.#viewed = this.#wanted;
     this.#hear();
     this.#limit = setTimeout(() => this.#abandon(), CONNECT_LIMIT_MS);
     const hooks = {
       heard: () => this.#hear(),
       receive: (text) => this.#receive(text),
       lost: (code, reason) => this.#lost(code, reason),
-      refused: (status) => this.#complain(`${new URL(url).pathname} is answered with ${status}`),
+      refused: (answer, status, isLost) => {
+        const error = this.#complain(`${new URL(url).pathname} is answered with ${answer}`, status);
+        if (status === 401 && isLost) this.#tell("unauthorized", error);
+      },
       credentials: this.#options.credentials,
     };
     try {
@@ -247,7 +273,7 @@ export class Client {
       "X-Atmosphere-tracking-id": session ?? "0",
       "X-Heartbeat-Server": HEARTBEAT_S,
       ...(position !== null && { "X-Exosphere-Position": position }),
-      ...(this.#options.onPresence !== undefined && { "X-Exosphere-Presence": viewed(this.#postman.watched) }),
+      ...(this.#wanted !== null && { "X-Exosphere-Presence": this.#wanted }),
       ...more,
     };
     for (const name in query) url.searchParams.set(name, query[name]);
@@ -272,10 +298,10 @@ export class Client {
     this.#failures = 0;
     this.#complaint = null;
     this.#best = Math.min(this.#best ?? this.#by, this.#by);
-    if (expired) this.#options.onState?.("expired");
+    if (expired) this.#postman.tell("onState", "expired");
     this.#tell("connected");
     // The application has called `watch` since this connection began.
-    if (this.#viewed !== viewed(this.#postman.watched)) this.renew();
+    if (this.#wanted !== null && this.#viewed !== this.#wanted) this.renew();
   }
 
   /** Renews the credential some time before it expires in `left` ms. */
@@ -294,15 +320,15 @@ export class Client {
   #lost(code, reason) {
     this.#wire?.close();
     if (FINAL.includes(code)) {
-      const why = Object.assign(new Error(reason || `closed with ${code}`), { code });
-      if (this.#options.onState === undefined) this.#postman.fail(why);
+      const why = new ConnectionError(reason || `closed with ${code}`, { code, status: code === 4403 ? 403 : undefined });
+      if (this.#postman.callbacks("onState").length === 0) this.#postman.fail(why);
       this.#end(why);
       return;
     }
     // The other connection keeps the session. Otherwise both would take it from each other for ever.
     if (code === SUPERSEDED) {
       this.#postman.forgetSession();
-      this.#options.onState?.("superseded");
+      this.#postman.tell("onState", "superseded");
     }
     this.#comeBack(code !== 1001, code === 1001 ? this.#destination(reason) : null);
   }
@@ -400,10 +426,11 @@ export class Client {
   }
 
   /** Reports a probable developer mistake once. The client keeps retrying, because the route may be added later. */
-  #complain(text) {
-    if (this.#complaint === text) return;
+  #complain(text, status) {
+    const error = new ConnectionError(`${text}; trying again`, { status });
+    if (this.#complaint !== text) this.#postman.fail(error);
     this.#complaint = text;
-    this.#postman.fail(new Error(`${text}; trying again`));
+    return error;
   }
 
   #end(why) {
@@ -423,7 +450,7 @@ export class Client {
   #tell(state, why) {
     if (this.#state === state) return;
     this.#state = state;
-    this.#options.onState?.(state, why);
+    this.#postman.tell("onState", state, why);
   }
 }
 

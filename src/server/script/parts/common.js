@@ -8,8 +8,23 @@ export function bodyOf(message) {
   if (ArrayBuffer.isView(message)) {
     return { binary: toBase64(new Uint8Array(message.buffer, message.byteOffset, message.byteLength)) };
   }
-  if (JSON.stringify(message) === undefined) throw new TypeError("a message is text, bytes, or JSON");
-  return { message };
+  const json = JSON.stringify(message);
+  if (json === undefined) throw new TypeError("a message is text, bytes, or JSON");
+  // A node takes the value null for a missing field.
+  return { message: json === "null" ? json : message };
+}
+
+/**
+ * Returns a message as the bytes that a handler receives.
+ * @param {import("../exosphere.js").Outgoing} message
+ * @returns {{ isText: boolean, bytes: Uint8Array }}
+ */
+export function bytesOf(message) {
+  if (message instanceof ArrayBuffer) return { isText: false, bytes: new Uint8Array(message) };
+  if (ArrayBuffer.isView(message)) return { isText: false, bytes: new Uint8Array(message.buffer, message.byteOffset, message.byteLength) };
+  const said = bodyOf(message).message;
+  const text = typeof said === "string" ? said : JSON.stringify(said);
+  return { isText: true, bytes: new TextEncoder().encode(text) };
 }
 
 export function isTooLong(text) {

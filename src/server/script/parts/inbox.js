@@ -56,8 +56,10 @@ export class Inbox {
 /** The number of the last message for each topic and origin. The messages of one origin arrive in order. */
 export class Marks {
   #marks;
+  #limit;
 
-  constructor(entries = []) {
+  constructor(entries = [], limit = MARKS_LIMIT) {
+    this.#limit = limit;
     this.#marks = new Map(entries);
   }
 
@@ -68,7 +70,7 @@ export class Marks {
     // Evict the least recently updated pair first.
     this.#marks.delete(name);
     this.#marks.set(name, number);
-    if (this.#marks.size > MARKS_LIMIT) this.#marks.delete(this.#marks.keys().next().value);
+    if (this.#marks.size > this.#limit) this.#marks.delete(this.#marks.keys().next().value);
     return true;
   }
 
@@ -94,7 +96,7 @@ export class Seen {
     const { name, number } = splitId(frame);
     if (!this.#live.has(name)) this.#live.set(name, number);
     if (this.#live.size > MARKS_LIMIT) this.#live.delete(this.#live.keys().next().value);
-    return this.#isFirst(frame);
+    return this.isFirst(frame);
   }
 
   /**
@@ -105,14 +107,15 @@ export class Seen {
     const { name, number } = splitId(frame);
     if (number >= (this.#live.get(name) ?? Infinity)) return false;
     this.#marks.advance(frame);
-    return this.#isFirst(frame);
+    return this.isFirst(frame);
   }
 
   beginAgain() {
     this.#live.clear();
   }
 
-  #isFirst(frame) {
+  /** Returns whether a message is the first one with its cause. */
+  isFirst(frame) {
     if (frame.cause === undefined) return true;
     // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
     const first = this.#causes.get(frame.cause) ?? frame.id;

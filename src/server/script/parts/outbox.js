@@ -1,6 +1,7 @@
 // Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
 import { bodyOf, fromBase64, isTooLong, now, randomEpoch, readMessage } from "./common.js";
+import { Refusal, TimeoutError } from "./errors.js";
 
 // How many pushes are sent before the first is acknowledged. A node accepts twice as many.
 const WINDOW = 32;
@@ -9,6 +10,9 @@ const PUSHES_LIMIT = 10_000;
 
 const ACK_INTERVAL_MS = 5000;
 const LONGEST_ACK_INTERVAL_MS = 60_000;
+
+/** Stands for the message of a push that is the client's own business, so that no callback hears of it. */
+export const SILENT = Symbol("silent");
 
 /** The pushes that are not acknowledged, oldest first. */
 export class Outbox {
@@ -27,8 +31,11 @@ export class Outbox {
     this.#hooks = hooks;
   }
 
-  /** Queues a message for the handler. Only questions and answers pass `name`, which replaces the generated key. */
-  push(message, name) {
+  /**
+   * Queues a message for the handler. Only questions and answers pass `name`, which replaces the generated key.
+   * Callbacks get `shown` as the message.
+   */
+  push(message, name, shown = message) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length >= PUSHES_LIMIT) {
       return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
@@ -44,7 +51,7 @@ export class Outbox {
       return refusal(new Error("the message is longer than a node accepts"));
     }
     if (name === undefined) this.#number += 1;
-    const push = newPush(key, message, text);
+    const push = newPush(key, shown, text);
     const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
@@ -70,6 +77,16 @@ export class Outbox {
   /** Removes the pushes whose keys match, without settling their promises. */
   forget(isMeant) {
     this.#take(({ key }) => isMeant(key));
+  }
+
+  /**
+   * Rejects the pushes whose frames go on with `part` after their key.
+   * @param {string} part
+   * @param {Error} error
+   */
+  reject(part, error) {
+    const isMeant = ({ key, text }) => text.startsWith(`{"id":${JSON.stringify(key)},${part}`);
+    for (const push of this.#take(isMeant)) this.#fail(push, error);
   }
 
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
@@ -159,16 +176,16 @@ export class Questions {
     this.#outbox = outbox;
   }
 
-  ask(message, timeout) {
+  ask(message, timeout, shown = message) {
     this.#number += 1;
     const key = `ask:${this.#epoch}.${this.#number}`;
     return new Promise((resolve, reject) => {
-      const late = Object.assign(new Error(`no answer came within ${timeout} ms`), { name: "TimeoutError" });
+      const late = new TimeoutError(`no answer came within ${timeout} ms`);
       // `setTimeout` fires immediately for a longer delay, such as Infinity.
       const timer = setTimeout(() => this.#settle(key, late), Math.min(timeout, 2 ** 31 - 1));
       const question = { resolve, reject, timer, isStored: false };
       this.#open.set(key, question);
-      this.#outbox.push(message, key).then(() => (question.isStored = true), (error) => this.#settle(key, error));
+      this.#outbox.push(message, key, shown).then(() => (question.isStored = true), (error) => this.#settle(key, error));
     });
   }
 
@@ -191,11 +208,6 @@ export class Questions {
     if (error === null) question.resolve(answer);
     else question.reject(error);
   }
-}
-
-/** Why the node or its handler refused a message. */
-class Refusal extends Error {
-  name = "Refusal";
 }
 
 function newPush(key, message, text) {

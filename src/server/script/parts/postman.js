@@ -1,8 +1,10 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
+import { Channels, ENVELOPE, NEWS, NO_CHANNELS } from "./channels.js";
 import { bodyOf, isTooLong, randomEpoch, readMessage } from "./common.js";
+import { ConnectionError } from "./errors.js";
 import { Inbox, Marks, Seen } from "./inbox.js";
-import { isNamed, Outbox, Questions, refusal } from "./outbox.js";
+import { isNamed, Outbox, Questions, refusal, SILENT } from "./outbox.js";
 
 export const VERSION = 1;
 
@@ -27,6 +29,10 @@ export class Postman {
   /** Counts connections. Frames received on an earlier connection cannot be confirmed. */
   connection = 0;
   isOpen = false;
+  /** Whether the node is of a version without channels. */
+  lacksChannels = false;
+  /** The callbacks that were added later, by the name of their option. */
+  #listeners = new Map();
   #options;
   #wire;
   #store = null;
@@ -43,25 +49,55 @@ export class Postman {
     this.outbox = new Outbox(options, {
       send: (text, key) => this.isOpen && wire.send(text, key),
       doubt: (since) => this.isOpen && wire.onDoubt?.(since),
-      tell: (name, ...args) => this.#tell(name, ...args),
+      tell: (name, push) => push.message !== SILENT && this.tell(name, push),
     });
     this.questions = new Questions(this.outbox);
+    this.channels = new Channels(this);
     this.inbox = new Inbox((item) => this.#handle(item), () => this.#rest());
   }
 
   push(message) {
-    return this.outbox.push(message);
+    return this.outbox.push(this.encode(message), undefined, message);
+  }
+
+  /**
+   * Adds a callback beside that of an option. Returns a function that removes it.
+   * @param {string} name
+   * @param {Function} callback
+   * @returns {() => void}
+   */
+  listen(name, callback) {
+    // A wrapper, so that the same callback can be added twice.
+    const own = (...args) => callback(...args);
+    this.#listeners.set(name, [...(this.#listeners.get(name) ?? []), own]);
+    return () => void this.#listeners.set(name, this.#listeners.get(name).filter((other) => other !== own));
+  }
+
+  /** @type {(name: string) => Function[]} */
+  callbacks(name) {
+    return [this.#options[name]?.bind(this.#options), ...(this.#listeners.get(name) ?? [])].filter(Boolean);
+  }
+
+  /** @type {(message: any) => any} */
+  encode(message) {
+    return this.#options.json && typeof message === "string" ? JSON.stringify(message) : message;
+  }
+
+  /** @type {(message: any) => any} */
+  decode(message) {
+    return this.#options.json && typeof message === "string" ? JSON.parse(message) : message;
   }
 
   ask(message, { timeout = ANSWER_LIMIT_MS } = {}) {
-    return this.#isOldNode ? refusal(new Error(OLD_NODE)) : this.questions.ask(message, timeout);
+    if (this.#isOldNode) return refusal(new Error(OLD_NODE));
+    return this.questions.ask(this.encode(message), timeout, message).then((answer) => this.decode(answer));
   }
 
   /** Sends a message once, without retries. Returns whether there is a connection. */
   pushFleeting(message) {
     // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
     const id = `fleeting ${randomEpoch()}`;
-    const text = JSON.stringify({ id, fleeting: true, ...bodyOf(message) });
+    const text = JSON.stringify({ id, fleeting: true, ...bodyOf(this.encode(message)) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
     return this.isOpen && this.#wire.send(text, null);
   }
@@ -71,13 +107,17 @@ export class Postman {
     const frame = JSON.parse(text);
     if (frame.hello !== undefined) this.#greet(frame);
     else if (frame.id !== undefined) {
-      if (this.seen.isNew(frame)) this.inbox.put({ message: readMessage(frame), frame });
-    } else if (frame.fleeting !== undefined) this.#tell("onFleeting", readMessage(frame), { topic: frame.fleeting });
+      const channel = this.channels.of(frame.topic);
+      if (channel === undefined) {
+        if (this.seen.isNew(frame)) this.inbox.put({ message: readMessage(frame), frame });
+      } else if (channel.isWanted && channel.queued.advance(frame)) this.inbox.put({ channel, frame });
+    } else if (frame.fleeting !== undefined) this.#flit(frame);
     else if (frame.mark !== undefined) this.inbox.put({ ...frame, connection: this.connection });
     else if (frame.gap !== undefined) this.inbox.put(frame);
     else if (frame.presence !== undefined) this.#see(frame);
     else if (frame.ack !== undefined) this.outbox.acknowledge(frame);
     else if (frame.refused !== undefined) this.outbox.refuse(frame);
+    else if (frame.answer?.startsWith(NEWS)) this.channels.handleNews(JSON.parse(frame.message));
     else if (frame.answer !== undefined) this.questions.receive(frame);
     else if (frame.close !== undefined) this.#wire.onClose?.(frame.close, frame.reason);
     // Later versions may send other frames. This one ignores them.
@@ -92,7 +132,7 @@ export class Postman {
   /** Returns the messages of a history page, except those that the application gets through `onMessage`. */
   joinHistory(frames) {
     const older = frames.filter((frame) => this.seen.isOlder(frame));
-    return older.map((frame) => ({ message: readMessage(frame), id: frame.id, topic: frame.topic }));
+    return older.map((frame) => ({ message: this.decode(readMessage(frame)), id: frame.id, topic: frame.topic }));
   }
 
   /** Another connection has taken the session over. */
@@ -100,11 +140,12 @@ export class Postman {
     this.#beginAgain();
     this.session = null;
     this.position = null;
-    this.#save();
+    this.save();
   }
 
   close(why) {
     this.lost();
+    this.channels.close(why);
     this.questions.fail(why);
     this.outbox.close(why);
     this.inbox.close();
@@ -120,6 +161,7 @@ export class Postman {
       Object.assign(this, { session, node, position });
       this.done = new Marks(done);
       this.seen = new Seen(done, causes);
+      this.channels.restore(state.channels);
     }
     this.#store = store;
     store.onError = (error) => this.fail(error);
@@ -127,11 +169,12 @@ export class Postman {
   }
 
   fail(error, message) {
-    if (this.#options.onError === undefined) console.error("exosphere:", error);
-    else this.#options.onError(error, message);
+    const callbacks = this.callbacks("onError");
+    if (callbacks.length === 0) console.error("exosphere:", error);
+    for (const callback of callbacks) callback(error, message);
   }
 
-  #greet({ hello, session, node, resumed, series, expires, answers }) {
+  #greet({ hello, session, node, resumed, series, expires, answers, channels }) {
     if (hello !== VERSION) throw new Error(`the node speaks version ${hello} of postman`);
     const expired = this.session !== null && !resumed;
     const from = this.node;
@@ -141,8 +184,12 @@ export class Postman {
     }
     Object.assign(this, { session, node });
     this.connection += 1;
+    this.lacksChannels = channels !== true;
+    // The handler of an earlier version would take an envelope for a message to the client's own path.
+    this.isOpen = false;
+    if (this.lacksChannels) this.outbox.reject(ENVELOPE, new ConnectionError(NO_CHANNELS));
     this.isOpen = true;
-    this.#save();
+    this.save();
     this.#isOldNode = answers !== true;
     if (this.#isOldNode) {
       this.questions.fail(new Error(OLD_NODE));
@@ -150,9 +197,10 @@ export class Postman {
     } else if (expired) this.questions.fail(new Error("the session ended before an answer came"), true);
     // Waiting pushes are sent before those that the application makes when it learns of the connection.
     this.outbox.transmit(this.connection);
+    this.channels.sync();
     this.#wire.onHello?.(expired, series, expires);
-    if (expired && this.#wire.onHello === undefined) this.#tell("onState", "expired");
-    if (from !== null && from !== node) this.#tell("onMove", { from, to: node });
+    if (expired && this.#wire.onHello === undefined) this.tell("onState", "expired");
+    if (from !== null && from !== node) this.tell("onMove", { from, to: node });
   }
 
   /** A new session misses what was published before it began. */
@@ -167,8 +215,11 @@ export class Postman {
       this.fail(new Error(error));
       return;
     }
-    let before = this.presence?.people ?? [];
-    if (this.watched !== undefined) {
+    const channel = this.channels.of(topic);
+    if (channel?.isWanted === false) return;
+    const owner = channel ?? this;
+    let before = owner.presence?.people ?? [];
+    if (this.watched !== undefined && channel === undefined) {
       // Nodes of earlier versions ignore the watch list. For a large topic they send only a total, which is
       // of no use here.
       if (people === null) return;
@@ -180,8 +231,18 @@ export class Postman {
     }
     const lacking = (some, all) => all.filter((one) => !some.some((other) => nameOf(other) === nameOf(one)));
     const [joined, left] = people === null ? [[], []] : [lacking(before, people), lacking(people, before)];
-    this.presence = { topic, count, people };
-    this.#tell("onPresence", { ...this.presence, joined, left });
+    owner.presence = { topic, count, people };
+    owner.tell("onPresence", { ...owner.presence, joined, left });
+  }
+
+  /** @param {any} frame A fleeting message. */
+  #flit(frame) {
+    const channel = this.channels.of(frame.fleeting);
+    try {
+      (channel ?? this).tell("onFleeting", this.decode(readMessage(frame)), { topic: channel?.name ?? frame.fleeting });
+    } catch (error) {
+      this.fail(error, frame.message);
+    }
   }
 
   /** Hands an item to the application. Returns a promise if `onMessage` returns one. */
@@ -191,12 +252,17 @@ export class Postman {
         this.position = item.position;
         this.liveSince ??= item.position;
       }
-      this.#save();
+      this.save();
       if (item.connection === this.connection) this.#wire.send(JSON.stringify({ confirm: item.mark }));
       return undefined;
     }
+    const channel = item.channel ?? (item.gap === undefined ? undefined : this.channels.of(item.gap));
+    if (channel !== undefined) {
+      this.#isDirty = true;
+      return channel.handle(item.frame ?? item)?.then(() => (this.#isDirty = true));
+    }
     if (item.gap !== undefined) {
-      this.#tell("onGap", { topic: item.gap, from: item.from, to: item.to });
+      this.tell("onGap", { topic: item.gap, from: item.from, to: item.to });
       return undefined;
     }
     const { message, frame } = item;
@@ -212,9 +278,11 @@ export class Postman {
       return undefined;
     }
     try {
-      const said = this.#options.onMessage?.(message, { id, topic, cause });
-      if (typeof said?.then === "function") {
-        return said.then(finish, (error) => {
+      const value = this.decode(message);
+      // A callback that throws must not keep the message from the others.
+      const waits = this.callbacks("onMessage").map((callback) => this.#call(callback, [value, { id, topic, cause }], message));
+      if (waits.some((said) => typeof said?.then === "function")) {
+        return Promise.all(waits).then(finish, (error) => {
           finish();
           this.fail(error, message);
         });
@@ -231,7 +299,7 @@ export class Postman {
     let key = `answer:${id}`;
     let said;
     try {
-      said = (await this.#options.onQuestion(question)) ?? "";
+      said = this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
     } catch (error) {
       [key, said] = [`refusal:${id}`, String(error?.message ?? error)];
     }
@@ -240,22 +308,27 @@ export class Postman {
 
   /** Saves the progress. Called when the inbox is empty or is waiting for the application. */
   #rest() {
-    if (this.#isDirty) this.#save();
+    if (this.#isDirty) this.save();
   }
 
-  #save() {
+  save() {
     this.#isDirty = false;
     if (this.#store === null) return;
     const { session, node, position } = this;
     const [done, causes] = [this.done.entries(), this.seen.causes()];
-    this.#store.save({ session, node, position, done, causes });
+    this.#store.save({ session, node, position, done, causes, channels: this.channels.saved() });
   }
 
-  #tell(name, ...args) {
+  tell(name, ...args) {
+    for (const callback of this.callbacks(name)) this.#call(callback, args);
+  }
+
+  /** @type {(callback: Function, args: any[], message?: any) => any} */
+  #call(callback, args, message) {
     try {
-      this.#options[name]?.(...args);
+      return callback(...args);
     } catch (error) {
-      this.fail(error);
+      return this.fail(error, message);
     }
   }
 }

@@ -195,7 +195,7 @@ class Requests {
 
   #refused(answer) {
     const { status, statusText } = answer;
-    if (status < 500 && CODE_OF[status] === undefined) this.#hooks.refused(`${status} ${statusText}`.trim());
+    if (status < 500 && CODE_OF[status] === undefined) this.#hooks.refused(`${status} ${statusText}`.trim(), status, true);
     this.#lose(CODE_OF[answer.status] ?? BROKEN, answer.headers.get("X-Atmosphere-error") ?? `answered with ${answer.status}`);
   }
 
@@ -262,7 +262,7 @@ class Requests {
       const text = await answer.text();
       if (answer.status === 400) this.#lose(CODE_OF[400], text);
       else if (answer.status === 413 && count > 0) return this.#shrink(count, length);
-      else if (answer.status === 401 || answer.status === 403) this.#hooks.refused(`${answer.status} to a POST: ${text.trim().slice(0, 200)}`);
+      else if (answer.status === 401 || answer.status === 403) this.#hooks.refused(`${answer.status} to a POST: ${text.trim().slice(0, 200)}`, answer.status);
       if (!answer.ok) return false;
       this.#hooks.heard();
       if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;

@@ -1,0 +1,154 @@
+//! The errors that a handler may return, and what each means for its client.
+
+use std::error::Error as StdError;
+
+use crate::{
+    app::{
+        claims::InvalidClaims,
+        dismissal::DismissError,
+        session::AttributeError,
+        streams::StreamError,
+        topic::{ClosureError, JoinError, NoDisk, PublishError, ResumeError, WithdrawError},
+    },
+    hub::{InvalidPattern, Refusal},
+    id::{InvalidPrincipal, InvalidPushKey, InvalidTopicName},
+    message::{AnswerError, JsonError},
+    proto::{Close, CloseCode, InvalidToken},
+};
+
+impl Close {
+    const NO_TOPICS: &str = "the limit of topics is reached; try again later";
+
+    fn for_want_of_topics() -> Self {
+        Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
+    }
+
+    /// Returns whether a handler has failed because all topics of the node are in use.
+    pub(in crate::app) fn is_for_want_of_topics(&self) -> bool {
+        self.failure.as_deref() == Some(Self::NO_TOPICS)
+    }
+}
+
+impl From<AttributeError> for Close {
+    fn from(err: AttributeError) -> Self {
+        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
+    }
+}
+
+impl From<JoinError> for Close {
+    fn from(err: JoinError) -> Self {
+        if err == JoinError::NoRoom {
+            return Self::for_want_of_topics();
+        }
+        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
+    }
+}
+
+impl From<JsonError> for Close {
+    fn from(err: JsonError) -> Self {
+        let cause = err.to_string();
+        match err {
+            JsonError::Read { .. } => Self::of_message(CloseCode::Policy, cause.clone(), &cause),
+            // The client must not learn what the application wanted to send.
+            _ => Self::of_message(CloseCode::Internal, NOT_HANDLED, &cause),
+        }
+    }
+}
+
+impl From<PublishError> for Close {
+    fn from(err: PublishError) -> Self {
+        let cause = err.to_string();
+        let code = match err {
+            PublishError::TooLarge { .. } => CloseCode::TooLarge,
+            PublishError::TooManyTopics => return Self::for_want_of_topics(),
+            // The client should continue on another node.
+            PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
+            // The client must not learn the names of the application's filters.
+            PublishError::Filtered { reason, .. } => {
+                return Self::of_message(CloseCode::Policy, reason, &cause);
+            }
+            _ => CloseCode::Policy,
+        };
+        Self::of_message(code, cause.clone(), &cause)
+    }
+}
+
+/// Why a message was not handled: any error, or a [`Close`], which ends the session.
+///
+/// In a [`Handler`](crate::Handler), whose methods return a [`Close`], `.map_err(HandlerError::from)?` has the same effect as
+/// `?` in a [`fallible`](crate::fallible) function.
+#[derive(Debug)]
+pub struct HandlerError(Close);
+
+impl From<HandlerError> for Close {
+    fn from(error: HandlerError) -> Self {
+        error.0
+    }
+}
+
+impl From<Close> for HandlerError {
+    fn from(close: Close) -> Self {
+        Self(close)
+    }
+}
+
+impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        // These error types have their own conversion to `Close`, which keeps internal details out of the
+        // client's answer.
+        if let Some(refused) = error.downcast_ref::<PublishError>() {
+            return Self(Close::from(refused.clone()));
+        }
+        if let Some(refused) = error.downcast_ref::<JoinError>() {
+            return Self(Close::from(*refused));
+        }
+        if let Some(invalid) = error.downcast_ref::<JsonError>() {
+            return Self(Close::from(invalid.clone()));
+        }
+        Self(Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error)))
+    }
+}
+
+impl From<Refusal> for HandlerError {
+    fn from(refusal: Refusal) -> Self {
+        Self(refusal.into())
+    }
+}
+
+/// Lets `?` turn these errors into a [`Close`] that fails one message. The node logs the cause.
+macro_rules! fail_the_message {
+    ($($error:ty),*) => {$(
+        impl From<$error> for Close {
+            fn from(error: $error) -> Self {
+                HandlerError::from(error).0
+            }
+        }
+    )*};
+}
+
+fail_the_message!(
+    AnswerError,
+    ClosureError,
+    DismissError,
+    InvalidClaims,
+    InvalidPattern,
+    InvalidPrincipal,
+    InvalidPushKey,
+    InvalidToken,
+    InvalidTopicName,
+    NoDisk,
+    ResumeError,
+    StreamError,
+    WithdrawError
+);
+
+/// Returns the text of an error, followed by those of its causes.
+pub(crate) fn with_causes(error: &dyn StdError) -> String {
+    error
+        .source()
+        .map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
+}
+
+/// The answer to a client that must not learn why its message failed.
+const NOT_HANDLED: &str = "the message could not be handled";

@@ -1,0 +1,77 @@
+//! [`TextStream`]: a text that one writer produces piece by piece, and that ends.
+//!
+//! A stream is a topic with a history. Its messages are the [`Entry`]s of its runs: a start, parts, and an end.
+//! Each call of `start` begins a new run, and readers read the latest one.
+
+mod entry;
+mod reader;
+mod responses;
+mod writer;
+
+use std::{sync::Arc, time::Duration};
+
+use super::{session::ClusterHandle, topic::Topic};
+use crate::{
+    id::{InvalidTopicName, TopicName},
+    proto::History,
+};
+
+pub use self::{
+    entry::StreamEnd,
+    reader::{StreamEvent, StreamReader},
+    responses::StreamBody,
+    writer::{StreamError, StreamWriter},
+};
+
+/// How the names of the topics of streams begin.
+pub(crate) const STREAMS: &str = "@stream/";
+
+/// How much of a stream is kept by default. A writer stays below both sizes, and below those of a topic.
+pub(crate) const KEPT: History =
+    History { messages: 10_000, bytes: 16 << 20, kept_for: Duration::from_secs(3_600) };
+
+/// A text that one writer produces piece by piece, such as the answer of a language model. Cheap to clone.
+///
+/// Readers on any node get it from its beginning, or from where they have stopped, and always learn how it has
+/// ended. A stream is kept for an hour: see [`Builder::streams_kept_for`](crate::Builder::streams_kept_for).
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::StreamEvent;
+///
+/// # async fn example(node: exosphere::Node) -> Result<(), exosphere::Error> {
+/// let answer = node.cluster().stream("answer/42")?;
+/// let mut writer = answer.start().await?;
+/// writer.append("Hello, ").await?;
+/// writer.append("world").await?;
+/// writer.finish().await?;
+///
+/// if let Some(mut reader) = answer.read().await {
+///     while let Some(StreamEvent::Part(part)) = reader.next().await {
+///         print!("{part}");
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[doc(alias = "resumable", alias = "tokens")]
+pub struct TextStream {
+    topic: Topic,
+    cluster: ClusterHandle,
+}
+
+impl ClusterHandle {
+    /// Returns the stream called `name`, whether it was started or not.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTopicName`]: the name must follow the rules for topics, and have at most 247 bytes.
+    pub fn stream(&self, name: &str) -> Result<TextStream, InvalidTopicName> {
+        let name =
+            TopicName::parse(&format!("{STREAMS}{}", name.strip_prefix('/').unwrap_or(name)))?;
+        let topic = Topic::new(name, Arc::clone(&self.directory.hub));
+        Ok(TextStream { topic, cluster: self.clone() })
+    }
+}

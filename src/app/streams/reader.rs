@@ -1,0 +1,254 @@
+//! Reading a stream.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use super::{
+    TextStream,
+    entry::{Entry, Run, Step, StreamEnd},
+};
+use crate::{
+    app::{
+        members::Members,
+        subscription::{Subscription, SubscriptionEvent},
+    },
+    base::clock,
+    id::NodeId,
+    proto::{Core, StartAt},
+};
+
+/// How long a node waits for a stream of which it has not heard.
+const NEWS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a node that has just started waits for what the others know.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long the writer's node must be gone until its stream has failed. Its last parts may come by another node.
+const GONE_FOR: Duration = Duration::from_millis(1_500);
+
+/// What a [`StreamReader`] returns.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(clippy::exhaustive_enums, reason = "a stream has parts, and then an end")]
+pub enum StreamEvent {
+    /// The next part.
+    Part(String),
+    /// The last event.
+    End(StreamEnd),
+}
+
+/// Reads one run of a [`TextStream`].
+#[derive(Debug)]
+pub struct StreamReader {
+    progress: Progress,
+    entries: Subscription,
+    writer: WriterNode,
+}
+
+/// Turns the entries of a stream into the events of one run.
+#[derive(Debug)]
+struct Progress {
+    run: u64,
+    /// How many parts the reader has, including those in `ready`.
+    parts: usize,
+    ready: VecDeque<StreamEvent>,
+    has_ended: bool,
+}
+
+/// Watches the node of a stream's writer.
+#[derive(Debug)]
+struct WriterNode {
+    id: Option<NodeId>,
+    members: Members,
+    gone_since: Option<Instant>,
+}
+
+impl TextStream {
+    /// Returns a reader of the latest run, from its beginning. Returns `None` if the stream was never started, or
+    /// has expired. That takes a moment, because the start may be on its way to this node.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn read(&self) -> Option<StreamReader> {
+        let run =
+            self.find(|_| true).await.filter(|run| run.writer.is_some() || !run.has_ended())?;
+        Some(self.reader(run, None))
+    }
+
+    /// Returns a reader that has the first `parts` of a run. It ends at once if a later run has replaced that one.
+    pub(super) async fn continue_at(&self, run: u64, parts: usize) -> Option<StreamReader> {
+        let latest = self.find(|latest| latest.number >= run).await?;
+        Some(self.reader(latest, Some((run, parts))))
+    }
+
+    /// Returns the latest run, once this node knows one that is as expected.
+    pub(super) async fn find(&self, is_expected: impl Fn(&Run) -> bool) -> Option<Run> {
+        if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
+            return Some(run);
+        }
+        let hub = &self.topic.hub;
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until(Core::is_caught_up)).await;
+        let mut news = self.topic.subscribe(StartAt::Now);
+        let until = clock::now() + NEWS_TIMEOUT;
+        loop {
+            if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
+                return Some(run);
+            }
+            tokio::time::timeout_at(until.into(), news.next()).await.ok()??;
+        }
+    }
+
+    fn reader(&self, latest: Run, from: Option<(u64, usize)>) -> StreamReader {
+        let (run, parts) = from.unwrap_or((latest.number, 0));
+        let mut progress = Progress { run, parts, ready: VecDeque::new(), has_ended: false };
+        if latest.number > run {
+            progress.end(StreamEnd::Stopped);
+        }
+        for step in latest.steps {
+            progress.handle(Entry { run: latest.number, step });
+        }
+        if latest.writer.is_none() {
+            progress.end(not_kept());
+        }
+        let writer =
+            WriterNode { id: latest.writer, members: self.cluster.members(), gone_since: None };
+        StreamReader {
+            progress,
+            entries: self.topic.subscribe(StartAt::Position(latest.end)),
+            writer,
+        }
+    }
+}
+
+impl StreamReader {
+    /// Returns the id of the run, as its [writer](super::StreamWriter::id) does.
+    pub fn id(&self) -> String {
+        self.progress.run.to_string()
+    }
+
+    /// Returns the next event. Returns `None` after the [end](StreamEvent::End), and without one if this node
+    /// shuts down.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future misses nothing.
+    pub async fn next(&mut self) -> Option<StreamEvent> {
+        while self.progress.ready.is_empty() && !self.progress.has_ended {
+            tokio::select! {
+                biased;
+                event = self.entries.next() => {
+                    // After a gap, the numbers of the parts show whether one is missing.
+                    if let SubscriptionEvent::Message(message) = event?
+                        && let Some(entry) = Entry::of(&message)
+                    {
+                        self.progress.handle(entry);
+                    }
+                }
+                () = self.writer.until_gone() => {
+                    self.progress.end(StreamEnd::Failed("the writer's node is gone".to_owned()));
+                }
+            }
+        }
+        self.progress.ready.pop_front()
+    }
+
+    /// Returns whether [`next`](Self::next) has an event without waiting.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.progress.ready.is_empty()
+    }
+}
+
+impl Progress {
+    fn handle(&mut self, Entry { run, step }: Entry) {
+        match step {
+            _ if self.has_ended || run < self.run => {}
+            _ if run > self.run => self.end(StreamEnd::Stopped),
+            Step::Start(_) => {}
+            Step::Parts(first, _) if first > self.parts => self.end(not_kept()),
+            Step::Parts(first, parts) => {
+                for part in parts.into_iter().skip(self.parts - first) {
+                    self.ready.push_back(StreamEvent::Part(part));
+                    self.parts += 1;
+                }
+            }
+            Step::End(end) => self.end(end),
+        }
+    }
+
+    fn end(&mut self, end: StreamEnd) {
+        if !std::mem::replace(&mut self.has_ended, true) {
+            self.ready.push_back(StreamEvent::End(end));
+        }
+    }
+}
+
+fn not_kept() -> StreamEnd {
+    StreamEnd::Failed("a part of the stream is no longer kept".to_owned())
+}
+
+impl WriterNode {
+    /// Waits until the node has been gone for [`GONE_FOR`]. Each reader decides that by itself and records nothing,
+    /// so a node that is cut off cannot end the stream for others.
+    async fn until_gone(&mut self) {
+        loop {
+            let is_there = self.id.is_some_and(|id| self.members.current().get(id).is_some());
+            self.gone_since = (!is_there).then(|| self.gone_since.unwrap_or_else(clock::now));
+            let changed = async {
+                if self.members.changed().await.is_none() {
+                    std::future::pending().await // This node ends, and so does the subscription.
+                }
+            };
+            match self.gone_since {
+                None => changed.await,
+                Some(since) => {
+                    if tokio::time::timeout_at((since + GONE_FOR).into(), changed).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events(had: usize, entries: Vec<(u64, Step)>) -> Vec<StreamEvent> {
+        let mut progress =
+            Progress { run: 5, parts: had, ready: VecDeque::new(), has_ended: false };
+        for (run, step) in entries {
+            progress.handle(Entry { run, step });
+        }
+        progress.ready.into()
+    }
+
+    fn parts(first: usize, letters: &str) -> Step {
+        Step::Parts(first, letters.chars().map(String::from).collect())
+    }
+
+    #[test]
+    fn a_reader_gets_each_part_of_its_run_once_and_nothing_after_the_end() {
+        let end = || Step::End(StreamEnd::Stopped);
+        let entries = vec![
+            (5, parts(0, "ab")),
+            (4, end()),
+            (5, parts(1, "bc")),
+            (5, end()),
+            (5, parts(3, "d")),
+        ];
+        let part = |text: &str| StreamEvent::Part(text.to_owned());
+        assert_eq!(
+            events(1, entries),
+            [part("b"), part("c"), StreamEvent::End(StreamEnd::Stopped)]
+        );
+    }
+
+    #[test]
+    fn a_missing_part_or_a_later_run_ends_the_reader() {
+        assert_eq!(events(0, vec![(5, parts(1, "b"))]), [StreamEvent::End(not_kept())]);
+        assert_eq!(events(0, vec![(6, parts(0, "a"))]), [StreamEvent::End(StreamEnd::Stopped)]);
+    }
+}

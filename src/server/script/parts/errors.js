@@ -1,0 +1,26 @@
+// The errors that an application can tell apart.
+
+/** The node, a guard or a handler has refused something. Trying again does not help. */
+export class Refusal extends Error {
+  name = /** @type {const} */ ("Refusal");
+}
+
+/** No answer came in time. */
+export class TimeoutError extends Error {
+  name = /** @type {const} */ ("TimeoutError");
+}
+
+/** A connection was refused or has ended. */
+export class ConnectionError extends Error {
+  name = /** @type {const} */ ("ConnectionError");
+
+  /**
+   * @param {string} message
+   * @param {{ status?: number, code?: number }} [facts] The HTTP status, or the close code.
+   */
+  constructor(message, facts = {}) {
+    super(message);
+    this.status = facts.status;
+    this.code = facts.code;
+  }
+}

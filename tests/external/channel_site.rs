@@ -1,0 +1,95 @@
+//! The application behind the tests of channels in a browser. It mounts its node below `/rt`, beside a fallback of
+//! its own. A file `banned` in the working directory takes project 20 away from the user `page`.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+use std::{path::Path, time::Duration};
+
+use axum::{Router, extract, routing::get};
+use exosphere::{
+    Access, Close, CloseCode, History, Limits, Message, Node, Principal, Refusal, Session,
+};
+use http::{Response, StatusCode, request::Parts};
+
+async fn publish(session: Session, message: Message) -> Result<(), Close> {
+    match message.as_text() {
+        Some("\"where?\"") => drop(session.answer(Message::json(session.path())?).await?),
+        Some("\"typing\"") => session.topic().publish_fleeting(message)?,
+        Some("\"to me\"") => {
+            drop(session.cluster().user(session.principal().unwrap()).send(message).await?)
+        }
+        _ => drop(session.topic().publish(message).await?),
+    }
+    Ok(())
+}
+
+async fn guard(access: Access) -> Result<(), Refusal> {
+    let (user, id) = (access.principal().unwrap().as_str(), access.param("id").unwrap());
+    if user == "page" && (id == "secret" || id == "20" && Path::new("banned").exists()) {
+        return Err(Refusal::new("members only"));
+    }
+    if user == "guest" && access.is_write() {
+        return Err(Refusal::new("guests may only read"));
+    }
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() {
+    let mut limits = Limits::default();
+    limits.session_kept = Duration::from_secs(10);
+    let node = Node::builder("channel-site").limits(limits).authenticate(async |request: Parts| {
+        let user = request
+            .uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .find_map(|pair| pair.strip_prefix("user="));
+        let refusal =
+            || Response::builder().status(StatusCode::UNAUTHORIZED).body("who?".into()).unwrap();
+        user.and_then(|user| Principal::new(user).ok()).map(Some).ok_or_else(refusal)
+    });
+    let node = node
+        .route("/live", publish)
+        .route("/project/{id}", publish)
+        .authorize("/project/{id}", guard);
+    let history = History { messages: 5_000, ..History::default() };
+    let node =
+        node.share_presence("/project/{id}", &[]).history("/project/{id}", history).inbox(history);
+    let node = node.start().await.unwrap();
+    let remove = async |extract::State(node): extract::State<Node>| {
+        let close = Close::new(CloseCode::Forbidden, "you were removed");
+        let person = Principal::new("page").unwrap();
+        node.topic("/project/20").unwrap().remove_person(&person, close).await.unwrap();
+    };
+    let linked = async |extract::State(node): extract::State<Node>| {
+        // Under steady traffic a node is never caught up for long, so wait for what it has heard of by now.
+        let heard_of = node.look(|core| core.heard_of());
+        let has_all = || {
+            node.look(|core| !core.is_restoring() && core.replica().applied().includes(&heard_of))
+        };
+        for _ in (0..100).take_while(|_| !has_all()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let members = node.members().current();
+        let is_linked =
+            |other: &&exosphere::Member| has_all() && node.look(|core| core.is_linked(other.id));
+        let linked = members.members().iter().filter(is_linked);
+        format!("{} of {}", linked.count() + 1, members.members().len())
+    };
+    let has = async |extract::State(node): extract::State<Node>,
+                     extract::Path(id): extract::Path<String>| {
+        node.cluster().session(id.parse().unwrap()).is_some().to_string()
+    };
+    let app = Router::new()
+        .route("/remove", get(remove))
+        .route("/linked", get(linked))
+        .route("/has/{id}", get(has));
+    let app = app
+        .nest_service("/rt", node.service())
+        .fallback(async || "the application's own")
+        .with_state(node.clone());
+    let server = node.listen("127.0.0.1:0").unwrap();
+    println!("listening http://{}", server.local_addr());
+    server.app(app).await.unwrap();
+}

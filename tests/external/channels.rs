@@ -1,0 +1,30 @@
+//! Channels in `exosphere.js`, and in React.
+
+use crate::support;
+
+async fn drive(args: &[&str]) {
+    let site = env!("CARGO_BIN_EXE_channel-site");
+    let mut command = support::node_js(&[&[args[0], site], &args[1..]].concat());
+    assert!(command.status().await.unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_script_has_channels_typed_messages_listeners_and_errors() {
+    if support::has_stock_clients() {
+        drive(&["channels.mjs"]).await;
+    }
+}
+
+/// Goal: a React page with 20 channels on one connection gets each message once, and in its publisher's order,
+/// through kills of the nodes behind nginx and an expired session. `ROUNDS=20` sets the number of kills.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_react_page_with_twenty_channels_behind_nginx_loses_nothing() {
+    let has_all = support::has_stock_clients() && support::has_program("nginx");
+    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    let rounds = support::rounds(2).to_string();
+    for transport in ["websocket", "long-polling"] {
+        drive(&["channels-page.mjs", transport, &rounds, "--chromium", &chromium]).await;
+    }
+}
