@@ -13,6 +13,7 @@ import { connect } from "./exosphere.mjs";
 const HERE_EVERY_MS = 20_000;
 const GONE_AFTER_MS = 90_000;
 const LINES_KEPT = 500;
+const SAID_KEPT = 100;
 const KEYS_KEPT = 2000;
 const OUTBOX_LIMIT = 100;
 const PEOPLE_LIMIT = 500;
@@ -36,6 +37,8 @@ class Room {
     this.people = new Map();
     this.keys = new Set();
     this.opened = false;
+    /** The conversation, which this tab keeps over a reload. The session brings what was said meanwhile. */
+    this.said = recallSaid(name);
     const path = `/chat/${encodeURIComponent(name)}`;
     this.client = connect(endpoints().map((endpoint) => `${location.protocol}//${endpoint}${path}`), {
       // Loaded again, the page goes on where it was.
@@ -90,9 +93,16 @@ class Room {
     clearTimeout(this.answer);
   }
 
+  /** @param {any} message What somebody has said. */
+  keepSaid(message) {
+    this.said = [...this.said, { ...message, mine: message.from === self.from }].slice(-SAID_KEPT);
+    keepSaid(this.name, this.said);
+  }
+
   leave() {
     this.part();
     this.client.close();
+    keepSaid(this.name, []);
   }
 
   announce(type) {
@@ -116,13 +126,16 @@ class Room {
   receive(text) {
     const message = parse(text);
     if (message === null) {
-      addMessage({ from: "", name: "anonymous", node: null, at: Date.now(), text });
+      const plain = { from: "", name: "anonymous", node: null, at: Date.now(), text };
+      this.keepSaid(plain);
+      addMessage(plain);
       return;
     }
     const mine = message.from === self.from;
     if (message.type === "say") {
       if (this.keys.has(message.key)) return;
       this.remember(message.key);
+      this.keepSaid(message);
       if (mine) {
         confirmMessage(message);
         return;
@@ -279,6 +292,7 @@ function showRoom() {
   $("room-title").textContent = name;
   $("text").placeholder = `Message #${name}`;
   $("messages").replaceChildren();
+  for (const message of room.said) addMessage({ ...message, from: message.mine ? self.from : message.from });
   toEnd();
   unseen = 0;
   showTitle();
@@ -480,6 +494,24 @@ function recall(key) {
 function keep(key, value) {
   try {
     localStorage.setItem(`exosphere.chat.${key}`, value);
+  } catch {
+    // Not kept.
+  }
+}
+
+/** @type {(room: string) => any[]} */
+function recallSaid(room) {
+  try {
+    return JSON.parse(sessionStorage.getItem(`exosphere.chat.said.${room}`) ?? "[]");
+  } catch {
+    return [];
+  }
+}
+
+/** @type {(room: string, said: any[]) => void} */
+function keepSaid(room, said) {
+  try {
+    sessionStorage.setItem(`exosphere.chat.said.${room}`, JSON.stringify(said));
   } catch {
     // Not kept.
   }

@@ -69,6 +69,9 @@ struct Arguments {
     /// The cluster to be a node of.
     #[arg(long, value_name = "NAME", default_value = "chat")]
     cluster: String,
+    /// Lets any client subscribe to the topics `/channel/NAME`, which keep a history.
+    #[arg(long)]
+    channels: bool,
     #[command(flatten)]
     nodes: nodes::Nodes,
     /// The directory to store messages and sessions in, one for each node. Then what clients push
@@ -204,6 +207,13 @@ async fn start(
     let builder = builder.on_log_filter(in_force, set_filter);
     let builder = arguments.licensed.apply(builder)?;
     let mut builder = arguments.nodes.apply(builder)?;
+    if arguments.channels {
+        let path = "/channel/{name}";
+        builder = builder
+            .route(path, publish)
+            .authorize(path, async |_| Ok(()))
+            .history(path, History::default());
+    }
     if let Some(path) = arguments.store {
         builder = builder.store(path).durability(Durability::Disk);
     }

@@ -15,9 +15,11 @@ mod buddies;
 #[cfg(all(feature = "client", unix))]
 #[path = "../support/certificates.rs"]
 mod certificates;
+mod channels;
 mod embedding;
 #[cfg(feature = "control")]
 mod errors;
+mod examples;
 mod fair_shares;
 mod handlers;
 mod holders;
@@ -39,6 +41,7 @@ mod sim;
 mod sim_socketio;
 mod slow_consumers;
 #[cfg(feature = "sim")]
+mod streams;
 mod subscriptions;
 #[cfg(all(feature = "control", feature = "sim"))]
 mod tutorial;

@@ -15,12 +15,18 @@ const SOURCE = here("../../src/server/script");
 const TSC = here("node_modules/typescript/bin/tsc");
 
 const AS_MODULE = `
-import exosphere, { connect, type Client, type Options } from "exosphere";
+import exosphere, { connect, ConnectionError, Refusal, type Client, type Options } from "exosphere";
 
 const options: Options = { onMessage: (message, { topic }) => console.log(topic, message), persist: "chat" };
 const client: Client = connect("http://localhost/chat", options);
 const { nodes } = await client.push({ text: "hello" });
 nodes.toFixed(exosphere.version);
+const typed = connect<{ title: string }, { add: string }>("http://localhost/live", { json: true });
+typed.on("message", ({ title }) => console.log(title.length));
+const tasks = typed.subscribe("/project/7", { history: 5, onMessage: ({ title }) => console.log(title.length) });
+await tasks.push({ add: "a task" }).catch((error) => error instanceof Refusal || (error instanceof ConnectionError && error.status));
+// @ts-expect-error That is not what this client sends.
+tasks.push({ title: "a task" });
 // @ts-expect-error There is no such option.
 connect("http://localhost/chat", { onMassage() {} });
 `;
@@ -43,7 +49,7 @@ try {
 
   const installed = join(home, "node_modules/exosphere");
   assert.deepEqual((await readdir(installed)).sort(), [
-    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "package.json", "parts",
+    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "package.json", "parts", "react.d.ts", "react.mjs",
   ]);
 
   const program = join(home, "program.mjs");

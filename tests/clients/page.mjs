@@ -273,6 +273,13 @@ async function drive(browser) {
     await shot(grace, "medium-dark");
   });
 
+  await step("the conversation outlasts a reload", async () => {
+    const before = await texts(grace);
+    await grace.reload();
+    await hears(grace, before.at(-1));
+    check((await texts(grace)).join() === before.join(), `the room shows ${brief((await texts(grace)).join())}`);
+  });
+
   return { nodes, steps, screenshots: (await fs.readdir(shots)).filter((name) => name.endsWith(".png")).sort() };
 }
 

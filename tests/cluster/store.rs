@@ -259,8 +259,7 @@ async fn a_node_raises_its_limit_of_open_files() {
     #[cfg(target_os = "linux")]
     {
         let open = fs::read_dir(format!("/proc/{}/fd", chat.pid())).unwrap().count();
-        // Not all: on a slow machine, the first clients have been silent for too long by now.
-        assert!(open > 2 * 1_024, "the node has only {open} open files");
+        assert!(open > CLIENTS, "the node has only {open} open files");
     }
     let mut last = Client::bare(chat.http(), "/chat/last").await;
     last.send("still served").await;

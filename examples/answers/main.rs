@@ -1,0 +1,104 @@
+//! Streamed answers that survive a reload, and the death of the reader's node. A script stands for the model.
+//!
+//! ```text
+//! cargo run --example answers -- [ADDR]
+//! ```
+//!
+//! The page reads with an `EventSource`. The routes below `/api/chat` also serve `useChat` of the AI SDK.
+
+use std::time::Duration;
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode, header},
+    response::{Html, IntoResponse},
+    routing::{get, post},
+};
+use exosphere::{Node, StreamError, StreamWriter, TextStream};
+use serde_json::Value;
+
+const SCRIPT: &str = "This answer is a stream. One node writes it, and every node has a copy of what was written so far. \
+    So you may load this page again while I speak: it begins at the first word, catches up, and goes on. \
+    \n\nStart a second node on another port, and open this address with that port. Both pages show the same words. \
+    Stop me from either page, and I stop on both. \n\nIf the node that writes is killed, the other page says so \
+    within seconds, and keeps what it has. Ask me to count to a number for a longer answer.";
+
+type Failure = (StatusCode, String);
+
+/// Stands for a language model. It counts to the number in a question, or else recites its script.
+async fn write(question: String, mut writer: StreamWriter) -> Result<(), StreamError> {
+    let number = question
+        .split(|letter: char| !letter.is_ascii_digit())
+        .find_map(|word| word.parse::<u16>().ok());
+    let (tokens, pause): (Vec<_>, _) = match number {
+        Some(last) => ((1..=last).map(|number| format!("{number} ")).collect(), 3),
+        None => (SCRIPT.split_inclusive(' ').map(str::to_owned).collect(), 120),
+    };
+    for token in tokens {
+        writer.append(token).await?; // Fails once somebody has stopped the stream.
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+    writer.finish().await
+}
+
+/// Returns the stream of a chat. Your application would check here that the chat belongs to the user.
+fn stream(node: &Node, chat: &str) -> Result<TextStream, Failure> {
+    node.cluster().stream(chat).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
+}
+
+fn unavailable(error: impl ToString) -> Failure {
+    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}
+
+/// Begins to answer the last message of a chat. The writer outlasts this request.
+#[expect(clippy::disallowed_methods, reason = "the example is no node")]
+async fn ask(
+    State(node): State<Node>,
+    Json(chat): Json<Value>,
+) -> Result<impl IntoResponse, Failure> {
+    let last = chat["messages"].as_array().and_then(|messages| messages.last());
+    let question =
+        last.and_then(|message| message["parts"][0]["text"].as_str()).unwrap_or_default();
+    let stream = stream(&node, chat["id"].as_str().unwrap_or_default())?;
+    tokio::spawn(write(question.to_owned(), stream.start().await.map_err(unavailable)?));
+    Ok(stream.ai_sdk_response().await)
+}
+
+async fn resume(
+    State(node): State<Node>,
+    Path(chat): Path<String>,
+) -> Result<impl IntoResponse, Failure> {
+    Ok(stream(&node, &chat)?.ai_sdk_response().await)
+}
+
+async fn events(
+    State(node): State<Node>,
+    Path(chat): Path<String>,
+    headers: HeaderMap,
+) -> Result<impl IntoResponse, Failure> {
+    Ok(stream(&node, &chat)?.event_source_response(&headers).await)
+}
+
+async fn stop(State(node): State<Node>, Path(chat): Path<String>) -> Result<(), Failure> {
+    stream(&node, &chat)?.stop().await.map(drop).map_err(unavailable)
+}
+
+#[tokio::main]
+async fn main() -> Result<(), exosphere::Error> {
+    let node = Node::builder("answers").start().await?;
+    let file = |kind, text| get(async move || ([(header::CONTENT_TYPE, kind)], text));
+    let app = Router::new()
+        .route("/", get(Html(include_str!("index.html"))))
+        .route("/page.js", file("text/javascript", include_str!("page.js")))
+        .route("/theme.css", file("text/css", include_str!("../theme.css")))
+        .route("/api/chat", post(ask))
+        .route("/api/chat/{id}/stream", get(resume))
+        .route("/api/chat/{id}/events", get(events))
+        .route("/api/chat/{id}/stop", post(stop))
+        .with_state(node.clone());
+    let server =
+        node.listen(std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned()))?;
+    println!("listening http://{}", server.local_addr());
+    Ok(server.app(app).shutdown_on(tokio::signal::ctrl_c()).await?)
+}
