@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 
+import channels
 import crowds
 from systems import CHAT, HERE, INSTALLED, Server, systems
 
@@ -82,6 +83,14 @@ SCENARIOS = {
         "5,000 clients miss 10 messages and reconnect at the same time", "--connecting 5000 comeback",
         [("p99_ms", "99 % are complete after", "ms"), ("p50_ms", "50 % after", "ms"), cpu("client")],
         "exosphere centrifugo socketio", recovers=True,
+    ),
+    "channels": Scenario(
+        "10,000 clients subscribe to 20 channels each, and then reconnect at the same time", "",
+        [
+            ("bytes_each", "memory of a subscription", "B"), ("all_mib", "all memory", "MiB"),
+            ("subscribe_s", "all subscribed after", "s"), ("reconnect_s", "all back after", "s"), cpu("client that is back"),
+        ],
+        "exosphere-channels centrifugo", recovers=True, drive=channels.measure,
     ),
     "pair": Scenario(
         "From a client of one node to a client of another, 200 messages a second", "pair",

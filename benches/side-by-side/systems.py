@@ -76,6 +76,7 @@ def systems(chat, changed):
         "bare": peer("a bare loop of `send`", "bare", BUILT / "bare-rooms", "127.0.0.1:PORT"),
         "exosphere": exosphere(chat, "exosphere"),
         "exosphere-socketio": exosphere(chat, "exosphere, Socket.IO clients", "namespaces"),
+        "exosphere-channels": dataclasses.replace(exosphere(chat, "exosphere"), recovery=["--channels"]),
         "exosphere-nats": exosphere(chat, "exosphere", broker="nats"),
         "exosphere-redis": exosphere(chat, "exosphere", broker="redis"),
         "uws": peer("uWebSockets", "bare", INSTALLED / "python/bin/python", HERE / "uws-rooms.py", "PORT"),
