@@ -15,7 +15,7 @@ use exosphere::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{self, Chat, Client, Mark, Place, get, meet, post, sees, serve, until};
+use crate::support::{self, Chat, Client, Mark, Place, get, post, sees, serve, until};
 
 pub(super) async fn run(driver: &[&str]) {
     let output = support::node_js(driver).output().await.unwrap();
@@ -301,7 +301,7 @@ async fn the_redis_emitter_reaches_clients_of_all_nodes() {
         place.node().socket_io(io).bridge(exosphere::Bridge::socket_io_emitter(url)).start()
     };
     let nodes = [start().await.unwrap(), start().await.unwrap()];
-    meet(nodes.each_ref()).await;
+    crate::support::meet(nodes.each_ref()).await;
     let is_connected = || nodes.iter().any(|node| node.bridges()[0].state == "connected");
     support::until("a node is connected to Redis", is_connected).await;
     let urls = nodes.each_ref().map(|node| format!("http://{}/rooms", serve(node)));
