@@ -207,6 +207,16 @@ async fn closed_topics_are_listed(tower: &Tower) {
 /// command did not reach.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_and_the_audit_log_name_a_node_that_does_not_answer() {
+    for _ in 0..10 {
+        if names_a_silent_node().await {
+            return;
+        }
+    }
+    panic!("each node has reported the loss of its client before it ended");
+}
+
+/// Returns false if the dying node has still reported that its client is gone. A list need not ask it then.
+async fn names_a_silent_node() -> bool {
     let place = Place::new("silent");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let builder = chat(place.node());
@@ -223,12 +233,16 @@ async fn lists_and_the_audit_log_name_a_node_that_does_not_answer() {
         tower.get("/api/v1/sessions"),
         tower.act("PUT", "/api/v1/heartbeat", Some(json!({"ms": 2_000})))
     );
+    if sessions["items"][0]["state"] == "detached" {
+        return false;
+    }
     assert_eq!(sessions["unanswered"], json!([dead]), "{sessions}");
     assert_eq!(set["nodes"].as_array().unwrap().len(), 2);
     let audit = tower.get("/api/v1/audit").await;
     let entry = &audit["items"][0];
     let detail = entry["detail"].as_str().unwrap();
     assert!(entry["done"] == true && detail.ends_with(&format!(" (on {dead})")), "{audit}");
+    true
 }
 
 /// Goal: the audit log can be read to its end while operators add new entries.
