@@ -1,6 +1,6 @@
 //! What a cluster costs as it grows: each further node, and a node that joins many sessions.
 //!
-//! Each node has a thread of its own in this process, and a UDP socket. The first one publishes, and the second
+//! Each node has its own threads in this process, and a UDP socket. The first one publishes, and the second
 //! one has the only client.
 //!
 //! ```text
@@ -54,7 +54,7 @@ fn main() -> Result<(), Failure> {
     }
 }
 
-/// Prints what the last node of a cluster spends, and what all nodes send.
+/// Prints the mean processor time of a node, with the publisher and the client, and the bytes for each receiving node.
 fn costs(count: usize) -> Result<(), Failure> {
     let home = tempfile::tempdir()?;
     let machines = cluster(home.path(), count)?;
@@ -69,12 +69,12 @@ fn costs(count: usize) -> Result<(), Failure> {
         thread::sleep(MEASURED);
         Ok(())
     })?;
-    print!("{count:>2} nodes: idle {:.1} ms/s", idle[0] * 1e3);
+    print!("{count:>2} nodes: idle {:.1} ms/s", idle[0] * 1e3 / count as f64);
     for rate in [100, 1_000].into_iter().filter(|_| count > 2) {
         let busy = spent(&|| publish(&machines, rate, |took| took >= MEASURED).map(drop))?;
         let [time, bytes] = [0, 1].map(|at| (busy[at] - idle[at]) / f64::from(rate));
         let bytes = bytes / (count - 1) as f64;
-        print!("; at {rate}/s {:.0} us and {bytes:.0} B", time * 1e6);
+        print!("; at {rate}/s {:.0} us and {bytes:.0} B", time * 1e6 / count as f64);
     }
     println!();
     Ok(())
@@ -196,11 +196,11 @@ impl Machine {
         self.runtime.block_on(task).expect("the work does not panic")
     }
 
-    /// Returns the processor time of this node in seconds, and how many bytes all nodes have sent.
+    /// Returns the processor time of all nodes in seconds, and how many bytes they have sent.
     fn figures(&self) -> [f64; 2] {
         self.run(async |node| {
             let links = node.cluster_report().await.links;
-            let time = clock_gettime(ClockId::ThreadCPUTime);
+            let time = clock_gettime(ClockId::ProcessCPUTime);
             let bytes = links.iter().map(|link| link.sent_bytes as f64).sum();
             [time.tv_sec as f64 + time.tv_nsec as f64 / 1e9, bytes]
         })
