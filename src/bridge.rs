@@ -45,6 +45,33 @@ pub(crate) struct Clients {
 /// [`Builder::bridge`](crate::Builder::bridge) adds it to a node. Give all nodes the same bridges. One of them
 /// runs the bridge, and another one takes over when that node is gone.
 ///
+/// A bridge writes batches of up to 1,024 messages or 4 MiB. It reads batches of up to 256 messages, and from Redis
+/// of at most about 4 MiB.
+///
+/// # Duplicates
+///
+/// An inbound bridge deduplicates each message with a `publish_once` key, which counts toward the limit on those
+/// keys. A bridge that exports one topic writes no duplicates to Redis. Duplicates are possible in these cases:
+///
+/// - The bridge's node stops during a broker outage of over 10 minutes. The last imported messages can then be
+///   published twice.
+/// - A bridge exports several topics to Redis, and its node dies with more than a batch of messages unsent.
+/// - A message is resent to JetStream after the stream's duplicate window (2 minutes by default).
+///
+/// # Failures
+///
+/// - While the broker is unreachable, the bridge logs the error and retries with a backoff of 0.1 to 5 s.
+/// - The timeout for broker requests starts at 2 s. It doubles each time it expires, up to 64 s, so that large
+///   messages get through.
+/// - If a stream was trimmed before the bridge read it, the bridge resumes at the oldest remaining entry. Every topic
+///   that it could publish to reports a gap.
+/// - If the offset, consumer or stream of a connected bridge is deleted, the bridge resumes from the offset in its
+///   memory. It reads a recreated stream from the beginning.
+/// - A bridge skips a message that is too large, that a filter refuses, or whose NATS subject is full or forbidden.
+/// - A bridge that has paused for a closed topic, or at the limit on topics, retries within 5 s.
+/// - During a partition, both sides run the bridge. Each JetStream message reaches only one side until the partition
+///   heals.
+///
 /// # Examples
 ///
 /// ```
@@ -132,12 +159,23 @@ impl Bridge {
     }
 
     /// Connects topics with a stream of NATS JetStream, which must exist. The URL is that of a [`Backplane`].
+    ///
+    /// The bridge skips a message whose subject is forbidden or not part of the stream. However, a bridge that has
+    /// not yet exported anything from this node holds all messages until you fix the subject. The bridge warns if the
+    /// stream sets `consumer_limits.inactive_threshold`.
     #[cfg(feature = "nats")]
     pub fn jetstream(url: impl Into<String>, stream: impl Into<String>) -> Self {
         Self::new(Broker::JetStream, url.into(), stream.into())
     }
 
     /// Connects topics with the stream at a key of Redis or Valkey. The URL is that of a [`Backplane`].
+    ///
+    /// Before Redis 7, the bridge cannot detect that unread entries were trimmed. If the key holds something other
+    /// than a stream, the bridge retries until you fix the key.
+    ///
+    /// The bridge stores its offset at the key `exosphere:CLUSTER:NAME`, and logs a missing or invalid one. In Redis
+    /// Cluster, an outbound bridge prefixes that key with `{STREAM}:`, or with `STREAM:` if the stream has a hash
+    /// tag.
     #[cfg(feature = "redis")]
     pub fn redis_stream(url: impl Into<String>, key: impl Into<String>) -> Self {
         Self::new(Broker::Redis, url.into(), key.into())
@@ -147,6 +185,9 @@ impl Bridge {
     /// `@socket.io/redis-emitter`. Such a bridge has no topic. The URL is that of a [`Backplane`].
     ///
     /// Redis does not keep what is published while no node is connected.
+    ///
+    /// Events, rooms and the emitter's other operations apply to clients of a `Namespace`. Clients of ordinary routes
+    /// receive each event as JSON inside a `message` event.
     #[cfg(all(feature = "redis", feature = "socketio"))]
     pub fn socket_io_emitter(url: impl Into<String>) -> Self {
         Self::socket_io_emitter_with_key(url, "socket.io")

@@ -58,6 +58,27 @@ const MAX_CONNECTIONS: usize = 256;
 
 /// Configuration of Tower Control: the tokens of its operators, the hosts that it answers for, and TLS.
 ///
+/// # The console
+///
+/// The console works on phones, in light and dark mode, by keyboard, and with a screen reader. It loads nothing from
+/// other hosts.
+///
+/// - Nodes are labeled by host name. Nodes that share a host, or have stopped, are labeled by id.
+/// - A node's failure appears within 3 s. If the node that serves the console dies, the console warns you and keeps
+///   trying to reconnect.
+/// - A topic's page shows its filters, limits, tasks and present users.
+/// - The search finds users, topics, streams, sessions, nodes and pages.
+///
+/// # Atmosphere's admin API
+///
+/// - `GET broadcasters` also lists unused routes that have no path parameters.
+/// - After `DELETE broadcasters/destroy`, the node that you called hides the topic until a client joins it again.
+///   Other nodes list the topic as empty.
+/// - Every 250 ms, `/atmosphere/admin/events` sends one `MessageBroadcast` for each topic with new messages. Its
+///   field `messages` is their number. At most 1,000 topics are watched.
+/// - Error responses have an additional field, `error`.
+/// - Endpoints of unsupported modules, such as agents and rooms, return empty lists.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -193,6 +214,12 @@ impl Control {
 impl Node {
     /// Serves Tower Control on `addr` until the node has shut down. Without this call, a node does not
     /// serve it.
+    ///
+    /// The listener speaks HTTP/1.1, and accepts 256 connections. For each token, the node runs eight requests at
+    /// once and queues 64 more. Further requests get status 429. Publishing has limits of its own.
+    ///
+    /// Queries take at most a fifth of the node's time. With thousands of sessions or messages, the metric
+    /// `exosphere_messages_awaited` shows the value from the previous scrape.
     ///
     /// # Errors
     ///

@@ -71,6 +71,10 @@ const SHUTDOWN_STEP: Duration = Duration::from_secs(5);
 ///
 /// The node runs until it is [drained](Self::drain) or [shut down](Self::shutdown), or the process ends.
 /// Dropping every `Node` does not stop it.
+///
+/// A panic in a hook or a `Discover` does not stop the node. Only the operation that called it fails. If your
+/// `tracing` subscriber panics on one of this crate's log lines, only that line is lost. If it panics on a client's
+/// span or on a handler's log line, that client's session may end.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -233,6 +237,19 @@ impl Node {
     ///
     /// The service implements both `tower`'s and `hyper`'s `Service`. Your server must allow HTTP/1.1
     /// upgrades, or clients cannot use WebSockets.
+    ///
+    /// # Readiness
+    ///
+    /// `/healthz` answers 503 while the node is joining, catching up, draining or stopping. It also does so if the
+    /// node has too few peers for `Durability::Strict`, or if its peers ignore it. Otherwise, losing its peers does
+    /// not make a ready node unready. `OPTIONS /` gets the same answer, even over HTTP/1.0 and without a host.
+    ///
+    /// A node that uses seeds, DNS, custom discovery or a backplane becomes ready once it has copied a peer's state.
+    /// If no peer answers within 3 s, the node starts a new cluster, except in these cases:
+    ///
+    /// - It has never reached its backplane, or no discovery lookup has succeeded.
+    /// - A peer rejects its handshake.
+    /// - Discovery lists other nodes. The node then waits up to a minute for them, unless it is itself a seed.
     pub fn service(&self) -> NodeService {
         NodeService::http(Arc::clone(&self.inner.server))
     }
@@ -243,6 +260,12 @@ impl Node {
     /// `/org.atmosphere.grpc.AtmosphereService/`, `/grpc.health.v1.Health/`,
     /// `/grpc.reflection.v1.ServerReflection/` and the reflection service's older version, `v1alpha`. Your server
     /// must allow HTTP/2.
+    ///
+    /// If a stream sends a `MESSAGE` to a topic that it is subscribed to, the handler sees that subscription's
+    /// session as the sender. Otherwise the message is treated like a POST without a session.
+    ///
+    /// A subscriber gets the history and the `X-Exosphere-History` headers only if the handler has added its session
+    /// to the topic, as the default `Handler::ready` does.
     #[cfg(feature = "grpc")]
     pub fn grpc_service(&self) -> NodeService {
         NodeService::grpc(Arc::clone(&self.inner.grpc))

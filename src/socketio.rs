@@ -45,6 +45,9 @@ pub use namespace::{Connected, Event, Namespace, Refusal, Visitor};
 pub use socket::{AcknowledgeError, EmitError, RoomError, Socket};
 
 /// The Socket.IO server of a node, which is yet to be started: see [`Builder::socket_io`](crate::Builder::socket_io).
+///
+/// Nodes forward polls to the node that holds the session. If a node dies while forwarding a poll, the client
+/// reconnects.
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Builder::socket_io`"]
 pub struct SocketIo {
@@ -74,6 +77,11 @@ impl SocketIo {
     ///
     /// Each event then has one more argument: an offset, which the client sends back to recover.
     /// Defaults to false, as in Socket.IO, because some applications count arguments.
+    ///
+    /// Missed events arrive after the `connect` event. Recovery fails if a room's guard takes over 10 s. A client may
+    /// receive duplicates if it disconnects while catching up on over 1,000 events from several rooms.
+    ///
+    /// Without recovery, the sessions of a crashed node end after about 5 s.
     pub fn recovery(mut self, is_on: bool) -> Self {
         self.settings.recovery = is_on;
         self

@@ -12,10 +12,10 @@ use crate::{
 impl Topic {
     /// Removes a person from this topic, on all nodes.
     ///
-    /// The person's sessions and bare WebSockets at this topic's path end, and their clients get `close`. The person's
-    /// other sessions leave the topic, and go on: a channel ends with the reason of `close`.
-    /// Change what your [guard](crate::Builder::authorize) answers first,
-    /// or the person can come back.
+    /// The person's sessions and bare WebSockets at this topic's path end, and their clients get `close`. The
+    /// person's other sessions leave the topic, and go on: a channel ends with the reason of `close`. Change what
+    /// your [guard](crate::Builder::authorize) answers first, or the person can come back. A guard that is checking
+    /// this person during the call is asked again.
     ///
     /// # Errors
     ///
@@ -49,7 +49,7 @@ impl ClusterHandle {
     /// Ends all sessions and bare WebSockets of a person, on all nodes. Their clients get `close`.
     ///
     /// Make [`authenticate`](crate::Builder::authenticate) refuse the person's credential first, or the person can
-    /// come back.
+    /// come back. A guard that is checking this person during the call is asked again.
     ///
     /// # Errors
     ///

@@ -14,9 +14,13 @@ impl Topic {
     /// Sends a best-effort message, such as a typing indicator, to the clients that are connected now and
     /// read this topic, on every node.
     ///
-    /// The message is never kept, acknowledged or sent again. It is the first to be dropped for a client that
-    /// reads slowly: at most 32 such messages wait for a client. A [filter](crate::Builder::filter) sees it as any
-    /// other message.
+    /// The message is never kept, acknowledged or sent again. It is the first to be dropped for a client that reads
+    /// slowly: at most 32 such messages wait for a client. At most 1,024, or 2 MiB, wait for another node. Beyond
+    /// that, the oldest is dropped. A [filter](crate::Builder::filter) sees it as any other message.
+    ///
+    /// It may overtake ordinary messages, but a slow client receives ordinary messages first. A `Subscription` never
+    /// receives it. Clients other than `exosphere.js` and `exosphere::client` see an ordinary message without an id
+    /// or position.
     ///
     /// # Errors
     ///

@@ -25,9 +25,11 @@ pub use state::{WithState, with_state};
 
 /// The application's code for the sessions of a route.
 ///
-/// For each session, the node makes one call at a time, in the order in which things happened. Calls for
-/// different sessions run at the same time, so a slow call delays only its own client. A call that waits
-/// without `.await` also delays delivery to that client: use `tokio::task::spawn_blocking` for it.
+/// For each session, the node makes one call at a time, in the order in which things happened. Calls for different
+/// sessions run at the same time, so a slow call delays only its own client. A call that waits without `.await` also
+/// delays delivery to that client: use `tokio::task::spawn_blocking` for it.
+///
+/// If a client posts or reconnects to another node, both nodes can run methods for its session at the same time.
 ///
 /// Write the methods as `async fn`; the signatures here only add that their futures are [`Send`]. An
 /// `async fn` or a closure is enough for a handler that needs only [`message`](Self::message).
@@ -79,7 +81,8 @@ pub trait Handler: Send + Sync + 'static {
     /// A client that posts without a session, subscribes to this path as a channel, or joins it as a Socket.IO room,
     /// must pass this method too, and [`disconnect`](Self::disconnect) follows. What these two calls join, send,
     /// publish or close then has no effect. Only a [guard](crate::Builder::authorize) with this route's own pattern
-    /// replaces this trial.
+    /// replaces this trial. For a channel, the trial runs on every subscription, reconnect and history request, but
+    /// not on pushes.
     fn ready(&self, session: &Session) -> impl Future<Output = Result<(), Close>> + Send {
         async { Ok(session.join(session.path().as_str()).await?) }
     }
@@ -93,9 +96,10 @@ pub trait Handler: Send + Sync + 'static {
     ///
     /// A [`Close`] that you create ends the session. Its code tells the client whether to come back.
     ///
-    /// An error of this crate that `?` turns into a `Close` does not end the
-    /// session. The node logs it, and the client that pushed, asked or posted is told. For
-    /// errors of your own, write `.map_err(HandlerError::from)?`, or see [`fallible`](crate::fallible).
+    /// An error of this crate that `?` turns into a `Close` does not end the session. The node logs it, and the
+    /// client that pushed, asked or posted is told. If a filter, a limit or invalid JSON caused the error, the client
+    /// receives the reason. For errors of your own, write `.map_err(HandlerError::from)?`, or see
+    /// [`fallible`](crate::fallible).
     fn message(
         &self,
         session: &Session,
@@ -109,7 +113,8 @@ pub trait Handler: Send + Sync + 'static {
     /// complete, and has at most 1 MiB. These calls do not wait for other calls of the session.
     ///
     /// By default, and whenever you return `None`, a GET gets an empty response, a POST is handled as a
-    /// [`message`](Self::message), and any other method is refused with 405.
+    /// [`message`](Self::message), and any other method is refused with 405. If this method panics, the request is
+    /// answered with 500.
     fn request(
         &self,
         session: &Session,

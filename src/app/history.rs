@@ -53,6 +53,10 @@ impl Topic {
     /// it has only the messages that some session has yet to receive, and those of the last seconds. Messages
     /// addressed to specific sessions are left out.
     ///
+    /// Messages are sorted by publish time, identically on every node. Even with clock skew, a message sorts after
+    /// everything that its publishing node had already received. If two nodes publish the same push or key, the
+    /// history keeps the first copy.
+    ///
     /// # Examples
     ///
     /// Read everything that is kept, and continue with what is published from then on:

@@ -64,8 +64,9 @@ impl Presence {
         Self { inner: Arc::new(inner), limit: Self::LIMIT }
     }
 
-    /// Sets how many people may be present for [`people`](Self::people) and [`changes`](Self::changes) to
-    /// list them. If there are more, these methods only count. Defaults to 100.
+    /// Sets how many people may be present for [`people`](Self::people) and [`changes`](Self::changes) to list them.
+    /// If there are more, these methods only count. Once the topic is back within the limit, the next change lists
+    /// who has joined or left since the last list. Defaults to 100.
     ///
     /// The cost of each change is proportional to the length of the list.
     #[must_use]
@@ -118,6 +119,9 @@ impl Topic {
 
 impl ClusterHandle {
     /// Returns who is connected to any node of the cluster, whatever their topics are.
+    ///
+    /// The node exports the metric `exosphere_people` only while such a value exists, and for a minute afterwards.
+    /// `watch_people`, and Tower Control's `/api/v1/people` without a topic, have the same effect.
     pub fn presence(&self) -> Presence {
         Presence::new(self.directory.hub.presence(None))
     }

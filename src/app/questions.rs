@@ -103,9 +103,9 @@ impl Session {
     ///
     /// If the client is away, it gets the question if it reconnects before the timeout.
     ///
-    /// A handler that asks its own client holds up the client's next messages. Once more than 64 of them wait, the node
-    /// stops reading from the client, and the answer does not arrive in time. If a client may send that much, ask from a
-    /// task of your own, as with `tokio::spawn`.
+    /// A handler that asks its own client holds up the client's next messages. Once about 64 of them wait, or 1 MiB
+    /// (4 MiB of pushes), the node stops reading from the client, and the answer does not arrive in time. If a client
+    /// may send that much, ask from a task of your own, as with `tokio::spawn`.
     ///
     /// # Errors
     ///

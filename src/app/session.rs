@@ -81,6 +81,9 @@ impl Session {
     }
 
     /// Returns a handle to the cluster, with its nodes, and its other topics and sessions.
+    ///
+    /// The handle also works in a simulated cluster. A handler that needs the `Node` itself can hold an
+    /// `Arc<OnceLock<Node>>`, which you fill after `start`.
     pub fn cluster(&self) -> ClusterHandle {
         ClusterHandle::new(Arc::clone(&self.inner.directory))
     }
@@ -191,6 +194,9 @@ impl Session {
     /// The client of a new session may supply a position. The session then reads the topic of its path
     /// from there on, as far as messages are kept. So a client that may join a topic may also read the
     /// topic's retained messages.
+    ///
+    /// Other nodes learn of a join a moment later. If a node publishes in that moment and then dies, its message may
+    /// reach the session late.
     ///
     /// # Errors
     ///

@@ -134,6 +134,9 @@ impl Session {
     /// Publishes a committed change of the [shared state](crate::Builder::state) of this session's topic, and answers
     /// the client that has made it with `{"version":7}`.
     ///
+    /// If you publish and answer separately instead, answer within a second of publishing. Otherwise the sender may
+    /// briefly display its change twice.
+    ///
     /// # Errors
     ///
     /// The change is no JSON, or was not published. Clients then get it with their next load.

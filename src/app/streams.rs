@@ -39,6 +39,9 @@ pub(crate) const KEPT: History =
 /// Readers on any node get it from its beginning, or from where they have stopped, and always learn how it has
 /// ended. A stream is kept for an hour: see [`Builder::streams_kept_for`](crate::Builder::streams_kept_for).
 ///
+/// Every node stores the stream as the history of the topic `@stream/NAME`. Once the first part expires, readers find
+/// the stream missing or failed. They never get a text without its beginning.
+///
 /// # Examples
 ///
 /// ```
@@ -71,7 +74,8 @@ impl ClusterHandle {
     ///
     /// # Errors
     ///
-    /// [`InvalidTopicName`]: the name must follow the rules for topics, and have at most 245 bytes.
+    /// [`InvalidTopicName`]: the name must follow the rules for topics, so a trailing `/` is invalid. It may have 247
+    /// bytes, or 245 if it begins with `/` or `%`.
     pub fn stream(&self, name: &str) -> Result<TextStream, InvalidTopicName> {
         let name = TopicName::parse(&topic_of(name))?;
         let topic = Topic::new(name, Arc::clone(&self.directory.hub));

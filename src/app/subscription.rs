@@ -179,6 +179,9 @@ impl Subscription {
     ///
     /// Each later reader has a higher epoch, which is below 2^53. A reader may be replaced while it handles a message.
     /// So store the epoch with each write, and let the database refuse a write with a lower one.
+    ///
+    /// Epochs derive from wall-clock time. When a partition heals, the remaining reader acquires a new epoch if the
+    /// other reader's epoch was higher.
     pub fn epoch(&self) -> Option<u64> {
         self.epoch
     }
@@ -275,11 +278,16 @@ impl Topic {
     /// nodes, only one returns messages, and the others wait. If its node dies, another one continues about two
     /// seconds later.
     ///
-    /// Requesting the next message confirms the previous one. After a crash, the most recent messages may be
-    /// redelivered on another node. During a partition, one subscription reads on each side.
+    /// Requesting the next message confirms the previous one. After a crash, the messages of about the last 0.4 s may
+    /// be redelivered on another node. During a partition, one subscription reads on each side. When the partition
+    /// heals, the remaining reader skips the messages that the other one handled.
     ///
     /// The first subscription begins at `start`, and every later one where the last reader was. Messages wait for it
     /// on all nodes, within the limits of the topic. [`Subscription::with_epochs`] says when its turn begins and ends.
+    ///
+    /// At startup, a node with seeds or a store waits up to 2 s for its peers before reading. After a process pause,
+    /// such as a suspended VM, it waits up to 5 s. Tower Control's `GET /api/v1/subscriptions` shows which node is
+    /// reading.
     ///
     /// # Examples
     ///
@@ -304,6 +312,9 @@ impl Topic {
 
     /// Makes the cluster forget an exclusive subscription, so that no message waits for it any more. Drop it on all
     /// nodes first. Returns false if the cluster has no such subscription, or if this node is shutting down.
+    ///
+    /// Without this call, an abandoned subscription lasts 30 days. Meanwhile, each message that expires unread is
+    /// reported as lost.
     pub fn remove_exclusive(&self, name: &str) -> bool {
         let topics = Selection::Topic(self.name().clone());
         self.hub.with(|core, now| core.remove_exclusive(name, &topics, now)) == Ok(true)
@@ -320,6 +331,9 @@ impl Topics {
 
     /// Reads all matching topics on one node of the cluster: see [`Topic::subscribe_exclusive`]. The pattern is
     /// part of the subscription's name.
+    ///
+    /// After a crash, the next reader may repeat everything since the subscription was last caught up on all its
+    /// topics.
     pub fn subscribe_exclusive(&self, name: &str, start: StartAt) -> Subscription {
         let topics = Selection::Pattern(self.pattern.clone());
         Subscription::new(&self.hub, self.hub.subscribe_exclusively(name, topics, &start))

@@ -107,10 +107,10 @@ impl Topic {
     /// example because its node died, can publish again. `key` is any text of 1 to 128 bytes, such as the id
     /// of a row in a database.
     ///
-    /// The cluster remembers a key for 10 minutes, and the last 65,536 keys of all topics together. A node
-    /// recognizes the keys that have reached it: await [`Receipt::stored`] to know that another node has this
-    /// one. If two nodes publish with one key at the same moment, each client gets one of the two messages.
-    /// A client that moves between these nodes can get both.
+    /// The cluster remembers a key for 10 minutes, and the last 65,536 keys of all topics together. A node recognizes
+    /// the keys that have reached it: await [`Receipt::stored`] to know that another node has this one. If two nodes
+    /// publish with one key at the same moment, each client gets one of the two messages. A client that moves between
+    /// these nodes can get both. So can a client that later polls both nodes without a session.
     ///
     /// # Errors
     ///
@@ -188,6 +188,19 @@ impl Topic {
     /// delay is over, and up to two seconds later if a node dies just then. It is published once, within the
     /// limits of [`publish_once`](Self::publish_once). Filters run when it is scheduled, not when it is due.
     /// If the topic is closed when the message is due, it is not published.
+    ///
+    /// Each scheduled message uses one `publish_once` key. Above roughly 100 per second, the cluster therefore
+    /// forgets keys in less than 10 minutes.
+    ///
+    /// # After failures
+    ///
+    /// - A node starts its timer when it learns of the message. If the only surviving node learned of the message
+    ///   late, it also publishes it late.
+    /// - A node that starts from its store first checks for cancellations, which can delay the message by two
+    ///   seconds. After a process pause, this check can take five seconds.
+    /// - A node whose clock is ahead can publish the message early after loading it from its store.
+    /// - During a partition, both sides publish the message, and each client gets it once. A cancellation reaches the
+    ///   other side only when the partition heals.
     ///
     /// # Errors
     ///

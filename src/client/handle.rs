@@ -78,6 +78,9 @@ impl Client {
     ///
     /// All nodes should be of one cluster, and all URLs should have the same path: it chooses the
     /// handler and the topic.
+    ///
+    /// Credentials in a URL are sent as `Authorization: Basic`. A draining node cannot redirect a `wss://` client to
+    /// an unencrypted address.
     pub fn builder<U: Into<String>>(urls: impl IntoIterator<Item = U>) -> ClientBuilder {
         ClientBuilder {
             urls: urls.into_iter().map(Into::into).collect(),
@@ -176,8 +179,9 @@ impl Client {
 
     /// Connects again at once, with new values for the headers that [`ClientBuilder::header_with`] has set.
     ///
-    /// Call this when the application has a new credential and should not wait until the old one expires. The
-    /// session continues, no message is lost, and no event is emitted unless the client cannot connect.
+    /// Call this when the application has a new credential and should not wait until the old one expires. The session
+    /// continues, no message is lost, and no event is emitted unless the client cannot connect. This cannot revive a
+    /// client after `Event::Ended`.
     ///
     /// Call it also when another user has signed in, and before you push for that user. Then the event is
     /// [`Event::UserChanged`], and the pushes that were made before this call fail.
@@ -331,8 +335,13 @@ impl ClientBuilder {
 
     /// Makes a client that uses long polls and never tries a WebSocket.
     ///
-    /// By default, a client falls back to long polls only if its WebSocket upgrade is rejected. Use this
-    /// behind a proxy that never responds to the upgrade, or cuts WebSockets off.
+    /// By default, a client falls back to long polls only if its WebSocket upgrade is rejected. Use this behind a
+    /// proxy that never responds to the upgrade, or cuts WebSockets off. A timeout, 401, 429 or 503 does not trigger
+    /// the fallback: the client tries another node, or honors `Retry-After`.
+    ///
+    /// Polling is faster with sticky routing, but works without: the session moves to whichever node receives a
+    /// request, and the client reports `Event::Moved`. The client ignores cookies, so cookie-based stickiness does
+    /// not work.
     pub const fn long_polling_only(mut self) -> Self {
         self.only_polls = true;
         self
@@ -376,8 +385,9 @@ impl ClientBuilder {
 
     /// Trusts the certificate authorities in this PEM file, in place of those of the system.
     ///
-    /// This matters for `wss://` only. The file is read once. It may hold a node's own certificate, if that
-    /// is self-signed and not marked as an authority.
+    /// This matters for `wss://` only. The file is read once, as the system's certificates are. It may hold a node's
+    /// own certificate, if that is self-signed and not marked as an authority. Create one with `openssl req -x509`,
+    /// `-addext basicConstraints=critical,CA:FALSE` and a `subjectAltName`.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca_file = Some(path.into());
         self
@@ -392,7 +402,8 @@ impl ClientBuilder {
     ///
     /// - [`ConnectError::InvalidUrl`], [`ConnectError::NoUrl`], [`ConnectError::InvalidHeader`],
     ///   [`ConnectError::NoCertificates`]: trying again does not help.
-    /// - [`ConnectError::Unreachable`]: no node answered. Trying again may help.
+    /// - [`ConnectError::Unreachable`]: no node answered, or every node refused the client. The error has the reason.
+    ///   Trying again may help.
     ///
     /// # Cancel safety
     ///

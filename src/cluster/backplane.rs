@@ -57,6 +57,16 @@ impl Backplane {
     /// The URL may have a user and a password: `nats://user:password@host`. `tls` and `rediss` connect over
     /// TLS, and trust the authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names.
     /// Several servers of one NATS cluster are separated by commas.
+    ///
+    /// Nodes use the subjects `exosphere.CLUSTER.all` and `exosphere.CLUSTER.NODE`. `NODE` is a node id. `CLUSTER` is
+    /// the cluster name, percent-encoded except for letters, digits, `-` and `_`.
+    ///
+    /// If a NATS server announces its shutdown (lame duck mode), nodes switch to another server. NATS advertises its
+    /// servers, so one URL is enough. `tls://` also supports the `handshake_first` mode of NATS.
+    ///
+    /// If a failover demotes the Redis server to a replica, nodes disconnect within two seconds. They retry until the
+    /// URL points to the new primary. In Redis Cluster, they stay connected. Nodes detect a failover with `ROLE` or
+    /// `HELLO`, and warn if both commands are denied.
     pub fn url(url: impl Into<String>) -> Self {
         Self(Broker::Url(url.into()))
     }

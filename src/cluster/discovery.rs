@@ -57,7 +57,8 @@ impl Discovery {
 
     /// Finds nodes at these addresses, each `host` or `host:port`. One reachable node is enough.
     ///
-    /// Names are looked up as often as those of [`dns`](Self::dns). Without a port, 5701 to 5703 are tried.
+    /// Names are looked up as often as those of [`dns`](Self::dns). One slow lookup does not delay the others.
+    /// Without a port, 5701 to 5703 are tried.
     pub fn seeds<S: Into<String>>(seeds: impl IntoIterator<Item = S>) -> Self {
         Self(Method::Seeds(seeds.into_iter().map(Into::into).collect()))
     }

@@ -222,8 +222,8 @@ pub trait Filter: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns a [`Refusal`] with the reason if the message must not be published. A panic counts as a
-    /// refusal.
+    /// Returns a [`Refusal`] with the reason if the message must not be published. A panic counts as a refusal: the
+    /// publisher gets `PublishError::Filtered`.
     fn publish(&self, topic: &TopicName, message: Message) -> Result<Message, Refusal> {
         let _ = topic;
         Ok(message)
@@ -235,8 +235,9 @@ pub trait Filter: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether `session`, whose client is connected to this node, gets a message of
-    /// `topic`. A withheld message counts as one that the session has, so it causes no gap.
+    /// Returns whether `session`, whose client is connected to this node, gets a message of `topic`. A withheld
+    /// message counts as one that the session has, so it causes no gap. It is also left out of history pages, so a
+    /// page may be shorter than requested.
     ///
     /// This may be called again for the same message, for example when the client comes back or reads
     /// the topic's history. If it comes back to another node, the filters of that node are called. The
@@ -273,6 +274,9 @@ impl Refusal {
 
     /// Creates a refusal that may pass, for a guard that cannot decide now, as when its database is down. The
     /// client tries again by itself.
+    ///
+    /// A browser's `EventSource` gives up on any error status. So instead of 503, it gets an empty stream that says
+    /// when to reconnect.
     pub fn temporary(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_temporary: true }
     }

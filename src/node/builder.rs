@@ -135,8 +135,9 @@ impl Builder {
         self
     }
 
-    /// Adds a route for bare WebSockets: `handler` serves the connections of clients that connect to
-    /// `path`. The path may have parameters, as in a [`route`](Self::route). Nothing else is served there.
+    /// Adds a route for bare WebSockets: `handler` serves the connections of clients that connect to `path`. The path
+    /// may have parameters, as in a [`route`](Self::route). Nothing else is served there. If `Transport::WebSocket`
+    /// is off, the handshake fails with 501.
     ///
     /// These connections follow the same rules and limits as all others: which clients may connect, how
     /// many, how long a client may be silent, and how much may wait for it.
@@ -257,7 +258,8 @@ impl Builder {
     /// next one. [`Transport::WebSocket`] includes [bare WebSockets](Self::websocket), but not those of Socket.IO.
     ///
     /// Without WebSockets, leave [`Transport::LongPolling`] on. The client in Rust needs it, and so does a browser
-    /// with more than four tabs over HTTP/1.1.
+    /// with more than four tabs over HTTP/1.1. If `SocketIoPolling` is off, Socket.IO clients need the option
+    /// `tryAllTransports: true`.
     pub fn transport(mut self, transport: Transport, is_allowed: bool) -> Self {
         self.admission.switched_off.retain(|other| *other != transport);
         if !is_allowed {
@@ -336,8 +338,8 @@ impl Builder {
     /// or of all topics, drops a message that the client has not received. Defaults to
     /// [`SlowConsumers::Gap`].
     ///
-    /// A client whose connection is closed usually comes back at once. So closing costs a handshake each
-    /// time, and the client gets the same gap.
+    /// A client whose connection is closed usually comes back at once. So closing costs a handshake each time, and
+    /// the client gets the same gap. [`SlowConsumers`] lists the send buffers.
     pub fn slow_consumers(mut self, policy: SlowConsumers) -> Self {
         self.core.slow_consumers = policy;
         self
@@ -362,13 +364,17 @@ impl Builder {
         self
     }
 
-    /// Sets the directory in which this node stores its messages and sessions. A cluster that is killed as
-    /// a whole, and started again on its directories, then delivers what it had accepted. The node creates
-    /// the directory if it is missing. Only one node at a time can use it.
+    /// Sets the directory in which this node stores its messages and sessions. A cluster that is killed as a whole,
+    /// and started again on its directories, then delivers what it had accepted. The node creates the directory if it
+    /// is missing. It belongs to one cluster, and only one node at a time can use it.
     ///
-    /// A node takes over what it finds in the directory, even if another node stored it. It is a new node
-    /// all the same: the stored sessions are kept for as long as those of a node that has died. The store
-    /// takes up to four times as much disk space as the node's messages and sessions, and 256 MiB.
+    /// A node takes over what it finds in the directory, even if another node stored it. It is a new node all the
+    /// same: the stored sessions are kept for as long as those of a node that has died. The store takes up to four
+    /// times as much disk space as the node's messages and sessions, and 256 MiB.
+    ///
+    /// The store reserves four file descriptors, and uses group commit. If more than 64 MiB of writes are queued, a
+    /// full snapshot replaces them. Calls that need the disk, such as `Receipt::durable`, then wait for that
+    /// snapshot.
     ///
     /// If the disk fails or is full, the node goes on in memory: see
     /// [`Node::store_state`](crate::Node::store_state). Defaults to none: the node keeps everything in
@@ -380,15 +386,18 @@ impl Builder {
 
     /// Sets the licence of this cluster, which limits the number of active nodes. Defaults to none.
     ///
-    /// The best licence of any node applies to all nodes that trust its vendor. Licences are not added up.
+    /// The best licence of any node applies to all nodes that trust its vendor. The best is the valid one that allows
+    /// the most nodes: licences are not added up. Peers disconnect a node that ignores the limit.
     ///
     /// When a licence has ended, including its days of grace, running nodes go on. No further node can
     /// start, except the first one of a cluster, which always may. Nodes warn in their logs from 30 days
     /// before the licence ends.
     ///
-    /// After a partition has healed, there may be more active nodes than the licence allows. The node that
-    /// came last then leaves after 30 s: see [`Node::ended`](crate::Node::ended). With a licence, a node
-    /// takes two or three seconds longer to start, and up to 15 s if it sees nodes that do not answer.
+    /// During a partition, each side frees the other side's slots after a minute. Once it has healed, there may be
+    /// more active nodes than the licence allows. The same can happen on a slow network, if two nodes compete for the
+    /// last slot. The node that came last then leaves after 30 s: see [`Node::ended`](crate::Node::ended). With a
+    /// licence, a node takes two or three seconds longer to start, and up to 15 s if it sees nodes that do not
+    /// answer.
     pub fn license(mut self, license: License) -> Self {
         self.mesh.licensing.license = Some(license);
         self
@@ -438,9 +447,10 @@ impl Builder {
 
     /// Starts the node: binds its socket, and looks for its peers.
     ///
-    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or three
-    /// with a [`license`](Self::license). Only a node on [`standby`](Self::standby) takes longer. A node that
-    /// has peers then waits until it has caught up with them, for two more seconds at most.
+    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or three with a
+    /// [`license`](Self::license). Only a node on [`standby`](Self::standby) takes longer. A node that has peers then
+    /// waits until it has caught up with them, for two more seconds at most. [`Node::service`] says when `/healthz`
+    /// reports the node as ready.
     ///
     /// # Errors
     ///

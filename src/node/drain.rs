@@ -40,15 +40,17 @@ impl Node {
     /// bare WebSockets, are then sent to the URLs of the live nodes in turn. All other clients come back
     /// the way they came, for example through a load balancer.
     ///
-    /// Keep serving while the node drains: it still handles what clients post, and load balancers learn
-    /// from its answers that it leaves. `/healthz` answers 503, and gRPC's health service `NOT_SERVING`. A
-    /// client that tries to connect gets 503, or, if it is an `EventSource`, the time after which to ask
-    /// again. Each answer is the last on its connection.
+    /// Keep serving while the node drains: it still handles what clients post, and load balancers learn from its
+    /// answers that it leaves. `/healthz` answers 503, and gRPC's health service `NOT_SERVING`. A client that tries
+    /// to connect gets 503, or, if it is an `EventSource`, the time after which to ask again. Requests in flight are
+    /// answered. Each answer is the last on its connection, which ends with `Connection: close` (HTTP/1.1) or
+    /// `GOAWAY` (HTTP/2).
     ///
-    /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace.
+    /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace. With
+    /// `Pace::Grace`, it waits until five sixths of the grace period have passed.
     ///
-    /// Without another node, the clients have nowhere to go, and what is not
-    /// [stored](crate::Builder::store) is lost with this node.
+    /// Without another node, the clients have nowhere to go, and what is not [stored](crate::Builder::store) is lost
+    /// with this node. A node that has lost contact with all its peers waits up to 3 s for one to take its data.
     ///
     /// Does nothing if the node has ended already.
     ///
@@ -66,6 +68,8 @@ impl Node {
     ///
     /// These signals no longer end the process by themselves. With a server of your own, stop it once the node has
     /// [`ended`](Self::ended).
+    ///
+    /// For another pace, use `node.drain(pace)` or `node.listen(addr)?.shutdown_on(signal).pace(pace)` instead.
     ///
     /// # Panics
     ///

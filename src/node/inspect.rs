@@ -98,6 +98,9 @@ impl Node {
     /// Returns a report on the whole cluster, from what this node knows and the others answer within a
     /// second.
     ///
+    /// The report lists current warnings, as do `exosphere top`, `exosphere members` and `GET /api/v1/cluster`. A
+    /// node also logs each warning with advice, at most once a minute.
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.

@@ -64,6 +64,9 @@ pub struct Limits {
     /// Lowering it closes no connection. Each connection needs a file descriptor, and if the system allows
     /// fewer, further clients wait. Clients of your own server, in which the node is mounted, do not count,
     /// unless the node [serves](crate::NodeServer::app) that server. Defaults to 100,000.
+    ///
+    /// The 503 follows the TLS handshake. The node sends up to 64 of these responses at a time, and closes further
+    /// connections without responding.
     pub connections: usize,
     /// How often the node sends a client a heartbeat and expects an answer, from one second to an hour.
     /// After two heartbeats without an answer, the client counts as gone. A change applies to connections
@@ -76,23 +79,39 @@ pub struct Limits {
     pub idle_connection: Duration,
     /// How many bytes all topics may have together. Beyond that, histories give way first, and then
     /// the unread messages of whoever uses most. Defaults to 256 MiB.
+    ///
+    /// Usage is checked at least four times a second, so it can briefly exceed the limit. A node also caches an
+    /// encoded copy of a message for each transport in use. These copies count towards no byte limit.
     pub logs_bytes: usize,
     /// One budget for messages, for the journals of all nodes, and for snapshots that this node receives, at
     /// least 64 MiB. It lowers `logs_bytes` and `sessions` as far as needed: 1 GiB allows 205 MiB of messages
     /// and 65,000 sessions. Sessions and connections take memory beyond it. Defaults to none, so that each
     /// further node adds up to 32 MiB for its journal.
+    ///
+    /// The budget has four shares. The last two are used only when the node catches up, as after joining or a
+    /// partition.
+    ///
+    /// - 20 % for messages. Beyond that, messages are evicted.
+    /// - 10 % for the journals of all nodes. Each operation counts as its size plus 128 bytes. Beyond that share, the
+    ///   largest journal drops its oldest operations, and a peer that lacks them gets a snapshot.
+    /// - 65 % for incoming snapshots. A snapshot that does not fit is refused, with a warning.
+    /// - 5 % for operations that arrive while a snapshot is applied. Peers resend those that do not fit.
     pub memory_bytes: Option<usize>,
     /// How many plain long polls, such as those of `curl`, may wait at the same time. Each holds the buffers
     /// of its connection. Further ones are answered at once: with the messages that there are, or with 204 and
     /// a `Retry-After`. The polls of stock clients do not count. Defaults to 50,000.
     pub parked_polls: usize,
     /// How many bytes the half-received messages of WebSockets and gRPC calls may take together. At the limit, those
-    /// that stall give way to others, and their connections are closed. Defaults to 128 MiB.
+    /// that stall give way to others as for [`posted_bytes`](Self::posted_bytes), and their connections are closed.
+    /// Defaults to 128 MiB.
     pub partial_bytes: usize,
     /// How many bytes the bodies of all requests may have together that this node has received and not yet
     /// answered. At the limit, uploads that stall give way to other requests. A request that does not fit gets
     /// status 503: waiting helps. A body has at most 1 MiB, so a lower limit than that refuses some requests
     /// for ever. Defaults to 64 MiB.
+    ///
+    /// To make room, the node aborts the oldest incomplete upload of 16 KiB or more. During its first second, that
+    /// upload is aborted only for a message below 16 KiB.
     pub posted_bytes: usize,
     /// How long a session is kept while its client is away, from one second to a day. A change applies to
     /// connections that end later. Defaults to two minutes.
@@ -105,9 +124,9 @@ pub struct Limits {
     /// client needs one file. systemd and container runtimes set the soft limit to 1,024 for old programs,
     /// and expect others to raise it. Programs that the process starts inherit the limit. Defaults to true.
     pub raise_open_files: bool,
-    /// How many sessions the cluster may have before this node refuses new ones with status 503. Clients that
-    /// have a session are not affected, and a few more sessions may begin at the very same moment. Every node
-    /// keeps every session, which takes about 500 bytes each. Defaults to 1,000,000.
+    /// How many sessions the cluster may have before this node refuses new ones with status 503. Clients that have a
+    /// session are not affected, and a few more sessions may begin at the very same moment. Every node keeps every
+    /// session in memory: `docs/scaling.md` says how much to plan for. Defaults to 1,000,000.
     pub sessions: usize,
     /// How many bytes a topic may have, at least one. Beyond that, it drops its oldest messages. Each
     /// message takes some 600 bytes in addition to its own. Defaults to 16 MiB.

@@ -490,6 +490,9 @@ pub enum ServeError {
     /// An essential task of the node has failed, which is a bug, and the node has stopped at once. Its
     /// clients and sessions go to other nodes. Start the process again, or let a supervisor such as systemd
     /// or Kubernetes do so.
+    ///
+    /// Clients receive close code 1001. Acknowledged messages survive on other nodes or on disk, as after `kill -9`.
+    /// Calls on the failed `Node` still return, but publish nothing.
     #[error("the node has failed and stopped: {task}: {reason}; restart the process")]
     Failed {
         /// The name of the task: `core`, `mesh`, `gossip` or another.

@@ -62,6 +62,9 @@ pub enum StartError {
     InvalidRoute(#[from] InvalidRoute),
     /// Other nodes are active, and the licence that would allow this node as well is not in force. Install
     /// a new licence, or wait until this one begins.
+    ///
+    /// A licence is not in force before its first day, after it has ended, or if it was issued for another cluster.
+    /// The limit is then `max_unlicensed_nodes`, or one node if that is not set.
     #[error("{active} nodes are active, and no further one may start")]
     LicenseNotInForce {
         /// How many nodes are active.

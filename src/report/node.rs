@@ -384,6 +384,8 @@ pub struct LimitsPatch {
 }
 
 /// A [bridge](crate::Builder::bridge), as one node or the whole cluster sees it.
+///
+/// The counters omit messages whose acknowledgement timed out.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]

@@ -63,7 +63,7 @@ pub struct PersonReport {
     /// The user, if the application has authenticated the client.
     pub principal: Option<String>,
     /// The ids of the person's connected sessions, at most 100. If the last one has just lost its client, it is still
-    /// listed.
+    /// listed. `session_count` has the total.
     pub sessions: Vec<String>,
     /// How many connected sessions the person has.
     pub session_count: usize,

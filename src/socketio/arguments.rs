@@ -41,7 +41,7 @@ impl Arguments {
     /// Deserializes the arguments: a single one as a `T`, or several as a tuple or a list.
     ///
     /// As in JavaScript, extra arguments are ignored, and missing ones are `null`, which an `Option` accepts. Use
-    /// [`Binary`] for bytes.
+    /// [`Binary`] for bytes. In strings, unpaired UTF-16 surrogates become U+FFFD.
     ///
     /// # Errors
     ///

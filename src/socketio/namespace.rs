@@ -115,6 +115,11 @@ impl Namespace {
     ///
     /// Keys are remembered for 10 minutes. A client that reconnects is known by its session, so turn
     /// [`recovery`](super::SocketIo::recovery) on. An event without a key is handled each time that it is sent.
+    ///
+    /// Events that a repeated call emits are deduplicated. The exception is an event that a node had delivered but
+    /// not replicated when it died: that node's clients receive it twice.
+    ///
+    /// For routes with an ordinary `Handler`, `socket.emit("message", text, key)` is deduplicated too.
     pub fn on_keyed<F, Fut>(mut self, event: &str, handle: F) -> Self
     where
         F: Fn(Socket, Event) -> Fut + Send + Sync + 'static,

@@ -156,6 +156,8 @@ impl Socket {
 
     /// Returns the rooms that this client is in, as far as this node knows. In `on_disconnect`, returns those that it
     /// was in at the end.
+    ///
+    /// Unlike in Socket.IO, the rooms do not include the socket's own id. Joining another socket's id has no effect.
     pub fn rooms(&self) -> Vec<String> {
         let path = self.session.path();
         self.session.further_topics().iter().filter_map(|topic| room_of(path, topic)).collect()

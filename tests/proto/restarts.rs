@@ -21,6 +21,8 @@
 //! | `RESTARTS=n` | runs this many clusters; 200 by default, and 2,000 in `.ci/long` |
 //! | `FIRST=n` | starts with this seed; 0 by default |
 //! | `STARTS=n` | starts this many nodes in the test of sizes; 500 by default, and 5,000 in `.ci/long` |
+//!
+//! Slow growth of tokens or memory shows only after thousands of starts.
 
 #[path = "restarts/applications.rs"]
 mod applications;

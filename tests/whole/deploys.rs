@@ -2,6 +2,9 @@
 //!
 //! Method: whole nodes are replaced as Kubernetes does it, by `/healthz` and a drain. `story.rs` draws the links, the
 //! data and the actions from a seed, and `rules.rs` checks what nodes and clients show. `SEED=n` runs one seed.
+//!
+//! A run has one to three nodes with up to 2 MB of data. Links have up to about 100 ms of delay and 1 % loss, and carry
+//! 250 kB to 5 MB a second.
 
 mod long_runs;
 mod rules;

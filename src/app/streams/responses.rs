@@ -36,7 +36,8 @@ impl TextStream {
     /// as a JSON string. The last event has the type `end`, and data such as `{"end": "failed", "reason": "..."}`.
     ///
     /// An `EventSource` that reconnects continues where it has stopped, on any node. It gets 204, which closes it,
-    /// after the end, and if there is no such stream. A node that has just lost all its peers lets it ask again.
+    /// after the end, and if there is no such stream. A node that has just lost all its peers cannot tell whether an
+    /// unknown stream exists elsewhere. For one minute, it tells the `EventSource` to retry instead.
     ///
     /// # Cancel safety
     ///
@@ -83,6 +84,9 @@ impl TextStream {
     ///
     /// The message's `metadata.stream` is `open`, until it names the end: `finished`, `stopped` or `failed`. So a page
     /// can tell an answer that was cut off, whatever a proxy makes of that.
+    ///
+    /// A finished stream is replayed too. If your page loads finished answers from a database, return 204 yourself
+    /// when `is_running` is false.
     ///
     /// # Cancel safety
     ///

@@ -55,6 +55,8 @@ const STILL_FROM: Duration = Duration::from_secs(2);
 const WAITING_PARTS: usize = 256;
 
 /// The writer of a [`TextStream`]. If it is dropped before its end, the stream has [failed](StreamEnd::Failed).
+///
+/// If the writer's node hangs until readers time out, the writer also gets an error.
 #[derive(Debug)]
 #[must_use = "a writer that is dropped fails its stream"]
 pub struct StreamWriter {
@@ -188,8 +190,10 @@ impl StreamWriter {
         self.run.to_string()
     }
 
-    /// Appends a part. Readers get it within some tens of milliseconds, as it is, unless it has more than 64 KiB:
-    /// then they get it in pieces. Waits if parts come much faster than a person can read.
+    /// Appends a part. Readers get it as it is, unless it has more than 64 KiB: then they get it in pieces. Waits if
+    /// parts come much faster than a person can read.
+    ///
+    /// Parts are sent in batches, every 30 ms at first. In the longest streams, the interval rises to about a second.
     ///
     /// # Errors
     ///

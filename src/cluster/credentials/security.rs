@@ -17,8 +17,9 @@ use crate::base::{Stamps, pem, pem::PemError, saved_text::is_blank};
 
 /// How the nodes of a cluster prove to each other that they belong to it.
 ///
-/// In every case nodes talk over TLS 1.3, both ends show a certificate, and no node can impersonate
-/// another. The debug form shows no secret.
+/// In every case nodes talk over TLS 1.3, both ends show a certificate, and no node can impersonate another. A node's
+/// id is the fingerprint of a key that it generates at startup and uses to authenticate its connections. The debug
+/// form shows no secret.
 ///
 /// A secret may be text. Then a line end, a byte order mark or white space around it, or UTF-16 instead
 /// of UTF-8, does not matter: nodes that have the same text are one cluster.

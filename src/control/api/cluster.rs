@@ -204,6 +204,8 @@ async fn set_statistics(
 type AuditPosition = (u64, String, u64);
 
 /// Lists the actions of operators on all nodes, newest first: the last 1,000 of each node.
+///
+/// Malformed requests, such as invalid JSON, are not recorded.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Paging), responses((status = 200, body = Page<AuditEntry>)))]
 async fn audit(
     State(node): State<Node>,

@@ -55,6 +55,14 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
 ///
 /// Needs the token of a publisher, or the role `operate`. After 503 or a lost answer, repeat the call with the same
 /// keys at any node.
+///
+/// 200 means that all messages reached the configured durability or, unless that is strict, the best level available.
+///
+/// Concurrent calls with the same key can get different ids from different nodes. When a node resumes after a freeze,
+/// such as a VM pause, it delays calls with keys for up to 5 s to learn which keys its peers have seen.
+///
+/// Each node accepts 256 API connections. If a token with the role `operate` publishes, the audit log records that
+/// once per hour.
 #[utoipa::path(post, path = "/api/v1/publish", tag = "backends", request_body = BackendCall,
     responses((status = 200, body = BackendReceipt)))]
 async fn publish(

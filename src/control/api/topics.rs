@@ -57,6 +57,8 @@ struct TopicsQuery {
 }
 
 /// Lists the topics by name, without the private topics of sessions.
+///
+/// The name of a private topic begins with `~`.
 #[utoipa::path(get, path = "/api/v1/topics", tag = "topics", params(TopicsQuery, Paging), responses((status = 200, body = Page<TopicReport>)))]
 async fn topics(
     State(node): State<Node>,

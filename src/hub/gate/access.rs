@@ -74,6 +74,9 @@ impl Access {
 
     /// Returns the client's request as it arrived, with its credentials. Its path is the transport's own, so decide
     /// by [`topic`](Self::topic).
+    ///
+    /// The request is empty when a node checks a Socket.IO socket that is connected to another node. The principal
+    /// and its claims are still available.
     pub fn request(&self) -> &Parts {
         self.applicant.head()
     }

@@ -146,9 +146,10 @@ impl Builder {
     /// [`discover`](Self::discover). Nodes are as secure as without a broker, which sees only ciphertext. If
     /// other machines can reach the broker, this needs a [`security`](Self::security) that all nodes share.
     ///
-    /// The node starts even if the broker is away, and logs a warning. It connects again by itself. While the
-    /// broker is away, each node is alone: its clients go on, and get what they have missed once the broker
-    /// is back.
+    /// The node starts even if the broker is away, and logs a warning. It connects again by itself. While the broker
+    /// is away, each node is alone: its clients go on, and get what they have missed once the broker is back. Nodes
+    /// that start during the outage can exceed your licence's node limit. The excess nodes leave when the broker
+    /// returns.
     pub fn backplane(mut self, backplane: impl Into<Backplane>) -> Self {
         self.mesh.backplane = Some(backplane.into());
         self

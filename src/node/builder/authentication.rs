@@ -14,9 +14,10 @@ impl Builder {
     /// the client gets. To add headers to the response of a client that you accept, use
     /// [`authenticate_with_headers`](Self::authenticate_with_headers).
     ///
-    /// A session belongs to the principal of the request that began it, on every node. For any other
-    /// principal, a session with this id does not exist. So a client that signs in or out begins a new
-    /// session.
+    /// A session belongs to the principal of the request that began it, on every node. For any other principal, a
+    /// session with this id does not exist. So a client that signs in or out begins a new session. A POST with the id
+    /// of another user's session runs without a session, and a close request does nothing. The same holds for a
+    /// session that is bound to another cookie.
     ///
     /// The function is called for every request of every transport: once for a WebSocket or a stream, however long
     /// it lasts, and for each poll and POST. The node checks the request's origin first. [`Principal::until`] ends

@@ -20,8 +20,15 @@ impl Builder {
     ///
     /// The guard is asked when a client connects or comes back, and for each poll and POST. For a connection in both
     /// directions it is asked twice: for reading, and for writing. A client that may only read stays connected, and
-    /// its messages are refused. An answer holds for the connection: see
-    /// [`Topic::remove_person`](crate::Topic::remove_person). What the application does itself is not checked.
+    /// its messages are refused. For the topic of the connection's own path, an answer holds until the client
+    /// connects again. To end access sooner, see [`Topic::remove_person`](crate::Topic::remove_person). What the
+    /// application does itself is not checked.
+    ///
+    /// A channel's guard is asked when the client subscribes, and again for each push, after a reconnect, and when
+    /// the user's claims change. For fleeting messages, an answer is reused for 5 s.
+    ///
+    /// After a reconnect, delivery to channels and Socket.IO rooms pauses until their guards allow access. A slow
+    /// guard delays the client's other channels by at most 2 s.
     ///
     /// A refused client gets 403 with the reason. A guard that panics, or does not answer within 10 s, refuses as
     /// [`Refusal::temporary`] does: with 503, after which clients try again.

@@ -24,6 +24,9 @@ impl Builder {
     /// clients, to find changes that nobody has published: [`state_version`](Self::state_version) makes that cheaper.
     /// A [`Refusal`](crate::Refusal) reaches the client. After any other error, or after 10 s, the client tries again.
     ///
+    /// Clients notice that the database was restored from a backup only if the version decreases. Clients that use a
+    /// plain `subscribe` on such a topic also receive version announcements, such as `{"version":7}`.
+    ///
     /// # Examples
     ///
     /// ```

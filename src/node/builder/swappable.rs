@@ -86,6 +86,9 @@ impl Builder {
     /// May be called several times. The first pattern that matches a topic counts. Give all nodes the same
     /// settings. Defaults to nothing: a message is dropped soon after everybody has it.
     ///
+    /// Keep the clocks of all nodes synchronized. If a node with a wrong clock publishes before it finds its peers,
+    /// clients that resume from very old positions can miss those messages.
+    ///
     /// # Examples
     ///
     /// ```
@@ -127,7 +130,8 @@ impl Builder {
     }
 
     /// Keeps the latest message of each matching topic, whatever its age. Each session that joins the topic gets it
-    /// at once. So a topic can stand for a value, such as a price.
+    /// at once. So a topic can stand for a value, such as a price. The latest message is the last one in the order of
+    /// `Topic::history`.
     ///
     /// Give each value a topic of its own, and all nodes the same settings. The patterns are as for
     /// [`history`](Self::history), and come before those: of a topic that matches both, only the last few messages

@@ -151,6 +151,9 @@ impl Node {
     /// This node answers from what it knows, as [`Presence`](crate::Presence) does. It asks other nodes only for
     /// the times at which their clients connected.
     ///
+    /// If all of the person's sessions are disconnected, the result says how much longer the person counts as
+    /// present.
+    ///
     /// # Errors
     ///
     /// [`InvalidPrincipal`]: nobody can have this name.

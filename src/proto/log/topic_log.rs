@@ -528,6 +528,9 @@ impl Default for LogLimits {
 
 /// How much of a topic is kept for later readers, although all of its sessions have it: see
 /// [`Builder::history`](crate::Builder::history). At a limit, the oldest message is dropped.
+///
+/// A history can exceed its limits for a few seconds, or until every session has read the excess messages. A restart
+/// does not reset a message's age.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[expect(
     clippy::exhaustive_structs,

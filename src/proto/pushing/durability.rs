@@ -73,6 +73,16 @@ impl fmt::Display for Level {
 
 /// The treatment of a connected client that reads too slowly, once a limit drops a message that it
 /// was to get. The client is notified of the gap in either case.
+///
+/// Each client has a send buffer. A batch is up to 256 messages or 64 KiB, or a single larger message.
+///
+/// - A WebSocket buffers 256 KiB and one batch.
+/// - An event stream, a streamed response or a long poll buffers one batch.
+/// - gRPC buffers one batch for each topic.
+/// - A bare WebSocket has two buffers, each of 64 KiB or one message. Senders wait when both are full.
+///
+/// Linux buffers another 128 KiB of unsent data. Over HTTP/2, a client that answers pings stays connected even if it
+/// does not read its event stream.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum SlowConsumers {
@@ -82,6 +92,9 @@ pub enum SlowConsumers {
     Gap,
     /// The connection is closed with [`CloseCode::SlowConsumer`](crate::proto::CloseCode::SlowConsumer).
     /// The client is notified of the gap once it has come back.
+    ///
+    /// A gRPC stream ends with `UNAVAILABLE`, an event stream ends, and a polling client counts as disconnected. The
+    /// session survives, with `Detachment::Slow`. A client that has stopped reading may not get the close code.
     Close,
 }
 

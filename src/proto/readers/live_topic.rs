@@ -104,8 +104,9 @@ impl<W: Clone> LiveTopic<W> {
     /// Puts a reader's new messages, if there are any, into an empty batch. The reader then waits, and
     /// [`supply`](crate::proto::Core::supply) wakes it.
     ///
-    /// Returns false if the core must decide. The driver then [takes the reader back](crate::proto::Core::take_back),
-    /// and reads from the core.
+    /// Returns false if the core must decide, as when a message is for other recipients, does not fit into the batch,
+    /// or is older than 100 ms. The driver then [takes the reader back](crate::proto::Core::take_back), and reads
+    /// from the core.
     pub fn read(&mut self, loan: Loan, mut left: Budget, now: Instant, batch: &mut Batch) -> bool {
         let end = self.end();
         let Some((reader, waiter)) = self.readers.get_mut(loan.place) else { return false };

@@ -12,6 +12,9 @@
 //! from there. The receiver applies all of it or nothing. If a node knew sessions without their
 //! messages, no journal could ever tell other nodes what it knows.
 //!
+//! A snapshot is sent in parts. A part holds one item, such as a session or a message, or up to
+//! `KEYS_IN_PART` keys.
+//!
 //! # Cost with a million sessions
 //!
 //! A snapshot shows one instant. Making it visits each topic and message, but no session. It shares

@@ -162,7 +162,11 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    * overtake other messages.
    */
   onFleeting?(message: Fleeting, info: FleetingInfo): void;
-  /** Called when the nodes dropped messages for this client because a limit was reached. */
+  /**
+   * Called when the nodes dropped messages for this client because a limit was reached. Also called when the node
+   * cannot tell whether messages were lost. This can happen after a topic's entire history has expired, because nodes
+   * remember only the last 4,096 expired topics.
+   */
   onGap?(gap: Gap): void;
   /**
    * Called with the people in the topic, initially and after each change, if the application enables
@@ -195,8 +199,9 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    */
   onError?(error: any, message?: string | Uint8Array): void;
   /**
-   * How long the client waits for an acknowledgement before it sends a push again, in ms. Doubles each
-   * time, up to a minute. A long push gets a second more for each 4 KB. Defaults to 5000.
+   * How long the client waits for an acknowledgement before it sends a push again, in ms. Doubles each time, up to a
+   * minute. A long push gets a second more for each 4 KB. If the node was silent for the whole interval, the client
+   * also reconnects. Defaults to 5000.
    */
   ackInterval?: number;
 }
@@ -206,13 +211,22 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
    * A name under which the browser keeps the session and the pushes that are not acknowledged (in
    * localStorage and IndexedDB), so that the page continues its session when it is loaded again. Each tab
    * has its own. What one user has stored is never sent for another. By default nothing is kept.
+   *
+   * After a reload, the client waits up to 3 s for the page to subscribe to each saved channel again. A message for a
+   * channel that is still waiting holds up all later messages.
    */
   persist?: string;
   /**
-   * The transports to use, the best first. The client tries the next one when it reaches none of the URLs
-   * by the current one, and returns to a better one as soon as that gets through. It skips those
-   * that the browser lacks. Over HTTP/1.1, more than four tabs with "sse" or "long-polling" poll in turns.
-   * Defaults to `["websocket", "sse", "long-polling"]`.
+   * The transports to use, the best first. The client tries the next one when it reaches none of the URLs by the
+   * current one, and returns to a better one as soon as that gets through. It skips those that the browser lacks.
+   * Over HTTP/1.1, more than four tabs with "sse" or "long-polling" poll in turns, which can delay messages by a
+   * second or two. Defaults to `["websocket", "sse", "long-polling"]`.
+   *
+   * The client also tries the next transport if connections repeatedly drop within 3 s. While on a fallback, it
+   * retries the better transports at intervals growing from 1 s to 5 minutes.
+   *
+   * Browsers hide why a WebSocket was refused. With only "websocket", the client never sees a 401 or 403, and keeps
+   * retrying.
    */
   transports?: Transport[];
   /**
@@ -221,9 +235,10 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
    */
   credentials?: "omit" | "same-origin" | "include";
   /**
-   * Called before each connection. The client adds what it returns to the query of the URL, such as
-   * `{ token }`. It may return a promise, for example to fetch a new token. If it fails or takes 10 s,
-   * `onError` gets the error, and the client tries again. Browsers let no page add a header to a WebSocket.
+   * Called before each connection. The client adds what it returns to the query of the URL, such as `{ token }`. It
+   * may return a promise, for example to fetch a new token. If it fails or takes 10 s, `onError` gets the error, and
+   * the client tries again. After a timeout, the next call gets more time. Browsers let no page add a header to a
+   * WebSocket.
    */
   parameters?(): Record<string, string> | Promise<Record<string, string>>;
 }
@@ -236,6 +251,8 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
  * - `refused`: a guard has refused it, or the application has removed the user. It asks again only after `renew` or for
  *   another user, and not if the page has subscribed to its topic again since.
  * - `closed`: `unsubscribe` was called, or the client is closed.
+ *
+ * A channel also becomes `refused` when `Session::leave`, `Topic::remove`, `Topic::close` or an operator ends it.
  */
 export type ChannelState = "subscribing" | "subscribed" | "refused" | "closed";
 
@@ -247,7 +264,11 @@ export interface ChannelOptions<In = Incoming, Fleeting = In> extends Pick<Postm
   history?: number;
   /** Called when the state changes. `why` says why the channel was refused or closed. */
   onState?(state: ChannelState, why?: Error): void;
-  /** Called for the channel's errors, in place of the client's `onError`. Without `onState`, a refusal is one. */
+  /**
+   * Called for the channel's errors, in place of the client's `onError`. Without `onState`, a refusal is one. If a
+   * push has failed, `pushed` is its message, unless that is larger than 64 KiB. If the channel is already closed,
+   * the client's `onError` is called instead.
+   */
   onError?(error: any, pushed?: string | Uint8Array): void;
 }
 
@@ -257,9 +278,15 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out> exten
   readonly state: ChannelState;
   /** Resolves once the channel is subscribed or `unsubscribe` is called. Rejects with a `Refusal` if it is refused. */
   readonly ready: Promise<void>;
-  /** Reads older messages. Each call returns the page before what this channel has so far, unless `before` says otherwise. */
+  /**
+   * Reads older messages. Each call returns the page before what this channel has so far, unless `before` says
+   * otherwise. A message larger than 512 KiB is skipped and reported to `onError`.
+   */
   history(options?: { limit?: number; before?: string }): Promise<History<In>>;
-  /** Ends the calls of this channel's callbacks. The session leaves the topic once nothing else subscribes to it. */
+  /**
+   * Ends the calls of this channel's callbacks. The session leaves the topic up to a second after its last listener
+   * has unsubscribed.
+   */
   unsubscribe(): void;
 }
 
@@ -292,7 +319,8 @@ export interface SharedState<Value, Change> {
   readonly ready: Promise<void>;
   /**
    * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer. If it is
-   * refused, or not answered within `timeout` ms (30,000), it is taken back and this rejects.
+   * refused, or not answered within `timeout` ms (30,000), it is taken back and this rejects. It is also taken back
+   * if the handler fails or the session ends.
    */
   change<Answer = { version: number }>(change: Change, options?: { timeout?: number }): Promise<Answer>;
   /** Stops following the state. */
@@ -316,6 +344,10 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
   /**
    * Subscribes to a further topic, such as "/project/7", which a `Builder::authorize` must cover. "@me" is the topic of
    * the client's own user. The channel comes back by itself after a lost connection and after an expired session.
+   *
+   * Each subscription runs the server's `authenticate` again, and the claims that it returns replace those of the
+   * session. If authentication fails, the client reconnects once with its latest token. If the node does not answer
+   * within 30 s, the client calls the channel's `onError` and retries with a longer timeout.
    */
   subscribe<ChannelIn = In, ChannelOut = Out>(topic: string, options?: ChannelOptions<ChannelIn>): Channel<ChannelIn, ChannelOut>;
   /** Does the same, with a type of their own for fleeting messages. */
@@ -338,7 +370,8 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * `undefined` if it has accepted the message and answered nothing.
    *
    * Rejects with a `Refusal` if the handler refuses the message, or if a filter or a limit does. Rejects with a
-   * `TimeoutError` if no answer comes within `timeout` ms, by default 30,000. Then the message may have been handled.
+   * `TimeoutError` if no answer comes within `timeout` ms, by default 30,000 plus one second per 4 KB sent. Then the
+   * message may have been handled.
    */
   ask<Answer = In>(message: Out, options?: { timeout?: number }): Promise<Unguessed<Answer> | undefined>;
   /**
@@ -360,6 +393,9 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * For another one, see `onUser`. Resolves when the client is connected, or has failed to connect.
    *
    * Pass `forget` after a sign-out: it drops the user's pushes, session and storage at once, also without a connection.
+   *
+   * Pushes made after this call wait for the connection. If that attempt fails, they are rejected when a later
+   * `renew` connects, because nobody knows whose they were.
    */
   renew(options?: { forget?: boolean }): Promise<void>;
   /**
@@ -376,7 +412,11 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
   readonly session: string | null;
   /** The id of the current node, or of the last one. */
   readonly node: string | null;
-  /** A key that stands for the user and shows no name. It is "" for a guest, and null until a node names a user. */
+  /**
+   * A key that stands for the user and shows no name. It is "" for a guest, and null until a node names a user. It is
+   * an HMAC of the user's name, with a key derived from the cluster's secret, or from the cluster's name if no secret
+   * is set.
+   */
   readonly user: string | null;
   /** How many pushes are not acknowledged. */
   readonly pending: number;
@@ -395,15 +435,22 @@ export interface Plugged {
 
 /**
  * Connects to a path on one of these nodes. Relative URLs are relative to the page.
+ *
+ * A connection attempt times out after 15 s: the client calls `onError`, tries the next URL or transport, and allows
+ * more time. Between rounds of attempts it waits up to 5 s, or as `Retry-After` specifies. It reconnects if the node
+ * is silent for 65 s, or leaves a POST unanswered for 25 s plus one second per 4 KB.
  */
 export function connect<In = Incoming, Out = Outgoing>(urls: string | string[], options?: Options<In, Out>): Client<In, Out>;
 /** Does the same, with a type of their own for fleeting messages. */
 export function connect<In, Out, Fleeting>(urls: string | string[], options?: Options<In, Out, Fleeting>): Client<In, Out, Fleeting, Fleeting>;
 
 /**
- * Subscribes with atmosphere.js 2.3, 3 or 5, with the given `request`. Without `options.onMessage`, messages go to the
- * request's `onMessage`, or in version 5 to `handlers.message`. For any transport but a WebSocket, and with `persist`,
- * this script makes the connections in place of atmosphere.js.
+ * Subscribes with atmosphere.js 2.3, 3 or 5, with the given `request`. Without `options.onMessage`, messages go to
+ * the request's `onMessage`, or in version 5 to `handlers.message`. For any transport but a WebSocket, and with
+ * `persist`, this script makes the connections in place of atmosphere.js. It also does so if WebSockets fail.
+ *
+ * On its own connections, it sends `request.headers` as query parameters, and ignores the request's reconnect
+ * settings. It still calls the request's `onOpen`, `onMessage`, `onReconnect`, `onReopen` and `onClose`.
  */
 export function plug(
   atmosphere: unknown,

@@ -33,6 +33,9 @@ export interface UsedChannel<In, Out, FleetingOut = Out> extends Pick<Channel<In
 /**
  * Subscribes to a channel while the component is mounted, unless `topic` is null or undefined. A new callback does not
  * subscribe again. `keep` is how many messages the result has: by default 100 or `history`, and none if there is `onMessage`.
+ *
+ * A component hidden by React's `<Activity>` unsubscribes but keeps its `messages`. When shown again, it receives the
+ * missed messages, or `onGap` reports their loss.
  */
 export function useChannel<In = Incoming, Out = Outgoing>(
   topic: string | null | undefined,

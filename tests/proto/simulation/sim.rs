@@ -42,12 +42,14 @@
 //! | S14 history | the pages of a topic's history have every kept message once |
 //! | | a subscription that begins where they end reads every further message once, or a gap |
 //! | S15 lent | a lent reader is woken for each new message, and each message that it reads is counted once |
+//! | | once the loan has ended, the core knows which messages the reader has read |
 //!
 //! These rules are checked when the faults have stopped and the cluster has come to rest:
 //!
 //! | rule | meaning |
 //! |---|---|
 //! | S1 kept | every acknowledged push was handled, and what its handler published is not lost |
+//! | S13 explained | no explanation wrongly claims that a session had not joined a topic |
 //! | L1 acknowledged | every push of a connected client was acknowledged |
 //! | L1 handled | no push is open on any node |
 //! | L2 delivered | every promise was kept, or the client has received a gap |
@@ -63,8 +65,8 @@
 //! clocks that go wrong.
 //!
 //! A message is promised to a session if the node that published it had applied the session's join. The
-//! promise ends with the session, when the session leaves before it knew of the message, or with the last
-//! node that had the message or the join.
+//! promise can end, for example with the session, or with the last node that had the message or the join.
+//! `ghost.rs` lists all the ways, at the function that decides whether a promise still stands.
 
 mod blows;
 mod clients;
