@@ -116,6 +116,16 @@ await run(300_000, async () => {
   await sees(states, [["unauthorized", 401], ["connected", false]]);
   anonymous.close();
 
+  // A 401 of another origin may be for the lack of a cookie, and the error says so.
+  for (const [origin, credentials, isHinted] of [["http://page.example", undefined, true], ["http://page.example", "include", false], [node.url, undefined, false]]) {
+    Object.assign(globalThis, { location: new URL(origin) });
+    const refused = connect(`${node.url}/rt/live`, { credentials, onError() {} });
+    const { message } = await new Promise((resolve) => refused.on("state", (_, why) => resolve(why)));
+    assert.equal(message.includes('credentials: "include"'), isHinted, message);
+    refused.close();
+    delete globalThis.location;
+  }
+
   // An old node is sent no envelope. The channel opens on a new one.
   for (const client of [writer, reader]) client.close();
   Object.assign(Socket, { isOld: true, sent: [] });

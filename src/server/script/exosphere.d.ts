@@ -231,7 +231,8 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
   transports?: Transport[];
   /**
    * Whether requests to nodes of another origin send cookies, as in `fetch`. WebSockets always do.
-   * Defaults to "same-origin". Use "include" with `Builder::browser_cookies`.
+   * Defaults to "same-origin". Use "include" if users sign in by cookie, and with `Builder::browser_cookies`.
+   * The nodes must then name the page's origin in `Builder::allow_origin`: "*" is not enough.
    */
   credentials?: "omit" | "same-origin" | "include";
   /**

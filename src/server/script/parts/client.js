@@ -286,7 +286,7 @@ export class Client {
         heard: () => this.#hear(),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
-        refused: (answer, status) => this.#complain(new ConnectionError(`${partsOf(url).path} is answered with ${answer}; trying again`, { status })),
+        refused: (answer, status) => this.#complain(new ConnectionError(`${partsOf(url).path} is answered with ${answer}${this.#cookieHint(url, status)}; trying again`, { status })),
         postLimit: this.#limits.post,
         credentials: this.#options.credentials,
       });
@@ -420,7 +420,7 @@ export class Client {
     if (status === 401) {
       postman.owner.handleUnauthorized();
       this.#settleRenewals();
-      this.#tell("unauthorized", new ConnectionError(`${partsOf(dialing.url).path} is answered with 401`, { status }));
+      this.#tell("unauthorized", new ConnectionError(`${partsOf(dialing.url).path} is answered with 401${this.#cookieHint(dialing.url, status)}`, { status }));
     } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
       if (name !== "open") postman.owner.handleOffline();
       this.#settleRenewals();
@@ -512,7 +512,18 @@ export class Client {
     if (status === 403 && isNodes && phase === this.#phase) throw new Refusal(text.trim());
     // The credential of the connection has expired, or the browser has that of another user.
     if ((status === 401 || status === 410) && phase === this.#phase && now() - phase.since > LOOK_EVERY_MS) this.#reconnect();
-    throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${ok ? "no node with states has answered" : text.trim().slice(0, 200)}; trying again`, { status }), { waitMs });
+    const why = ok ? "no node with states has answered" : text.trim().slice(0, 200) || `status ${status}`;
+    throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${why}${this.#cookieHint(url, status)}; trying again`, { status }), { waitMs });
+  }
+
+  /**
+   * Returns advice for an error, if a node may have refused a request because the browser withheld its cookies.
+   * @type {(url: string, status: number | undefined) => string}
+   */
+  #cookieHint(url, status) {
+    const { host } = partsOf(url);
+    const isWithheld = this.#options.credentials === undefined && host !== (globalThis.location?.host ?? host);
+    return isWithheld && (status === 401 || status === 410) ? ` (to send cookies to ${host}, set credentials: "include")` : "";
   }
 
   /** @param {Error} error Reported once. The client keeps trying, because the cause may pass. */
