@@ -389,8 +389,8 @@ impl Builder {
     /// The best licence of any node applies to all nodes that trust its vendor. The best is the valid one that allows
     /// the most nodes: licences are not added up. Peers disconnect a node that ignores the limit.
     ///
-    /// When a licence has ended, including its days of grace, running nodes go on. No further node can
-    /// start, except the first one of a cluster, which always may. Nodes warn in their logs from 30 days
+    /// When a licence has ended, including its days of grace, running nodes go on. New nodes start only
+    /// within `max_unlicensed_nodes`, or as the first of a cluster. Nodes warn in their logs from 30 days
     /// before the licence ends.
     ///
     /// During a partition, each side frees the other side's slots after a minute. Once it has healed, there may be
