@@ -183,7 +183,7 @@ impl Node {
     }
 
     /// Returns all topics whose names match `pattern`, in which `*` stands for any text, including slashes,
-    /// and `{name}` for any one segment.
+    /// `{name}` for any one segment, and `{*name}` for all further ones.
     ///
     /// # Errors
     ///

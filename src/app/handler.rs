@@ -82,7 +82,7 @@ pub trait Handler: Send + Sync + 'static {
     /// must pass this method too, and [`disconnect`](Self::disconnect) follows. What these two calls join, send,
     /// publish or close then has no effect. Only a [guard](crate::Builder::authorize) with this route's own pattern
     /// replaces this trial. For a channel, the trial runs on every subscription, reconnect and history request, but
-    /// not on pushes.
+    /// not on pushes to a channel that has admitted the session.
     fn ready(&self, session: &Session) -> impl Future<Output = Result<(), Close>> + Send {
         async { Ok(session.join(session.path().as_str()).await?) }
     }

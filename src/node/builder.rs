@@ -448,9 +448,9 @@ impl Builder {
     /// Starts the node: binds its socket, and looks for its peers.
     ///
     /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or three with a
-    /// [`license`](Self::license). Only a node on [`standby`](Self::standby) takes longer. A node that has peers then
-    /// waits until it has caught up with them, for two more seconds at most. [`Node::service`] says when `/healthz`
-    /// reports the node as ready.
+    /// [`license`](Self::license) (15 if some nodes are silent). A node on [`standby`](Self::standby) waits for a slot.
+    /// A node that has peers then waits until it has caught up with them, for two more seconds at most.
+    /// [`Node::service`] says when `/healthz` reports the node as ready.
     ///
     /// # Errors
     ///
