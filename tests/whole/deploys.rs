@@ -17,8 +17,11 @@ use exosphere::{Builder, History, Node, Pace, StreamEnd, StreamEvent};
 
 use self::site::get;
 use super::{
-    cluster::Cluster, dice::Dice, hold_rules, net::Weather, now, simulate, simulate_isolated,
-    spawn, variable,
+    cluster::{Cluster, until},
+    dice::Dice,
+    hold_rules,
+    net::Weather,
+    now, simulate, simulate_isolated, spawn, variable,
 };
 
 #[test]
@@ -95,7 +98,8 @@ fn a_node_that_drains_as_a_partition_ends_hands_over() {
         site::until_ready(&cluster.node(1)).await;
         cluster.net.cut(0, 1);
         cluster.net.cut(1, 0);
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        let are_alone = || (0..2).all(|machine| cluster.sees(machine).len() == 1);
+        until("both nodes notice the partition", Duration::from_secs(5), are_alone).await;
         cluster.node(1).topic("/kept/0").unwrap().publish("news").await.unwrap();
         cluster.net.heal();
         cluster.drain(1).await;
