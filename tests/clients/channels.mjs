@@ -126,6 +126,13 @@ await run(300_000, async () => {
     delete globalThis.location;
   }
 
+  // So does the error of `history`, whose request may lack the cookie that the WebSocket had.
+  const realFetch = fetch;
+  const refuse = async () => new Response("", { status: 401, headers: { "Retry-After": "60" } });
+  Object.assign(globalThis, { location: new URL("http://page.example"), fetch: refuse });
+  await assert.rejects(reader.history(), /status 401 .*credentials: "include"/);
+  Object.assign(globalThis, { location: undefined, fetch: realFetch });
+
   // An old node is sent no envelope. The channel opens on a new one.
   for (const client of [writer, reader]) client.close();
   Object.assign(Socket, { isOld: true, sent: [] });

@@ -486,9 +486,10 @@ export class Client {
       let told = 0;
       if (name === "open") {
         try {
-          const { ok, text, waitMs } = await fetchText(address({ "X-Exosphere-History": limit, "X-Exosphere-Position": before }), this.#options.credentials);
+          const url = address({ "X-Exosphere-History": limit, "X-Exosphere-Position": before });
+          const { ok, status, text, waitMs } = await fetchText(url, this.#options.credentials);
           if (ok) return JSON.parse(text);
-          [why, told] = [text, waitMs];
+          [why, told] = [(text.trim() || `status ${status}`) + this.#cookieHint(url, status), waitMs];
         } catch (error) {
           why = error.message;
         }
