@@ -26,7 +26,13 @@ const PROBE = `
   const plugged = script.plug({ subscribe: () => ({}) }, { url: "/chat" });
   const errors = Object.fromEntries(["ConnectionError", "Refusal", "TimeoutError"].map((name) => [name, new script[name]("why")]));
   export const objects = { script, global: globalThis.exosphere, hooks, client, channel: client.subscribe("/a"), plugged, ...errors };
-  const Page = () => ((objects.useChannel = hooks.useChannel("/a")), null);
+  objects.state = client.follow?.("/b", (state) => state) ?? null;
+  objects.view = objects.state?.view ?? null;
+  function Page() {
+    objects.useChannel = hooks.useChannel("/a");
+    objects.useSharedState = hooks["useSharedState"]?.("/b", (state) => state) ?? null;
+    return null;
+  }
   renderToString(<hooks.ExosphereProvider client={client}><Page /></hooks.ExosphereProvider>);
 `;
 
@@ -60,7 +66,7 @@ function compileApplicationWith(folder) {
     "exosphere/react": [join(folder, "react.d.ts")],
     react: [here("node_modules/@types/react/index.d.ts")],
   };
-  const compilerOptions = { noEmit: true, strict: true, target: "es2022", module: "esnext", moduleResolution: "bundler", types: [], paths };
+  const compilerOptions = { noEmit: true, strict: true, target: "es2022", module: "esnext", moduleResolution: "bundler", allowImportingTsExtensions: true, types: [], paths };
   const project = join(home, "tsconfig.json");
   writeFileSync(project, JSON.stringify({ compilerOptions, files: [join(RELEASED, "application.ts")] }));
   execFileSync(process.execPath, [here("node_modules/typescript/bin/tsc"), "--project", project], { stdio: "inherit" });

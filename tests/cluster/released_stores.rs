@@ -90,12 +90,23 @@ async fn the_store_of_b0ac285_has_its_history_its_last_value_and_its_schedules()
 /// keep all messages for ever, so the date does not matter.
 #[tokio::test]
 async fn the_store_of_784da0be_has_its_inbox_its_stream_and_the_position_of_its_reader() {
-    let place = Place::new("store-784da0be");
+    find_inbox_stream_and_reader("784da0be").await;
+}
+
+/// Method: the same program wrote this store, and then ran once more. So the store also has the cluster's running
+/// time, and the ages of messages.
+#[tokio::test]
+async fn the_store_of_f88091c8_has_its_inbox_its_stream_and_the_position_of_its_reader() {
+    find_inbox_stream_and_reader("f88091c8").await;
+}
+
+async fn find_inbox_stream_and_reader(commit: &str) {
+    let place = Place::new(&format!("store-{commit}"));
     let history = History { kept_for: Duration::MAX, ..History::default() };
     let rules = |builder: Builder| {
         builder.inbox(history).history("/orders", history).streams_kept_for(history.kept_for)
     };
-    let node = open("784da0be", &place, rules).await;
+    let node = open(commit, &place, rules).await;
 
     assert_eq!(history_of(node.cluster().user("ana").topic()), numbered("note", 7));
 

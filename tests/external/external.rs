@@ -22,3 +22,5 @@ mod released_interface_b0ac285;
 // After the module whose macros it uses.
 #[path = "../released/784da0be.rs"]
 mod released_interface_784da0be;
+#[path = "../released/f88091c8.rs"]
+mod released_interface_f88091c8;
