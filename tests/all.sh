@@ -158,7 +158,7 @@ java_client() {
         { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends default-jdk-headless maven; } </dev/null >/dev/null || true
     fi
     echo "fetching the Java client of Socket.IO"
-    mvn --batch-mode --quiet --file tests/clients/java/pom.xml dependency:copy-dependencies "-DoutputDirectory=$home" </dev/null && return
+    mvn --batch-mode --quiet --file tests/clients/drivers/socketio/java/pom.xml dependency:copy-dependencies "-DoutputDirectory=$home" </dev/null && return
     lack "the test with the Java client of Socket.IO" "It could not be fetched: that takes a JDK and Maven."
 }
 

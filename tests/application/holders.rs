@@ -352,7 +352,7 @@ async fn a_browser_sends_its_cookie_over_every_transport() {
     };
     let two = Two::start("browser", |node| node.browser_cookies(true)).await;
     let [a, b] = two.http.map(|http| format!("http://{http}/"));
-    let args = ["cookie.mjs", &a, &b, "--chromium", &chromium];
+    let args = ["pages/script/session-cookie.mjs", &a, &b, "--chromium", &chromium];
     let output = support::node_js(&args).output().await.unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{told}{}", String::from_utf8_lossy(&output.stderr));

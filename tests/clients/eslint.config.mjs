@@ -3,7 +3,7 @@
 import js from "@eslint/js";
 import stylistic from "@stylistic/eslint-plugin";
 import globals from "globals";
-import baseline, { OLDEST } from "./baseline.mjs";
+import baseline, { OLDEST } from "./lint/baseline.mjs";
 
 export default [
   // npm generates these files.

@@ -182,7 +182,7 @@ struct Stock {
 
 impl Stock {
     async fn start(url: &str) -> Self {
-        let mut process = support::node_js(&["failover.mjs", url])
+        let mut process = support::node_js(&["drivers/atmosphere/failover.mjs", url])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

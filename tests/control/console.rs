@@ -44,7 +44,10 @@ async fn an_operator_sees_and_steers_a_live_cluster_in_a_browser_in_time() {
         ([a.url(""), b.url(""), c.url("")], [b.pid(), c.pid()].map(|it| it.to_string()));
     let args = [&*urls[0], &urls[1], &urls[2], &controls[0], &controls[2], &pids[0], &pids[1]];
     let more = [shots.to_str().unwrap(), "--clients", &clients, "--chromium", &chromium];
-    let output = support::node_js(&[&["console.mjs"], &args[..], &more].concat()).output().await;
+    let output =
+        support::node_js(&[&["pages/console/live-cluster.mjs"], &args[..], &more].concat())
+            .output()
+            .await;
     let output = output.unwrap();
     let [said, why] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     println!("{said}");
@@ -81,7 +84,15 @@ async fn an_operator_changes_nodes_and_messages_in_a_browser() {
     let control = format!("http://{own}/ops/tower?token={token}");
     let urls = [&b, &c].map(|tower| format!("http://{}", tower.http));
     let leaving = c.node.id().to_string();
-    let args = ["steering.mjs", &urls[0], &urls[1], &control, &leaving, "--chromium", &chromium];
+    let args = [
+        "pages/console/operator-actions.mjs",
+        &urls[0],
+        &urls[1],
+        &control,
+        &leaving,
+        "--chromium",
+        &chromium,
+    ];
     let output = support::node_js(&args).output().await.unwrap();
     let [said, why] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     println!("{said}");

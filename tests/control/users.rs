@@ -277,8 +277,14 @@ async fn the_console_leads_from_a_name_to_the_reason_for_a_missed_notification()
 
     let control = format!("http://{}/?token={}", a.control, encoded("the token of operators"));
     let shots = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("screenshots/console");
-    let args =
-        ["console-users.mjs", &control, ZOE, shots.to_str().unwrap(), "--chromium", &chromium];
+    let args = [
+        "pages/console/users-and-streams.mjs",
+        &control,
+        ZOE,
+        shots.to_str().unwrap(),
+        "--chromium",
+        &chromium,
+    ];
     let output = support::node_js(&args).output().await.unwrap();
     let [said, why] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{said}{why}");

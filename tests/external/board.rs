@@ -7,7 +7,8 @@ use crate::{postgres::Postgres, support};
 async fn drive(scene: &str, program: &str, options: &[&str]) {
     let has_all = support::has_stock_clients() && support::has_program("nginx");
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
-    let mut driver = support::node_js(&["board.mjs", scene, program, "--chromium", &chromium]);
+    let mut driver =
+        support::node_js(&["pages/examples/board.mjs", scene, program, "--chromium", &chromium]);
     assert!(driver.args(options).env("RUST_LOG", "error").status().await.unwrap().success());
 }
 

@@ -206,7 +206,7 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
     let Some(mut database) = Postgres::start().await else { return };
     let place = Place::new("buddies-windows");
     let mut nodes = three(&place, &database.url(), &[]).await;
-    let mut driver = node_js(&["buddies-kills.mjs", "--chromium", &chromium]);
+    let mut driver = node_js(&["pages/examples/buddies-kills.mjs", "--chromium", &chromium]);
     driver.args(nodes.iter().map(|node| node.url("")));
     let mut driver = driver.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines();
@@ -407,8 +407,13 @@ async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
     let place = Place::new("buddies-page");
     let node = Chat::start_program(program("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
     let shots = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("buddies");
-    let arguments =
-        ["buddies.mjs", &node.url(""), shots.to_str().unwrap(), "--chromium", &chromium];
+    let arguments = [
+        "pages/examples/buddies.mjs",
+        &node.url(""),
+        shots.to_str().unwrap(),
+        "--chromium",
+        &chromium,
+    ];
     let output = node_js(&arguments).output().await.unwrap();
     let [said, why] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     assert!(output.status.success(), "{said}{why}");

@@ -12,7 +12,7 @@ async fn drive(args: &[&str]) {
 #[ignore = "full tier: other software"]
 async fn the_script_has_channels_typed_messages_listeners_and_errors() {
     if support::has_stock_clients() {
-        drive(&["channels.mjs"]).await;
+        drive(&["drivers/script/channels.mjs"]).await;
     }
 }
 
@@ -20,7 +20,7 @@ async fn the_script_has_channels_typed_messages_listeners_and_errors() {
 #[ignore = "full tier: other software"]
 async fn the_script_follows_its_user_and_recovers_against_a_real_node() {
     if support::has_stock_clients() {
-        drive(&["users.mjs"]).await;
+        drive(&["drivers/script/user-changes.mjs"]).await;
     }
 }
 
@@ -36,7 +36,7 @@ async fn the_stand_in_of_the_seeded_run_says_what_a_node_says() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_keeps_its_rules_in_seeded_runs_and_in_known_cases() {
-    for driver in ["seeded.mjs", "seeded/cases.mjs"] {
+    for driver in ["seeded/run.mjs", "seeded/cases.mjs"] {
         if support::has_stock_clients() {
             assert!(support::node_js(&[driver]).status().await.unwrap().success());
         }
@@ -52,6 +52,7 @@ async fn a_react_page_with_twenty_channels_behind_nginx_loses_nothing() {
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
     let rounds = support::rounds(2).to_string();
     for transport in ["websocket", "long-polling"] {
-        drive(&["channels-page.mjs", transport, &rounds, "--chromium", &chromium]).await;
+        drive(&["pages/script/many-channels.mjs", transport, &rounds, "--chromium", &chromium])
+            .await;
     }
 }

@@ -90,26 +90,28 @@ async fn the_released_torture_example_finds_no_loss_when_a_node_is_killed() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_serve_the_script_of_784da0be_on_each_transport() {
-    drive(&["released.mjs", env!("CARGO_BIN_EXE_channel-site"), "784da0be"]).await;
+    drive(&["drivers/script/released-script.mjs", env!("CARGO_BIN_EXE_channel-site"), "784da0be"])
+        .await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_serve_the_script_of_f88091c8_on_each_transport() {
-    drive(&["released.mjs", env!("CARGO_BIN_EXE_channel-site"), "f88091c8"]).await;
+    drive(&["drivers/script/released-script.mjs", env!("CARGO_BIN_EXE_channel-site"), "f88091c8"])
+        .await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_for_the_released_script_works_with_the_current_one() {
-    drive(&["released.mjs", env!("CARGO_BIN_EXE_channel-site")]).await;
+    drive(&["drivers/script/released-script.mjs", env!("CARGO_BIN_EXE_channel-site")]).await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_and_the_hooks_offer_all_that_the_released_ones_did() {
     for commit in ["784da0be", "f88091c8"] {
-        drive(&["released-interface.mjs", commit]).await;
+        drive(&["drivers/script/released-interface.mjs", commit]).await;
     }
 }
 

@@ -98,7 +98,7 @@ async fn exosphere_js_renews_its_credential_over_every_transport() {
     let (_place, node) = start("renewals").await;
     let url = format!("http://{}{ROOM}", serve(&node));
     let life = SCRIPT_LIFE.as_millis().to_string();
-    let driver = support::node_js(&["renewal.mjs", &url, &life]).status();
+    let driver = support::node_js(&["drivers/script/credential-renewal.mjs", &url, &life]).status();
     assert!(driver.await.unwrap().success(), "see the driver's output");
 }
 

@@ -89,7 +89,7 @@ async fn any_text_arrives_as_one_event_however_the_stream_is_split() {
     let framed = "X-Atmosphere-TrackMessageSize=true";
     let urls = [http, cut]
         .map(|at| [format!("http://{at}/chat/a"), format!("http://{at}/chat/a?{framed}")]);
-    let mut args = vec!["events.mjs", texts.to_str().unwrap(), &target];
+    let mut args = vec!["pages/stock/event-source.mjs", texts.to_str().unwrap(), &target];
     args.extend(urls.as_flattened().iter().map(String::as_str));
     let chromium = support::chromium();
     if let Some(chromium) = &chromium {

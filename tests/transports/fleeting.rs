@@ -83,7 +83,7 @@ async fn exosphere_js_sends_and_gets_fleeting_messages_over_each_transport() {
     }
     let place = Place::new("fleeting-script");
     let (_node, addr) = start(&place).await;
-    let args = ["fleeting.mjs", &format!("http://{addr}")];
+    let args = ["drivers/script/fleeting.mjs", &format!("http://{addr}")];
     let output = support::node_js(&args).output().await.unwrap();
     let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{told:?}");

@@ -127,7 +127,8 @@ async fn exosphere_js_combines_history_and_live_messages_over_each_transport() {
     let place = Place::new("history-script");
     let (node, addr) = start(&place).await;
     count(&node, 0..50).await;
-    let output = support::node_js(&["history.mjs", &format!("http://{addr}{PATH}")]).output();
+    let output =
+        support::node_js(&["drivers/script/history.mjs", &format!("http://{addr}{PATH}")]).output();
     let output = output.await.unwrap();
     let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{told:?}");

@@ -36,7 +36,8 @@ async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
     };
     let [mut a, b] = two("older").await;
     let (urls, pid) = ([a.url(""), b.url("")], a.pid().to_string());
-    run("older.mjs", &[&urls[0], &pid, &urls[1], "--chromium", &chromium]).await;
+    run("pages/script/old-browsers.mjs", &[&urls[0], &pid, &urls[1], "--chromium", &chromium])
+        .await;
     assert!(a.ended().await.success());
 }
 
@@ -49,7 +50,7 @@ async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_se
         return;
     };
     let [a, _b] = two("visits").await;
-    run("visits.mjs", &[&a.url(""), "--chromium", &chromium]).await;
+    run("pages/script/page-lifecycle.mjs", &[&a.url(""), "--chromium", &chromium]).await;
 }
 
 /// Goal: a browser's six connections to a host are enough for many tabs.
@@ -61,6 +62,6 @@ async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay_
     };
     let [a, _b] = two("tabs").await;
     for by in ["sse", "long-polling"] {
-        run("tabs.mjs", &[&a.url(""), "--by", by, "--chromium", &chromium]).await;
+        run("pages/script/many-tabs.mjs", &[&a.url(""), "--by", by, "--chromium", &chromium]).await;
     }
 }

@@ -165,7 +165,7 @@ async fn exosphere_js_sees_who_is_present_over_each_transport() {
     }
     let place = Place::new("presence-script");
     let (_node, addr) = start(&place).await;
-    let args = ["presence.mjs", &format!("http://{addr}")];
+    let args = ["drivers/script/presence.mjs", &format!("http://{addr}")];
     let output = support::node_js(&args).output().await.unwrap();
     let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{told:?}");

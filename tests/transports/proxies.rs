@@ -464,7 +464,7 @@ async fn stock_clients_fall_back_to_a_transport_that_works() {
             ("2", "websocket", "long-polling"),
         ] {
             let url = format!("http://{}/chat/{generation}-{transport}-{fallback}", proxy.http);
-            let args = ["fallback.mjs", generation, &url, transport, fallback];
+            let args = ["drivers/atmosphere/fallback.mjs", generation, &url, transport, fallback];
             let output = support::node_js(&args).output().await.unwrap();
             let why = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
@@ -487,7 +487,7 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
         let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
         for (transport, only) in [(best, &[][..]), ("long-polling", &["--only", "long-polling"])] {
             let url = format!("http://{}/chat/script-{transport}", proxy.http);
-            let args = [&["proxied.mjs", &url, transport], only].concat();
+            let args = [&["drivers/script/behind-a-proxy.mjs", &url, transport], only].concat();
             let output = support::node_js(&args).output().await.unwrap();
             let why = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
@@ -516,8 +516,9 @@ async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
         for (number, transport) in transports.into_iter().enumerate() {
             let url = format!("http://{}/chat/{number}", proxy.http);
             let more = ["--only", transport, "--messages", "2000"];
-            let mut script =
-                support::node_js(&[&["proxied.mjs", &url, transport], &more[..]].concat());
+            let mut script = support::node_js(
+                &[&["drivers/script/behind-a-proxy.mjs", &url, transport], &more[..]].concat(),
+            );
             scripts.push(spawn(async move { script.output().await.unwrap() }));
         }
         // A finished script counts as begun, because a fast one may be done before a slow one has begun.

@@ -152,7 +152,9 @@ async fn exosphere_js_asks_and_answers_over_each_transport() {
     }
     let place = Place::new("questions-script");
     let (_node, addr) = start(&place).await;
-    let output = support::node_js(&["questions.mjs", &format!("http://{addr}/chat")]).output();
+    let output =
+        support::node_js(&["drivers/script/questions.mjs", &format!("http://{addr}/chat")])
+            .output();
     let output = output.await.unwrap();
     let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{told:?}");

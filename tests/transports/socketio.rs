@@ -39,7 +39,16 @@ async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests() {
         chat.sees(2, Mark::default()).await;
     }
     let killed = b.pid().to_string();
-    run(&["socketio.mjs", &a.url(""), &b.url(""), "lobby", "300", "--kill", &killed]).await;
+    run(&[
+        "drivers/socketio/round-robin.mjs",
+        &a.url(""),
+        &b.url(""),
+        "lobby",
+        "300",
+        "--kill",
+        &killed,
+    ])
+    .await;
 }
 
 #[tokio::test]
@@ -53,7 +62,7 @@ async fn a_socket_io_client_is_reported_as_recovered_only_if_it_missed_nothing()
     let io = SocketIo::new().recovery(true);
     let builder = Place::new("gap").node().limits(limits).socket_io(io);
     let node = builder.route("/chat/{room}", support::publish).start().await.unwrap();
-    run(&["socketio-gap.mjs", &format!("http://{}/chat/gap", serve(&node))]).await;
+    run(&["drivers/socketio/recovery.mjs", &format!("http://{}/chat/gap", serve(&node))]).await;
     node.shutdown().await;
 }
 
@@ -89,10 +98,10 @@ async fn official(suite: &str, io: SocketIo) {
     let text = std::fs::read_to_string(source.join(suite)).unwrap();
     let text = text.replace("http://localhost:3000", &server);
     assert!(text.contains(&server), "the suite has no server URL to replace");
-    let globals =
-        concat!("file://", env!("CARGO_MANIFEST_DIR"), "/tests/clients/suite-globals.mjs");
+    let globals = support::repository().join("tests/clients/support/socketio-suite-globals.mjs");
+    let globals = format!("file://{}", globals.display());
     let adapted = place.dir().join("suite.mjs");
-    std::fs::write(&adapted, text.replace("./node-imports.js", globals)).unwrap();
+    std::fs::write(&adapted, text.replace("./node-imports.js", &globals)).unwrap();
     run(&["node_modules/mocha/bin/mocha.js", adapted.to_str().unwrap()]).await;
     node.shutdown().await;
 }
@@ -177,7 +186,7 @@ async fn socket_io_clients_of_different_nodes_share_rooms_and_ask_each_other() {
     sees(&a, 2).await;
     sees(&b, 2).await;
     let urls = [&a, &b].map(|node| format!("http://{}/rooms", serve(node)));
-    run(&["socketio-rooms.mjs", &urls[0], &urls[1]]).await;
+    run(&["drivers/socketio/rooms-and-questions.mjs", &urls[0], &urls[1]]).await;
     a.shutdown().await;
     b.shutdown().await;
 }
@@ -221,7 +230,7 @@ async fn an_event_with_a_key_is_handled_once_however_often_it_is_sent() {
     sees(&nodes[0], 2).await;
     sees(&nodes[1], 2).await;
     let urls = nodes.each_ref().map(|node| format!("http://{}/shop", serve(node)));
-    run(&["socketio-retries.mjs", &urls[0], &urls[1]]).await;
+    run(&["drivers/socketio/retries.mjs", &urls[0], &urls[1]]).await;
     let calls = calls.lock().unwrap().clone();
     let texts: Vec<_> = calls.iter().map(|(text, _)| &**text).collect();
     assert_eq!(texts, ["quick", "slow", "failing", "failing", "moved"]);
@@ -280,7 +289,7 @@ async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery(
     let chat = Namespace::new().on("say", say).on("type", type_on);
     let io = SocketIo::new().recovery(true).ns("/chat", chat);
     let node = Place::new("volatile").node().socket_io(io).start().await.unwrap();
-    run(&["socketio-volatile.mjs", &format!("http://{}/chat", serve(&node))]).await;
+    run(&["drivers/socketio/volatile.mjs", &format!("http://{}/chat", serve(&node))]).await;
     node.shutdown().await;
 }
 
@@ -305,7 +314,7 @@ async fn the_redis_emitter_reaches_clients_of_all_nodes() {
     let is_connected = || nodes.iter().any(|node| node.bridges()[0].state == "connected");
     support::until("a node is connected to Redis", is_connected).await;
     let urls = nodes.each_ref().map(|node| format!("http://{}/rooms", serve(node)));
-    run(&["socketio-emitter.mjs", &urls[0], &urls[1], &redis.port.to_string()]).await;
+    run(&["drivers/socketio/redis-emitter.mjs", &urls[0], &urls[1], &redis.port.to_string()]).await;
 }
 
 /// Goal: a client whose next poll is late gets all of its acknowledgements.

@@ -107,9 +107,9 @@ async fn socket_io_clients_behind_nginx_lose_nothing() {
     let count = (200 * rounds).to_string();
     let [a, b] = [site.chats[0].url(""), site.chats[1].url("")];
     let more = ["--through", &site.port, "--each", "1", "--seconds", "900"];
-    run(&[&["socketio.mjs", &a, &b, "all", &count], &more[..]].concat()).await;
-    site.kill("socketio-kills.mjs", rounds, &[]).await;
-    site.kill("socketio-kills.mjs", rounds, &["--break", "1"]).await;
+    run(&[&["drivers/socketio/round-robin.mjs", &a, &b, "all", &count], &more[..]].concat()).await;
+    site.kill("drivers/socketio/kills.mjs", rounds, &[]).await;
+    site.kill("drivers/socketio/kills.mjs", rounds, &["--break", "1"]).await;
 }
 
 /// Goal: a page in Chromium also gets each event once and in order, without sticky sessions.
@@ -121,6 +121,6 @@ async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
     let mut site = Site::start().await;
     for breaks in ["0", "1"] {
         let more = ["--chromium", &chromium, "--break", breaks];
-        site.kill("socketio-page.mjs", support::rounds(1), &more).await;
+        site.kill("pages/stock/socketio-kills.mjs", support::rounds(1), &more).await;
     }
 }

@@ -40,7 +40,7 @@ async fn part(socket: Socket, _: CloseReason) {
     }
 }
 
-/// Does what the server in `socketio-conversations.mjs` does.
+/// Does what the server in `drivers/socketio/conversations.mjs` does.
 async fn handle(socket: Socket, event: Event) -> Result<(), HandlerError> {
     let answer = match event.name() {
         "echo" => {
@@ -123,7 +123,7 @@ async fn compare(mode: &str) {
         sees(node, 2).await;
     }
     let [one, a, b] = nodes.each_ref().map(|node| serve(node).port().to_string());
-    run(&["socketio-conversations.mjs", mode, &one, &a, &b]).await;
+    run(&["drivers/socketio/conversations.mjs", mode, &one, &a, &b]).await;
 }
 
 #[tokio::test]
@@ -154,10 +154,10 @@ async fn the_python_and_java_clients_send_and_get_bytes() {
     let node = start(&place, false).await;
     let url = format!("http://{}", serve(&node));
     let driver = |name: &str| repository().join("tests/clients").join(Path::new(name));
-    succeeds(Command::new(python).arg(driver("socketio_bytes.py")).arg(&url)).await;
+    succeeds(Command::new(python).arg(driver("drivers/socketio/python_bytes.py")).arg(&url)).await;
     let classes = format!("{}/*:{}", jars.display(), place.dir().display());
     let mut javac = Command::new("javac");
     javac.args(["-Xlint:all,-path", "-Werror", "-cp", &classes, "-d"]).arg(place.dir());
-    succeeds(javac.arg(driver("java/SocketIoBytes.java"))).await;
+    succeeds(javac.arg(driver("drivers/socketio/java/SocketIoBytes.java"))).await;
     succeeds(Command::new("java").args(["-cp", &classes, "SocketIoBytes", &url])).await;
 }

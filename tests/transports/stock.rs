@@ -35,7 +35,7 @@ async fn both_generations_of_atmosphere_js_exchange_messages_across_nodes() {
     let [a, b] = two("exchange").await;
     let path = "/chat/exchange";
     let messages = std::env::var("MESSAGES").unwrap_or_else(|_| "2000".to_owned());
-    run("exchange.mjs", &[&a.url(path), &b.url(path), &messages]).await;
+    run("drivers/atmosphere/two-versions.mjs", &[&a.url(path), &b.url(path), &messages]).await;
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
     }
     let [a, b] = two("reconnect").await;
     let path = "/chat/reconnect";
-    run("reconnect.mjs", &[&a.url(path), &b.url(path)]).await;
+    run("drivers/atmosphere/reconnect.mjs", &[&a.url(path), &b.url(path)]).await;
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
         return;
     }
     let [a, b] = two("rooms").await;
-    run("rooms.mjs", &[&a.url("/rooms"), &b.url("/rooms")]).await;
+    run("drivers/atmosphere/rooms-protocol.mjs", &[&a.url("/rooms"), &b.url("/rooms")]).await;
 }
 
 #[tokio::test]
@@ -66,7 +66,11 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
         return;
     };
     let [a, b] = two("rooms-page").await;
-    run("rooms-page.mjs", &[&a.url(""), &b.url(""), "--chromium", &chromium]).await;
+    run(
+        "pages/stock/atmosphere-frameworks.mjs",
+        &[&a.url(""), &b.url(""), "--chromium", &chromium],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -77,7 +81,7 @@ async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js(
     }
     let [a, b] = two("script").await;
     let path = "/chat/script";
-    run("exosphere.mjs", &[&a.url(path), &b.url(path), "1000"]).await;
+    run("drivers/script/cut-connections.mjs", &[&a.url(path), &b.url(path), "1000"]).await;
 }
 
 /// Goal: the guarantees of the script depend neither on its transport nor on which node gets which request.
@@ -90,9 +94,13 @@ async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_
     }
     let [a, b] = two("requests").await;
     let path = "/chat/requests";
-    run("requests.mjs", &[&a.url(path), &b.url(path), "500"]).await;
+    run("drivers/script/without-websockets.mjs", &[&a.url(path), &b.url(path), "500"]).await;
     let killed = b.pid().to_string();
-    run("requests.mjs", &[&a.url(path), &b.url(path), "500", "--kill", &killed]).await;
+    run(
+        "drivers/script/without-websockets.mjs",
+        &[&a.url(path), &b.url(path), "500", "--kill", &killed],
+    )
+    .await;
 }
 
 /// Goal: a client that knows only the draining node is sent to another one, and misses nothing.
@@ -104,7 +112,7 @@ async fn a_draining_node_sends_exosphere_js_to_another_node() {
     }
     let [mut a, b] = two("drain").await;
     let path = "/chat/drain";
-    run("drain.mjs", &[&a.url(path), &a.pid().to_string(), &b.url(path)]).await;
+    run("drivers/script/drain.mjs", &[&a.url(path), &a.pid().to_string(), &b.url(path)]).await;
     assert!(a.ended().await.success());
 }
 
@@ -121,7 +129,7 @@ async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
     let (seconds, cycles) = ((300 + 6 * cycles).to_string(), cycles.to_string());
     for (by, cycles) in [("websocket", &*cycles), ("sse", "3"), ("long-polling", "3")] {
         let args = ["--cycles", cycles, "--by", by, "--seconds", &seconds, "--chromium", &chromium];
-        run("cycles.mjs", &[&[&*a.url(""), &*b.url("")], &args[..]].concat()).await;
+        run("pages/script/reloads.mjs", &[&[&*a.url(""), &*b.url("")], &args[..]].concat()).await;
     }
 }
 
@@ -133,7 +141,7 @@ async fn exosphere_js_installs_as_an_npm_package_with_types() {
     }
     let place = Place::new("package");
     let chat = Chat::join(&place).await;
-    run("package.mjs", &[env!("CARGO_PKG_VERSION"), &chat.url("/")]).await;
+    run("drivers/script/npm-package.mjs", &[env!("CARGO_PKG_VERSION"), &chat.url("/")]).await;
 }
 
 #[tokio::test]
@@ -145,5 +153,5 @@ async fn the_page_chats_across_two_nodes_in_chromium() {
     let [a, b] = two("page").await;
     let shots = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("screenshots");
     let shots = shots.to_str().unwrap();
-    run("page.mjs", &[&a.url(""), &b.url(""), shots, "--chromium", &chromium]).await;
+    run("pages/examples/chat.mjs", &[&a.url(""), &b.url(""), shots, "--chromium", &chromium]).await;
 }

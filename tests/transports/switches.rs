@@ -67,5 +67,10 @@ async fn clients_in_javascript_fall_back() {
         without(&[Transport::WebSocket, Transport::SocketIoPolling]),
         without(&[Transport::WebSocket, Transport::EventStream, Transport::SocketIoWebSocket]),
     );
-    run(&["switches.mjs", &format!("http://{streams}"), &format!("http://{polls}")]).await;
+    run(&[
+        "drivers/script/disabled-transports.mjs",
+        &format!("http://{streams}"),
+        &format!("http://{polls}"),
+    ])
+    .await;
 }

@@ -1,5 +1,5 @@
 //! Every stock client over every transport, with and without framing and the protocol.
-//! `tests/clients/table.mjs` tries them, and prints a table of what each can do.
+//! `tests/clients/drivers/atmosphere/compatibility.mjs` tries them, and prints a table of what each can do.
 //!
 //! `TABLE` is a regular expression for the cells and scenarios to run. With `LONG=1`, clients are also idle
 //! for longer than any timeout before they are cut off, which takes two minutes.
@@ -60,7 +60,8 @@ async fn every_stock_client_works_over_each_of_its_transports() {
     let nodes = [start(&place).await, start(&place).await];
     meet(nodes.each_ref()).await;
     let urls = nodes.each_ref().map(|node| format!("http://{}", serve(node)));
-    let mut driver = support::node_js(&["table.mjs", &urls[0], &urls[1]]);
+    let mut driver =
+        support::node_js(&["drivers/atmosphere/compatibility.mjs", &urls[0], &urls[1]]);
     // The output is not captured, because the growing table is worth seeing.
     let status = driver.stdin(Stdio::null()).status().await.unwrap();
     assert!(status.success(), "the table has a cell that fails");

@@ -1,7 +1,7 @@
 // A browser in virtual time. Each page load runs the real script, and React, with globals of its own.
 
 import { fileURLToPath } from "node:url";
-import { bundle } from "../processes.mjs";
+import { bundle } from "../support/processes.mjs";
 
 const GLOBALS = ["globalThis", "window", "document", "location", "navigator", "console", "setTimeout", "clearTimeout", "setInterval", "clearInterval", "setImmediate", "MessageChannel", "BroadcastChannel", "performance", "Date", "Math", "crypto", "WebSocket", "fetch", "localStorage", "sessionStorage", "indexedDB", "IDBKeyRange", "reportError", "process"];
 

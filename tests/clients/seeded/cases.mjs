@@ -3,7 +3,7 @@
 //   node seeded/cases.mjs [--script FOLDER]
 
 import assert from "node:assert/strict";
-import { readArguments, run } from "../clients.mjs";
+import { readArguments, run } from "../support/clients.mjs";
 import { Browser, compile } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";

@@ -5,8 +5,8 @@
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import { join } from "node:path";
-import { run, TIMEOUT, until, WebSocket } from "../clients.mjs";
-import { home, startNode } from "../processes.mjs";
+import { run, TIMEOUT, until, WebSocket } from "../support/clients.mjs";
+import { home, startNode } from "../support/processes.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
 import { Line } from "./line.mjs";

@@ -1,0 +1,119 @@
+// The example `answers`: with `useChat` of the AI SDK, and with its own page.
+//
+//   node pages/examples/answers.mjs PROGRAM [--chromium PATH] [--pictures FOLDER]
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { readArguments, run, TIMEOUT } from "../../support/clients.mjs";
+import { bundle, eventually, gateway, nginx, startNode } from "../../support/processes.mjs";
+import { launch } from "../../support/proxied-site.mjs";
+
+const { named } = readArguments("PROGRAM", 1);
+
+const MANUAL = /```jsx\n([^]*?)```/.exec(readFileSync(new URL("../../../../docs/streams.md", import.meta.url), "utf8"))[1];
+const CHAT = `${MANUAL}
+  import { createRoot } from "react-dom/client";
+  createRoot(document.querySelector("main")).render(<Chat id="long" />);
+`;
+
+await run(400_000, async () => {
+  const start = () => startNode(process.argv[2]);
+  const nodes = [await start(), await start(), await start()];
+  const [writer, doomed, last] = nodes;
+  await fetch(`${writer.url}/api/chat`, { method: "POST", headers: { "Content-Type": "application/json" }, body: '{"id": "meet", "messages": [{"parts": [{"text": "1"}]}]}' });
+  for (const node of nodes) await eventually("the nodes have met", async () => (await node.get("/api/chat/meet/stream")).includes('"finish"'));
+  for (const id of ["meet", "%2Fmeet", "guest%2Fmeet", "..%2Fguest%2Fmeet"]) {
+    const answer = await fetch(`${writer.url}/api/chat/${id}/stream`, { headers: { Cookie: "user=eve" } });
+    assert.notEqual(answer.status, 200, `another user reads ${id}`);
+  }
+
+  let target = writer;
+  const proxy = await nginx([() => target?.port ?? null], "/", true);
+  const front = await gateway(() => proxy);
+  const browser = await launch(named);
+  const page = await browser.newPage();
+  page.setDefaultTimeout(TIMEOUT);
+  const script = await bundle(CHAT, { minify: true });
+  await page.route("**/sdk", (route) => route.fulfill({ contentType: "text/html", body: '<main></main><script src="/sdk.js"></script>' }));
+  await page.route("**/sdk.js", (route) => route.fulfill({ contentType: "text/javascript", body: script }));
+  await Promise.all([page.waitForResponse("**/stream"), page.goto(`${front.url}/sdk`)]);
+  const answer = 'document.querySelector("p:last-of-type")?.textContent';
+  const alerts = (text) => page.waitForFunction((text) => document.querySelector("[role=alert]").textContent.slice(0, text.length || 1) === text, text);
+  await page.click("text=Ask");
+  await page.waitForFunction(`${answer}?.length > 100`);
+  target = doomed;
+  front.cut();
+  await page.reload();
+  await page.waitForFunction(`${answer}?.length > 100`);
+  // The proxy ends the body as if it were complete, and then answers with 502.
+  target = null;
+  await doomed.kill();
+  const whole = Array.from({ length: 2000 }, (_, at) => `${at + 1} `).join("");
+  const atKill = await page.evaluate(`${answer}.length`);
+  // A slow page may have received the whole answer, and not yet show it.
+  const isWhole = `${answer}.endsWith("2000 ")`;
+  await page.waitForFunction(`${isWhole} || document.querySelector("[role=alert]").textContent.startsWith("The answer is cut off")`);
+  if (!(await page.evaluate(isWhole))) await page.waitForResponse((response) => response.status() === 502);
+  target = last;
+  await page.waitForFunction(isWhole);
+  await eventually("the answer has ended", async () => (await last.get("/api/chat/long/stream")).includes('"finish"'));
+  await alerts("");
+  assert.deepEqual(await page.locator("p").allTextContents(), [whole]);
+
+  // A refused question, and a stream that has failed, keep their errors and cause no further request.
+  let resumes = 0;
+  page.on("request", (request) => (resumes += Number(request.url().endsWith("/stream"))));
+  await page.route("**/api/chat", (route) => route.fulfill({ status: 429, body: "too many questions" }), { times: 1 });
+  await page.click("text=Ask");
+  await alerts("too many questions");
+  await page.click("text=Ask");
+  await page.waitForFunction(`document.querySelectorAll("p").length === 4 && ${answer}.length > 20`);
+  await page.click("text=Stop");
+  const stopped = async () => (await writer.get("/api/chat/long/stream")).includes('"stream":"stopped"');
+  await eventually("the answer is stopped", stopped);
+  const failing = await start();
+  target = failing;
+  await eventually("the new node has met the others", async () => (await failing.get("/api/chat/meet/stream")).includes('"finish"'));
+  await page.click("text=Ask");
+  await page.waitForFunction(`document.querySelectorAll("p").length === 6 && ${answer}.length > 20`);
+  assert.equal(resumes, 0);
+  target = last;
+  await failing.kill();
+  await alerts("the writer's node is gone");
+  const atFailure = resumes;
+
+  // The example's page, on the writer's node and on another one.
+  const other = await browser.newPage({ viewport: { width: 375, height: 667 } });
+  other.setDefaultTimeout(TIMEOUT);
+  const text = (of) => of.locator("#answer").textContent();
+  const ask = async (question) => {
+    await page.fill("#question", question);
+    await page.click("text=Ask");
+    await page.waitForFunction('document.body.dataset.state === "writing" && answer.textContent.length > 60');
+    await other.goto("about:blank");
+    await other.goto(`${front.url}/#own`);
+    await other.waitForFunction('document.body.dataset.state === "writing" && answer.textContent.length > 60');
+  };
+  await other.goto(`${front.url}/#own`);
+  assert.equal(resumes, atFailure);
+  await page.goto(`${writer.url}/#own`);
+  await ask("count to 60000");
+  assert.equal(await other.evaluate("document.body.scrollWidth"), 375);
+  front.cut();
+  await other.waitForFunction(`answer.textContent.length > ${(await text(other)).length} + 1000`);
+  await other.click("#stop");
+  for (const each of [page, other]) {
+    await each.waitForSelector("[data-state=stopped]");
+    assert.ok((await text(each)).trim().split(" ").every((word, at) => word === String(at + 1)), "each number comes once");
+  }
+  await ask("what is this?");
+  if (named.pictures !== undefined) await other.screenshot({ path: `${named.pictures}/answers.png` });
+  await page.fill("#question", "");
+  const killed = performance.now();
+  await writer.kill();
+  await other.waitForSelector("[data-state=failed]");
+  const failedAfterMs = Math.round(performance.now() - killed);
+  assert.match(await text(other), /^This answer is a stream/);
+  await browser.close();
+  return { atKill, of: whole.length, failedAfterMs };
+});

@@ -1,0 +1,36 @@
+// The page of the example `hello`, on a phone.
+//
+//   node pages/examples/hello.mjs PROGRAM [--chromium PATH]
+
+import assert from "node:assert/strict";
+import { post, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
+import { gateway, startNode } from "../../support/processes.mjs";
+import { launch } from "../../support/proxied-site.mjs";
+
+const { named } = readArguments("PROGRAM", 1);
+
+await run(300_000, async () => {
+  const node = await startNode(process.argv[2]);
+  let port = node.port;
+  const front = await gateway(() => port);
+  const browser = await launch(named);
+  const page = await browser.newPage({ viewport: { width: 375, height: 667 }, isMobile: true });
+  page.setDefaultTimeout(TIMEOUT);
+  await page.goto(front.url);
+  const connected = page.getByText(/^connected to node [0-9a-f]{8}$/);
+  await connected.waitFor();
+  const word = "long".repeat(40);
+  await page.fill("input:focus", word);
+  await page.keyboard.press("Enter");
+  await page.getByText(word).waitFor();
+  assert.equal(await page.evaluate("document.documentElement.scrollWidth"), 375);
+
+  port = null;
+  front.cut();
+  await page.getByText("reconnecting").waitFor();
+  await post(`${node.url}/chat/lobby`, "meanwhile");
+  port = node.port;
+  await connected.waitFor();
+  await page.getByText("meanwhile").waitFor();
+  await browser.close();
+});
