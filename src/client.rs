@@ -1,4 +1,4 @@
-//! The Rust client of a cluster. Each message that it pushes is handled once, and it receives each
+//! The Rust client of a cluster. Each push is handled once unless a node fails, and it receives each
 //! message once.
 //!
 //! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits

@@ -172,7 +172,9 @@ pub use http;
 pub use app::{
     claims::InvalidClaims,
     dismissal::DismissError,
-    handler::{BoxHandler, Fallible, Handler, HandlerError, WithState, fallible, with_state},
+    handler::{
+        BoxHandler, Fallible, Handler, HandlerError, Retry, WithState, fallible, with_state,
+    },
     history::HistoryPage,
     json::{Json, Reply, json},
     members::Members,

@@ -186,6 +186,13 @@ pub enum AnswerError {
         /// A human-readable reason.
         reason: String,
     },
+    /// The handler has failed, or has refused the question for now. Trying again may help. A client reports this as
+    /// [`Refused`](Self::Refused), unless it was built with `ClientBuilder::report_failures`.
+    #[error("failed: {reason}")]
+    Failed {
+        /// A human-readable reason.
+        reason: String,
+    },
     /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs another session.
     #[error("the session ended before an answer came; the question may have been handled")]
     SessionOver,

@@ -31,6 +31,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use crate::{
     app::{
@@ -39,12 +40,12 @@ use crate::{
         session::ClusterHandle,
         topic::{Receipt, Topic, Topics},
     },
-    base::{Failure, Tasks, logging},
+    base::{Failure, Tasks, clock, logging},
     cluster::{Denied, Mesh},
     hub::{Hub, InvalidPattern, Scribe},
     id::{InvalidTopicName, MessageId, NodeId, TopicName},
     license::License,
-    proto::{Accounting, Close, CloseCode},
+    proto::{Accounting, Close, CloseCode, Turns},
     server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
 };
@@ -103,6 +104,8 @@ struct Inner {
     ended: CancellationToken,
     /// Why the node ended, if the licence did not allow it to run.
     denied: OnceLock<Denied>,
+    /// How many messages the shutdown has lost, if any.
+    lost: OnceLock<usize>,
     limits: Mutex<Limits>,
 }
 
@@ -276,7 +279,8 @@ impl Node {
     /// # Errors
     ///
     /// [`ServeError`] says why the node ended by itself: it has [failed](ServeError::Failed), or the
-    /// licence [does not allow](ServeError::MaxLicenses) so many nodes.
+    /// licence [does not allow](ServeError::MaxLicenses) so many nodes. It also says if a shutdown or a drain has
+    /// [lost messages](ServeError::NotHandedOver).
     ///
     /// # Cancel safety
     ///
@@ -286,27 +290,54 @@ impl Node {
         if let Some(Failure { task, reason }) = self.inner.hub.tasks().failure() {
             return Err(ServeError::Failed { task: (*task).to_owned(), reason: reason.clone() });
         }
-        match self.inner.denied.get() {
-            Some(&Denied { max, active, .. }) => Err(ServeError::MaxLicenses { max, active }),
-            None => Ok(()),
+        match (self.inner.denied.get(), self.inner.lost.get()) {
+            (Some(&Denied { max, active, .. }), _) => Err(ServeError::MaxLicenses { max, active }),
+            (None, Some(&messages)) => Err(ServeError::NotHandedOver { messages }),
+            (None, None) => Ok(()),
         }
     }
 
     /// Ends this node: sends its clients to another node, waits for its handlers, hands its peers the
     /// operations that they lack, and announces that it leaves. Harmless if the node has ended already.
     ///
-    /// Each step takes at most five seconds, but the hand-over goes on while it makes progress.
-    /// Warnings in the log name what is not done by then.
+    /// Each step takes at most five seconds, but the hand-over goes on while it makes progress. If all peers are
+    /// silent, and lack messages of this node, it waits 10 s for them. Warnings in the log name what is not done by then,
+    /// and [`ended`](Self::ended) reports messages that were lost.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future leaves the node half shut down: call this again to go on.
     pub async fn shutdown(&self) {
-        let Inner { hub, mesh, clients, ended, .. } = &*self.inner;
+        self.shut_down(clock::now() + drain::LEAST_PATIENCE).await;
+    }
+
+    /// Shuts the node down. It waits for silent peers until `end`.
+    async fn shut_down(&self, end: Instant) {
+        let Inner { hub, mesh, clients, ended, lost, .. } = &*self.inner;
         let steps = async {
             hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
-            clients.shutdown(SHUTDOWN_STEP).await;
-            mesh.leave(SHUTDOWN_STEP).await;
+            // A push that begins late would still run when its next owner begins it.
+            let stopping = async {
+                tokio::time::sleep(SHUTDOWN_STEP / 2).await;
+                hub.with(|core, _| Turns::stop(core));
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                () = clients.shutdown(SHUTDOWN_STEP) => {}
+                () = stopping => {}
+            }
+            if let pushes @ 1.. = hub.runs() {
+                warn!(
+                    pushes,
+                    "shutdown: handlers are still running, so another node will run their pushes again: drain with a longer pace"
+                );
+            }
+            if let messages @ 1.. = mesh.leave(SHUTDOWN_STEP, end).await
+                && self.store_state() != Some(StoreState::Working)
+            {
+                let _ = lost.set(messages); // Another call may have set it.
+            }
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
             mesh.close().await;

@@ -51,7 +51,9 @@ pub mod wire;
 
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
-pub(crate) use core::{Memberships, hold_back, is_cut_off, linked_peers};
+pub(crate) use core::{
+    Memberships, SessionEnd, Turns, hold_back, is_cut_off, linked_peers, note_gone, unshared,
+};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,
@@ -66,6 +68,8 @@ pub use explain::{
     view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View},
 };
 pub use limits::{CoreLimits, Refused};
+#[cfg(feature = "client")]
+pub(crate) use log::published_keys::TWINS_WITHIN;
 pub use log::{
     closure::{Closure, Closures},
     entry::Entry,

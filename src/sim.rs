@@ -79,6 +79,7 @@ mod machine;
 mod network;
 #[cfg(feature = "socketio")]
 mod socketio;
+mod store;
 
 pub use client::Client;
 pub use cluster::{Builder, Cluster};

@@ -1,6 +1,7 @@
 //! [`Handler`]: the application's code for the sessions of a route.
 
 mod errors;
+mod retry;
 mod state;
 
 use std::fmt;
@@ -21,6 +22,8 @@ use crate::{
 
 pub use errors::HandlerError;
 pub(crate) use errors::with_causes;
+pub(super) use retry::Retries;
+pub use retry::Retry;
 pub use state::{WithState, with_state};
 
 /// The application's code for the sessions of a route.
@@ -287,7 +290,7 @@ impl<H: Handler> AnyHandler for H {
                 Call::Heartbeat => self.heartbeat(session).await,
                 Call::Detached(why) => self.detached(session, why).await,
                 Call::Resumed => self.resumed(session).await,
-                Call::Push => {} // The caller turns a push into a message.
+                Call::Push | Call::Request => {} // The caller turns a push into a message.
                 Call::Gap(gap) => self.gap(session, &gap).await,
                 Call::Subscribed(_) => self.subscribed(session).await,
                 Call::Unsubscribed(_) => self.unsubscribed(session).await,

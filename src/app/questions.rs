@@ -62,7 +62,10 @@ impl Session {
                 if let Some(failed) = question.failed() {
                     self.hub().with(|core, now| core.note_push(self.id(), &failed, now));
                 }
-                (Answer::Refusal, Message::text(close.reason.clone()))
+                (
+                    Answer::Refusal,
+                    Message::text(Answer::write_reason(&close.reason, close.is_temporary())),
+                )
             }
             Err(_) => return,
         };

@@ -4,6 +4,7 @@ mod bound;
 mod channels;
 mod envelopes;
 mod guards;
+mod pushes;
 mod rights;
 mod table;
 mod versions;
@@ -24,8 +25,8 @@ use crate::{
     app::{members::Members, session::Session, users::topic_of, websocket::WebSocket},
     base::Tasks,
     hub::{
-        AccessNews, Applicant, Application, Bare, Callees, CountedSocket, Denial, GatedMailbox,
-        Hub, Intent, Mailbox, Pass, RefusalCause, RouteGuards, SocketQueue, Subject,
+        AccessNews, Applicant, Application, Bare, Call, Callees, CountedSocket, Denial,
+        GatedMailbox, Hub, Intent, Mailbox, Pass, RefusalCause, RouteGuards, SocketQueue, Subject,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Attached, Memberships, SessionRecord, wire::channels::OWN_USER},
@@ -50,9 +51,16 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct Mailboxes {
-    by_session: HashMap<SessionId, Weak<Mailbox>>,
+    by_session: HashMap<(SessionId, Queue), Weak<Mailbox>>,
     /// The map size that triggers a sweep of the entries of dropped mailboxes.
     sweep_at: usize,
+}
+
+/// Which of a session's mailboxes is meant.
+#[derive(Clone, Copy, Eq, Hash, PartialEq)]
+enum Queue {
+    Handler,
+    Requests,
 }
 
 impl Routes {
@@ -101,11 +109,12 @@ impl Routes {
     fn session_mailbox(
         &self,
         session: SessionId,
+        queue: Queue,
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>> {
         let mut mailboxes = self.mailboxes.lock();
-        if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
+        if let Some(mailbox) = mailboxes.by_session.get(&(session, queue)).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
         let bound = BoundSession::new(&self.directory, session, path, principal)?;
@@ -114,7 +123,7 @@ impl Routes {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
         }
-        mailboxes.by_session.insert(session, Arc::downgrade(&mailbox));
+        mailboxes.by_session.insert((session, queue), Arc::downgrade(&mailbox));
         Some(mailbox)
     }
 }
@@ -134,7 +143,7 @@ impl Directory {
     /// Returns the session `id`, on whichever node its client is, if this node knows the session.
     pub(super) fn session(self: &Arc<Self>, id: SessionId) -> Option<Session> {
         let (path, principal) = self.hub.look(|core| {
-            let known = core.replica().session(id)?;
+            let known = core.replica().session(id).filter(|_| !core.replica().is_ended(id))?;
             Some((Arc::clone(&known.path), known.holder.principal.clone()))
         })?;
         let params = self.table.at(&path).map(|found| Params::new(&found.params));
@@ -144,8 +153,9 @@ impl Directory {
 }
 
 impl Callees for Routes {
-    fn mailbox_of(&self, session: &SessionRecord) -> Option<Arc<Mailbox>> {
-        self.session_mailbox(session.id, &session.path, session.holder.principal.as_ref())
+    fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
+        let queue = if matches!(call, Call::Request) { Queue::Requests } else { Queue::Handler };
+        self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
     }
 
     fn handle_access(&self, news: AccessNews) {
@@ -214,7 +224,9 @@ impl Application for Routes {
 
     fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox> {
         let (id, mailbox) = match session {
-            Some(id) => (id, self.session_mailbox(id, pass.topic(), pass.principal())?),
+            Some(id) => {
+                (id, self.session_mailbox(id, Queue::Handler, pass.topic(), pass.principal())?)
+            }
             None => {
                 let bound = BoundSession::of_visitor(&self.directory, pass)?;
                 (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))

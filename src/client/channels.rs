@@ -254,6 +254,8 @@ impl Channels {
             self.needs_renewal = true;
             return;
         }
+        // A decision that is put off may outlast a further credential.
+        channel.has_renewed &= outcome.error.is_some();
         channel.is_due |= outcome.again;
         channel.is_joined |= outcome.joined;
         let mut held = Vec::new();
@@ -285,7 +287,12 @@ impl Channels {
             }
             if let Some(failed) = failed {
                 let (topic, message) = (topic.clone(), failed.pushed());
-                inbox.handle_event(Event::PushFailed { topic, message, reason: failed.reason });
+                inbox.handle_event(Event::PushFailed {
+                    topic,
+                    message,
+                    reason: failed.reason,
+                    is_temporary: failed.temporary,
+                });
             }
             if let Some(reason) = error {
                 self.end(topic, reason, inbox);

@@ -88,6 +88,7 @@ impl Client {
             heartbeat: Duration::from_secs(5),
             is_push_only: false,
             only_polls: false,
+            reports_failures: false,
             dialer: None,
             headers: Vec::new(),
             ca_file: None,
@@ -296,6 +297,7 @@ pub struct ClientBuilder {
     heartbeat: Duration,
     is_push_only: bool,
     only_polls: bool,
+    reports_failures: bool,
     dialer: Option<Dialer>,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
@@ -344,6 +346,13 @@ impl ClientBuilder {
     /// not work.
     pub const fn long_polling_only(mut self) -> Self {
         self.only_polls = true;
+        self
+    }
+
+    /// Makes `ask` return [`AnswerError::Failed`](crate::AnswerError::Failed) if the handler has failed, so that asking
+    /// again may help. By default that is [`AnswerError::Refused`](crate::AnswerError::Refused), as a refusal is.
+    pub const fn report_failures(mut self) -> Self {
+        self.reports_failures = true;
         self
     }
 
@@ -424,6 +433,7 @@ impl ClientBuilder {
         };
         let mut machine = Machine::new(&config, clock::now());
         machine.takes_questions = self.answering.is_some();
+        machine.reports_failures = self.reports_failures;
         let shared = Arc::new(Shared::new(machine));
         let (task, ended) = oneshot::channel();
         let client = Client { shared: Arc::clone(&shared), ended };

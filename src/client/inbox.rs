@@ -20,7 +20,7 @@ use super::seen::Seen;
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     message::Message,
-    proto::wire::postman::FromNode,
+    proto::wire::postman::{FromNode, NamedCause},
 };
 
 /// Identifies the connection on which a frame arrived.
@@ -118,7 +118,7 @@ impl ReceiveQueue {
     }
 
     /// Queues a received message, unless it is a duplicate.
-    pub(super) fn handle_message(&mut self, received: Received, cause: Option<String>) {
+    pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         if self.is_followed(&received.topic) && received.message.parse_json().is_ok_and(has_version)
         {
@@ -410,6 +410,8 @@ pub enum Event {
         message: Option<Message>,
         /// What the node has said.
         reason: String,
+        /// True if the handler has failed, so that pushing again may help. False for a refusal.
+        is_temporary: bool,
     },
     /// The connection was lost, and the client is reconnecting. No message is lost yet.
     Interrupted {

@@ -59,6 +59,8 @@ pub(super) struct Machine {
     pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) takes_questions: bool,
+    /// True if the application tells a handler's failure from its refusal.
+    pub(super) reports_failures: bool,
     /// True if the node is of an earlier version, which answers no questions.
     is_old_node: bool,
     pub(super) channels: Channels,
@@ -160,6 +162,7 @@ impl Machine {
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
             takes_questions: false,
+            reports_failures: false,
             is_old_node: false,
             channels: Channels::default(),
             lacks_channels: false,
@@ -301,6 +304,7 @@ impl Machine {
             State::Live { heard, .. } if self.inbox.is_full() => *heard = now,
             State::Live { heard, .. } if *heard + self.heartbeat * 2 <= now => {
                 self.handle_lost(&"the node is silent", now);
+                self.gave_up = Some(now); // A frozen node may still read the last poll.
             }
             State::Live { heard, ping: ping @ Ping::NotNeeded, .. }
                 if *heard + self.heartbeat <= now =>

@@ -4,21 +4,24 @@
 //! published. So one number for each topic and origin shows which messages are new.
 //!
 //! Only messages that a push caused may be published twice, under two ids, if a node was wrongly
-//! taken for dead. Both then have the same cause.
+//! taken for dead. Both then have the same cause. So have two messages with one key, unless the key has expired between them.
 
 use std::{collections::BTreeSet, hash::Hash, num::NonZeroUsize};
 
 use lru::LruCache;
 
-use crate::id::{MessageId, NodeId, PushKey, Seq, TopicName};
+use crate::{
+    id::{MessageId, NodeId, PushKey, Seq, TopicName},
+    proto::{TWINS_WITHIN, wire::postman::NamedCause},
+};
 
 /// The record of received messages that detects duplicates.
 #[derive(Debug)]
 pub(super) struct Seen {
     /// How far the client has received, for each topic and publishing node.
     progress: LruCache<(TopicName, NodeId), Progress>,
-    /// The first message that came with each cause.
-    causes: LruCache<String, MessageId>,
+    /// The first message that came with each cause, and its time if the cause is a key.
+    causes: LruCache<String, (MessageId, Option<u64>)>,
 }
 
 /// How far the client has received the messages that one node has published to one topic.
@@ -48,7 +51,7 @@ impl Seen {
         &mut self,
         topic: &TopicName,
         id: MessageId,
-        cause: Option<String>,
+        cause: Option<NamedCause>,
     ) -> bool {
         let progress = self.progress_of(topic, id.origin);
         if id.seq < progress.next {
@@ -65,7 +68,7 @@ impl Seen {
         &mut self,
         topic: &TopicName,
         id: MessageId,
-        cause: Option<String>,
+        cause: Option<NamedCause>,
     ) -> bool {
         let progress = self.progress_of(topic, id.origin);
         match progress.live {
@@ -86,7 +89,9 @@ impl Seen {
 
     /// Records news of the node, which has a key and no id. Returns whether it is new.
     pub(super) fn record_news(&mut self, key: &PushKey) -> bool {
-        self.causes.put(key.to_string(), MessageId::new(NodeId::from_bits(0), Seq::FIRST)).is_none()
+        self.causes
+            .put(key.to_string(), (MessageId::new(NodeId::from_bits(0), Seq::FIRST), None))
+            .is_none()
     }
 
     /// Records that the messages of an origin before `next` are no news.
@@ -122,8 +127,17 @@ impl Seen {
         self.progress.get_or_insert_mut((topic.clone(), origin), Progress::default)
     }
 
-    fn is_first_of(&mut self, cause: String, id: MessageId) -> bool {
-        *self.causes.get_or_insert(cause, || id) == id
+    fn is_first_of(&mut self, cause: NamedCause, id: MessageId) -> bool {
+        let first = self.causes.get_or_insert_mut(cause.name, || (id, cause.keyed_at));
+        match first.1.zip(cause.keyed_at) {
+            Some((then, at)) if u128::from(then.abs_diff(at)) >= TWINS_WITHIN.as_millis() => {
+                if at > then {
+                    *first = (id, cause.keyed_at);
+                }
+                true
+            }
+            _ => first.0 == id,
+        }
     }
 }
 
@@ -176,14 +190,28 @@ mod tests {
     #[test]
     fn a_second_message_with_the_same_cause_is_a_duplicate() {
         let mut seen = Seen::default();
-        let cause = || Some("s/e.1/0".to_owned());
+        let cause = || named("s/e.1/0", None);
         assert!(seen.record(&topic("a"), id(1, 5), cause()));
         assert!(!seen.record(&topic("a"), id(2, 7), cause()));
         assert!(!seen.record(&topic("a"), id(2, 7), None), "it has come before by now");
         for other in 0..16_384 {
-            assert!(seen.record(&topic("a"), id(3, other), Some(other.to_string())));
+            assert!(seen.record(&topic("a"), id(3, other), named(&other.to_string(), None)));
         }
         assert!(seen.record(&topic("a"), id(2, 8), cause()), "the oldest cause is forgotten");
+    }
+
+    fn named(name: &str, keyed_at: Option<u64>) -> Option<NamedCause> {
+        Some(NamedCause { name: name.to_owned(), keyed_at })
+    }
+
+    #[test]
+    fn a_key_that_is_used_again_after_its_time_is_no_duplicate() {
+        let mut seen = Seen::default();
+        let are_new =
+            [(1, 0), (2, 590), (3, 600), (4, 601), (5, 0), (6, 602)].map(|(origin, at)| {
+                seen.record(&topic("a"), id(origin, 0), named("daily", Some(at * 1_000)))
+            });
+        assert_eq!(are_new, [true, false, true, false, true, false]);
     }
 
     #[test]

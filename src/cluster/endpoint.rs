@@ -50,6 +50,8 @@ pub(crate) struct Binder {
     pub(super) socket: Option<OwnSocket>,
     /// The runtime that drives the endpoint.
     pub(super) runtime: PeerRuntime,
+    /// After how much silence a connection ends, unless its other side allows less.
+    idle: Duration,
 }
 
 /// The `tokio` runtime, guarded so that a panic in the application's `tracing` subscriber ends no task.
@@ -87,11 +89,22 @@ impl Binder {
         identity: &Identity,
         keys: &Keys,
         network: Option<Arc<dyn Network>>,
+        idle: Option<Duration>,
     ) -> Result<Self, IdentityError> {
-        let (server, client) = configs(identity, network.as_deref())?;
+        let idle = idle.unwrap_or(IDLE_TIMEOUT);
+        let (server, client) = configs(identity, network.as_deref(), idle)?;
         let address = Address::default();
         let runtime = PeerRuntime::current();
-        Ok(Self { server, client, keys: keys.clone(), address, network, socket: None, runtime })
+        Ok(Self {
+            server,
+            client,
+            keys: keys.clone(),
+            address,
+            network,
+            socket: None,
+            runtime,
+            idle,
+        })
     }
 
     /// Presents a new certificate from now on: to the nodes that dial `endpoint`, and to those that it dials.
@@ -100,7 +113,7 @@ impl Binder {
         endpoint: &Endpoint,
         identity: &Identity,
     ) -> Result<(), IdentityError> {
-        (self.server, self.client) = configs(identity, self.network.as_deref())?;
+        (self.server, self.client) = configs(identity, self.network.as_deref(), self.idle)?;
         endpoint.set_server_config(Some(self.server.clone()));
         Ok(())
     }
@@ -224,8 +237,9 @@ fn open(addr: SocketAddr) -> io::Result<UdpSocket> {
 fn configs(
     identity: &Identity,
     network: Option<&dyn Network>,
+    idle: Duration,
 ) -> Result<(ServerConfig, ClientConfig), IdentityError> {
-    let transport = Arc::new(transport_config(network.and_then(Network::longest_datagram)));
+    let transport = Arc::new(transport_config(network.and_then(Network::longest_datagram), idle));
     let mut server = ServerConfig::with_crypto(Arc::new(identity.server_config()?));
     server
         .transport_config(Arc::clone(&transport))
@@ -238,11 +252,10 @@ fn configs(
     Ok((server, client))
 }
 
-fn transport_config(longest: Option<u16>) -> TransportConfig {
+fn transport_config(longest: Option<u16>, idle: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
-    let idle = IDLE_TIMEOUT.try_into().expect("the timeout is far below the limit");
     config
-        .max_idle_timeout(Some(idle))
+        .max_idle_timeout(idle.try_into().ok())
         .keep_alive_interval(Some(KEEP_ALIVE))
         .initial_rtt(INITIAL_RTT)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
@@ -344,6 +357,9 @@ mod tests {
 
     const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
+    /// The machine of a test may stand still for seconds.
+    const PATIENT: Duration = Duration::from_secs(10);
+
     fn keys(secret: u8, cluster: &str) -> Keys {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)
     }
@@ -351,7 +367,7 @@ mod tests {
     fn binder(secret: u8, cluster: &str) -> Binder {
         let keys = keys(secret, cluster);
         let identity = Identity::derive(std::slice::from_ref(&keys), &[]).unwrap();
-        Binder::new(&identity, &keys, None).unwrap()
+        Binder::new(&identity, &keys, None, Some(PATIENT)).unwrap()
     }
 
     async fn connect(from: &Endpoint, to: &Endpoint) -> Result<Connection, ConnectionError> {
@@ -386,7 +402,7 @@ mod tests {
         let binder = |secrets: &[u8]| {
             let keys: Vec<_> = secrets.iter().map(|&secret| keys(secret, "chat")).collect();
             let identity = Identity::derive(&keys[..1], &keys[1..]).unwrap();
-            Binder::new(&identity, &keys[0], None).unwrap().bind(LOCAL).unwrap()
+            Binder::new(&identity, &keys[0], None, None).unwrap().bind(LOCAL).unwrap()
         };
         let (old, both, new) = (binder(&[1]), binder(&[1, 2]), binder(&[2, 1]));
         for (from, to, is_one) in [
@@ -427,7 +443,7 @@ mod tests {
         ];
         for (at, change) in changes.into_iter().enumerate() {
             let (keys, good) = (keys(1, "chat"), binder(1, "chat").bind(LOCAL).unwrap());
-            let bad = Binder::new(&Identity::for_tests(&keys, change), &keys, None).unwrap();
+            let bad = Binder::new(&Identity::for_tests(&keys, change), &keys, None, None).unwrap();
             let bad = bad.bind(LOCAL).unwrap();
             let (dialed, accepted) = tokio::join!(connect(&good, &bad), accept(&bad));
             assert!(dialed.as_ref().is_err_and(is_unacceptable) && accepted.is_err(), "{at}");
@@ -514,7 +530,7 @@ mod tests {
         child.kill().await.unwrap();
         let (again, _child) = serve_in_a_process(&addr.port().to_string()).await;
         assert_eq!(again, addr);
-        let gone = timeout(IDLE_TIMEOUT * 2, connection.closed()).await;
+        let gone = timeout(PATIENT * 2, connection.closed()).await;
         assert!(matches!(gone, Ok(ConnectionError::Reset)), "{gone:?}");
     }
 

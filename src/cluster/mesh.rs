@@ -15,7 +15,7 @@ use std::{
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -96,6 +96,7 @@ pub(crate) struct MeshConfig {
     pub(crate) licensing: Terms,
     /// The simulated network that replaces the system's, if there is one.
     pub(crate) network: Option<Arc<dyn Network>>,
+    pub(crate) link_timeout: Option<Duration>,
 }
 
 impl MeshConfig {
@@ -172,7 +173,8 @@ impl MeshConfig {
         runtime: &PeerRuntime,
     ) -> Result<(Binder, Endpoint, SocketAddr), MeshError> {
         let network = plane.map(Plane::network).or_else(|| self.network.clone());
-        let mut binder = Binder::new(identity, keys, network).map_err(transport)?;
+        let mut binder =
+            Binder::new(identity, keys, network, self.link_timeout).map_err(transport)?;
         binder.address = address;
         binder.runtime = runtime.clone();
         binder.socket = self.socket.clone();
@@ -408,11 +410,13 @@ impl Mesh {
     }
 
     /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves.
-    /// The last two steps each time out after `timeout`, but replicating goes on while it makes progress.
-    pub(crate) async fn leave(&self, timeout: Duration) {
-        self.hand_over(timeout).await;
+    /// The last two steps each time out after `timeout`, but replicating goes on while it makes progress. Silent peers
+    /// have time until `end`. Returns how many messages and pushes no peer has got.
+    pub(crate) async fn leave(&self, timeout: Duration, end: Instant) -> usize {
+        let lost = self.hand_over(timeout, end).await;
         self.local.hub.with(|core, _| core.say_goodbye());
         let _ = tokio::time::timeout(timeout, self.local.gossip.leave()).await;
+        lost
     }
 
     /// Closes every connection at once, because the node has failed. Peers take over its sessions.

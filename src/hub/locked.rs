@@ -62,6 +62,7 @@ use figures::Samples;
 use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 
+use failing::OnDrop;
 pub(crate) use figures::CountedSocket;
 pub(crate) use lending::LastLoan;
 pub(crate) use news::tell;
@@ -118,6 +119,8 @@ pub(crate) struct Hub {
     pub(super) catching_up: Mutex<CatchingUp>,
     /// Each writer of a stream holds a clone.
     writers: Arc<()>,
+    /// So does each run of a push.
+    runs: Arc<()>,
     #[cfg(feature = "control")]
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
@@ -223,6 +226,7 @@ impl Hub {
             arrival: Arc::default(),
             catching_up: Mutex::new(CatchingUp::new()),
             writers: Arc::default(),
+            runs: Arc::default(),
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
             scribe: OnceLock::new(),
@@ -585,15 +589,5 @@ impl State {
             }
         }
         wakers
-    }
-}
-
-/// A guard that cleans up under the lock when a caller stops waiting.
-struct OnDrop<'a, F: FnMut(&mut State)>(&'a Hub, F);
-
-impl<F: FnMut(&mut State)> Drop for OnDrop<'_, F> {
-    fn drop(&mut self) {
-        // A panic here has already failed the node, so it need not propagate.
-        let _ = self.0.try_locked(&mut self.1);
     }
 }

@@ -46,6 +46,8 @@ pub(crate) enum Call {
     Message(Message),
     /// A push waits to be handled, and must be fetched from the hub.
     Push,
+    /// The same for a request about channels. It has a mailbox of its own, so that no handler delays it.
+    Request,
     Heartbeat,
     /// The client's connection is gone.
     Detached(Detachment),
@@ -104,6 +106,7 @@ impl HandlerCall for Call {
             | Self::Heartbeat
             | Self::Push
             | Self::Ready
+            | Self::Request
             | Self::Resumed
             | Self::Subscribed(_)
             | Self::Unsubscribed(_) => 0,
@@ -418,8 +421,8 @@ pub(crate) fn current_push() -> Option<(SessionId, PushKey)> {
 
 /// The receivers of the core's events.
 pub(crate) trait Callees: Send + Sync {
-    /// Returns the mailbox of a session, if its path has a handler.
-    fn mailbox_of(&self, session: &SessionRecord) -> Option<Arc<Mailbox>>;
+    /// Returns the mailbox for a call, if the session's path has a handler.
+    fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>>;
 
     fn handle_access(&self, news: AccessNews);
 }
@@ -446,7 +449,9 @@ impl Handlers {
     /// Queues a call to the handler of `session`, if its path has one.
     pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
         let Some((callees, span)) = self.0.get() else { return };
-        if let Some(mailbox) = callees.upgrade().and_then(|callees| callees.mailbox_of(session)) {
+        if let Some(mailbox) =
+            callees.upgrade().and_then(|callees| callees.mailbox_for(session, &call))
+        {
             mailbox.put(QueuedCall { call, answer: None }, span);
         }
     }

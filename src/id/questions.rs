@@ -87,6 +87,22 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
+    /// Ends the reason of a refusal that may pass. Nodes of earlier versions know no further kind of answer, and deliver
+    /// this character, which is invisible.
+    const TEMPORARY: char = '\u{2063}';
+
+    /// Returns the text of a [refusal](Self::Refusal).
+    pub(crate) fn write_reason(reason: &str, is_temporary: bool) -> String {
+        let mut text = reason.trim_end_matches(Self::TEMPORARY).to_owned();
+        text.extend(is_temporary.then_some(Self::TEMPORARY));
+        text
+    }
+
+    /// Returns the reason in the text of a refusal, and whether it may pass.
+    pub(crate) fn read_reason(text: &str) -> (&str, bool) {
+        text.strip_suffix(Self::TEMPORARY).map_or((text, false), |reason| (reason, true))
+    }
+
     /// Returns the cause index reserved for this kind. No handler makes that many operations for one push.
     const fn index(self) -> u32 {
         match self {

@@ -532,6 +532,7 @@ impl Builder {
             clients,
             ended: CancellationToken::new(),
             denied: OnceLock::new(),
+            lost: OnceLock::new(),
             limits: Mutex::default(),
         };
         let node = Node { inner: Arc::new(inner) };

@@ -1,6 +1,10 @@
 //! Draining a node, so that its clients notice little, and stopping a node that has failed.
 
-use std::{num::NonZeroU32, panic::AssertUnwindSafe, time::Duration};
+use std::{
+    num::NonZeroU32,
+    panic::AssertUnwindSafe,
+    time::{Duration, Instant},
+};
 
 use futures_util::FutureExt;
 use tokio::{
@@ -12,7 +16,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging},
-    proto::{Close, CloseCode, MemberState, Pace, Roster, is_cut_off},
+    proto::{Close, CloseCode, MemberState, Pace, Roster, Turns},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -25,8 +29,9 @@ const MIN_DRAIN: Duration = Duration::from_secs(1);
 /// How often a drain checks whether clients are still connected.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a node without links waits for a peer to hand over to. Nodes reunite within half of this after a partition.
-const REUNION_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a drain waits at least for handlers, and a shutdown for silent peers, whatever the pace.
+pub(super) const LEAST_PATIENCE: Duration = Duration::from_secs(10);
+const LONGEST_PATIENCE: Duration = Duration::from_secs(86_400);
 
 impl Node {
     /// Leaves the cluster gradually: takes no new clients, sends the connected ones to other nodes at the
@@ -47,10 +52,11 @@ impl Node {
     /// `GOAWAY` (HTTP/2).
     ///
     /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace. With
-    /// `Pace::Grace`, it waits until five sixths of the grace period have passed.
+    /// `Pace::Grace`, it waits until five sixths of the grace period have passed. It waits as long, and at least 10 s, for
+    /// the pushes that its handlers are running, and for silent peers if none of them has all its messages.
     ///
     /// Without another node, the clients have nowhere to go, and what is not [stored](crate::Builder::store) is lost
-    /// with this node. A node that has lost contact with all its peers waits up to 3 s for one to take its data.
+    /// with this node. If its peers stay silent, [`ended`](Self::ended) reports that loss.
     ///
     /// Does nothing if the node has ended already.
     ///
@@ -64,7 +70,7 @@ impl Node {
 
     /// Makes the node [drain](Self::drain) at the default pace when the process gets SIGTERM or Ctrl-C, and returns
     /// at once. A second signal cuts the drain short, and [shuts the node down](Self::shutdown).
-    /// [`serve`](Self::serve) then returns `Ok`.
+    /// [`serve`](Self::serve) then returns `Ok`, unless [messages were lost](crate::ServeError::NotHandedOver).
     ///
     /// These signals no longer end the process by themselves. With a server of your own, stop it once the node has
     /// [`ended`](Self::ended).
@@ -143,13 +149,25 @@ impl Node {
         if let streams @ 1.. = hub.writers() {
             warn!(streams, "drain timed out: streams that are still being written will fail");
         }
-        let reunited = hub.until(|core| !is_cut_off(core, clock::now()));
-        if timeout(REUNION_TIMEOUT, reunited).await.is_err() {
-            warn!(
-                "drain: no peer can be reached; messages and sessions that only this node has are lost without a store"
-            );
-        }
-        self.shutdown().await;
+        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
+        let end = clock::now() + left.clamp(LEAST_PATIENCE, LONGEST_PATIENCE);
+        self.finish_pushes(end).await;
+        self.shut_down(end).await;
+    }
+
+    /// Waits until no push runs on this node, or waits here for another node, but only until `end`.
+    ///
+    /// The peers may be stopping too, so this node handles what it can. It only begins no push that may not finish.
+    async fn finish_pushes(&self, end: Instant) {
+        let hub = &self.inner.hub;
+        let until_idle = async |end: Instant| {
+            while (hub.runs() > 0 || hub.look(Turns::any_waits)) && clock::now() < end {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        until_idle(end - LEAST_PATIENCE).await;
+        hub.with(|core, _| Turns::stop(core));
+        until_idle(end).await;
     }
 
     /// Starts to drain the node, and returns at once, so that the operator's request can be answered first.

@@ -77,6 +77,10 @@ pub struct Limits {
     /// connection, and the request is lost. A change applies to connections that begin later. Defaults to
     /// 75 s, because most load balancers reuse connections for 60 s. Google's need 620 s.
     pub idle_connection: Duration,
+    /// How many keys of [published messages](crate::Topic::publish_once) a node remembers, of the whole cluster and all
+    /// topics, at least one. Beyond that, it forgets the oldest before its 10 minutes are over, and warns. A key takes
+    /// about 250 bytes. Defaults to 655,360, which is enough for 1,000 keys a second.
+    pub keys: usize,
     /// How many bytes all topics may have together. Beyond that, histories give way first, and then
     /// the unread messages of whoever uses most. Defaults to 256 MiB.
     ///
@@ -84,8 +88,8 @@ pub struct Limits {
     /// encoded copy of a message for each transport in use. These copies count towards no byte limit.
     pub logs_bytes: usize,
     /// One budget for messages, for the journals of all nodes, and for snapshots that this node receives, at
-    /// least 64 MiB. It lowers `logs_bytes` and `sessions` as far as needed: 1 GiB allows 205 MiB of messages
-    /// and 65,000 sessions. Sessions and connections take memory beyond it. Defaults to none, so that each
+    /// least 64 MiB. It lowers `logs_bytes`, `sessions` and `keys` as far as needed: 1 GiB allows 205 MiB of messages,
+    /// 65,000 sessions and 419,000 keys. Sessions, keys and connections take memory beyond it. Defaults to none, so that each
     /// further node adds up to 32 MiB for its journal.
     ///
     /// The budget has four shares. The last two are used only when the node catches up, as after joining or a
@@ -151,7 +155,11 @@ impl Limits {
     ///
     /// [`InvalidLimit`] names one that is not.
     pub(crate) fn check(&self) -> Result<(), InvalidLimit> {
-        let counts = [("topic_bytes", self.topic_bytes), ("topic_messages", self.topic_messages)];
+        let counts = [
+            ("keys", self.keys),
+            ("topic_bytes", self.topic_bytes),
+            ("topic_messages", self.topic_messages),
+        ];
         let times = [
             ("heartbeat", self.heartbeat, HEARTBEATS),
             ("idle_connection", self.idle_connection, KEPT),
@@ -196,9 +204,9 @@ impl Limits {
             unread_for: self.unread_for,
             ..before.log
         };
-        let Self { logs_bytes, presence_grace, session_kept, sessions, topics, .. } = *self;
+        let Self { keys, logs_bytes, presence_grace, session_kept, sessions, topics, .. } = *self;
         let before = proto::CoreLimits { log, presence_grace, ..*before };
-        proto::CoreLimits { logs_bytes, session_kept, sessions, topics, ..before }
+        proto::CoreLimits { keys, logs_bytes, session_kept, sessions, topics, ..before }
             .within(self.memory_bytes)
     }
 }
@@ -210,6 +218,7 @@ impl Default for Limits {
             connections: CONNECTIONS,
             heartbeat: HEARTBEAT,
             idle_connection: IDLE_CONNECTION,
+            keys: core.keys,
             logs_bytes: core.logs_bytes,
             memory_bytes: core.memory_bytes,
             parked_polls: PARKED_POLLS,

@@ -510,6 +510,16 @@ pub enum ServeError {
         /// How many active nodes rank ahead of this one because they came earlier.
         active: u32,
     },
+    /// The node has stopped while its peers were silent, and has no working store. The messages and pushes that only
+    /// it had may be lost. A longer [`Pace`](crate::Pace) gives the peers more time.
+    #[error(
+        "the node has stopped while its peers were silent, and {messages} messages that no peer has confirmed may be lost; drain with a longer pace, or add a store"
+    )]
+    #[non_exhaustive]
+    NotHandedOver {
+        /// How many messages and pushes no other node has.
+        messages: usize,
+    },
     /// The node cannot use the certificate. The node goes on. Use other files.
     #[error(transparent)]
     Tls(#[from] TlsError),

@@ -72,6 +72,10 @@ impl Node {
         let help = "Messages of histories that gave way to a limit of topics or of memory.";
         page.counter("history_evicted_total", help)
             .value(self.inner.hub.look(|core| core.replica().topics().evicted()));
+        let help =
+            "Keys of published messages that gave way to the limit of keys before their time.";
+        page.counter("keys_evicted_total", help)
+            .value(self.inner.hub.look(|core| core.replica().evicted_keys()));
         let rings = [("sessions", usage.remembered), ("deliveries", usage.remembered_deliveries)];
         let help = "Records in the flight recorder, of sessions and of deliveries.";
         page.gauge("flight_records", help).by("ring", rings);
@@ -112,11 +116,21 @@ impl Node {
 }
 
 fn write_refusals(page: &mut MetricsPage, counts: &[RefusalCount]) {
-    for (action, help) in [
-        ("refused", "Requests, connections and messages that were refused, by route and cause."),
-        ("slowed", "Messages that a rate limit has delayed, by route and cause."),
+    for (name, action, help) in [
+        (
+            "clients",
+            "refused",
+            "Requests, connections and messages that were refused, by route and cause.",
+        ),
+        ("clients", "slowed", "Messages that a rate limit has delayed, by route and cause."),
+        ("pushes", "dropped", "Acknowledged pushes that a guard has refused, by route and cause."),
+        (
+            "pushes",
+            "lost",
+            "Acknowledged pushes that were dropped after their client had gone, by route and cause.",
+        ),
     ] {
-        let mut metric = page.counter(&format!("clients_{action}_total"), help);
+        let mut metric = page.counter(&format!("{name}_{action}_total"), help);
         for count in counts.iter().filter(|count| count.action == action) {
             metric.series("", &[("route", &count.route), ("cause", &count.cause)], count.total);
         }

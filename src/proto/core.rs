@@ -76,9 +76,10 @@ use crate::{
 };
 use disk::restoration::Restoration;
 use outputs::Queues;
+pub(crate) use pushes::{session_end::SessionEnd, turns::Turns};
 pub(crate) use reading::memberships::Memberships;
 #[cfg(feature = "node")]
-pub(crate) use standstill::{hold_back, is_cut_off, linked_peers};
+pub(crate) use standstill::{hold_back, is_cut_off, linked_peers, note_gone, unshared};
 
 use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
@@ -141,10 +142,12 @@ pub struct Core {
 impl Core {
     /// Returns the core of the node `id`, which must be new.
     pub fn new(id: NodeId, limits: CoreLimits) -> Self {
+        let mut replica = Replica::new(id, limits.log);
+        replica.keys.limit = limits.keys;
         Self {
             id,
             limits,
-            replica: Replica::new(id, limits.log),
+            replica,
             peers: Peers::new(id, limits.tail),
             dependencies: Dependencies::default(),
             restoring: None,
@@ -295,7 +298,7 @@ impl Core {
         }
     }
 
-    /// Ends a session, wherever it is. Harmless if it has ended already.
+    /// Ends a session at once, wherever it is. Its open pushes are dropped. Harmless if it has ended already.
     pub fn close(&mut self, session: SessionId, reason: CloseReason, now: Instant) {
         if let Some(owner) = self.replica.owner(session) {
             // Exactly one node notifies the handler, even if others claim the session meanwhile.
@@ -350,6 +353,7 @@ impl Core {
     /// the delay of a scheduled message that is loaded from a store. Call it again if the clock may have been set.
     pub fn set_calendar(&mut self, since_1970: Duration, now: Instant) {
         self.calendar.set(since_1970, now);
+        self.replica.keys.calendar.set(since_1970, now);
     }
 
     /// Starts or stops the recording of events for [`Outputs::node_events`].
@@ -445,12 +449,14 @@ impl Core {
                     self.end_attachment(session.id, Ended::Closed(reason));
                     self.deadlines.clear(&session.id);
                     self.pushes.forget_giving_up(session.id);
+                    self.pushes.release(session.id);
                     self.watches.handle_session(session.id, &mut self.replica);
                     if owner == self.id {
                         self.queues.push(CoreEvent::SessionEnded { session, reason });
                     }
                 }
-                Change::AttributesChanged(_) | Change::Detached(_) => {}
+                Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
+                Change::Detached(_) => {}
                 Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
                 Change::Grew(topic) => {
                     self.wake_readers(topic);
@@ -459,7 +465,8 @@ impl Core {
                 Change::Missing { topic, before } => {
                     self.subscriptions.handle_missing(&topic, &before);
                 }
-                Change::Pushed { session, key } => self.tell_of_push(session, &key),
+                Change::Pushed { session, key } => Turns::of(self, session).handle_accepted(&key),
+                Change::RunEnded(session) => Turns::of(self, session).resume(now),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
                 Change::RetiredElsewhere => self.retire_dead(now),

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{
     Closures, Durability, LogLimits, Recipients, SessionState, SlowConsumers, TailLimits,
-    explain::flight::FlightLimits, wire::MAX_MESSAGE_BYTES,
+    explain::flight::FlightLimits, log::published_keys, wire::MAX_MESSAGE_BYTES,
 };
 use crate::message::Message;
 
@@ -19,6 +19,10 @@ pub(super) const MIN_SNAPSHOT_BYTES: usize = 1 << 30;
 
 /// The most bytes of operations that are held back while a snapshot is restored.
 const MAX_HELD_BYTES: usize = 32 << 20;
+
+/// The memory allowance for a key, in bytes, and the fewest keys that a memory budget leaves.
+const BYTES_PER_KEY: usize = 256;
+const MIN_KEYS: usize = 65_536;
 
 /// The limits of a node: how much it keeps, and for how long.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +54,8 @@ pub struct CoreLimits {
     /// The most topics, not counting the private topics of sessions. At the limit, the least recently used topic
     /// without sessions gives way to a new one. Defaults to 100,000.
     pub topics: usize,
+    /// The most keys of published messages. At the limit, the oldest one is evicted. Defaults to 655,360.
+    pub keys: usize,
     /// The treatment of clients that read more slowly than messages are published. Defaults to a gap.
     pub slow_consumers: SlowConsumers,
     /// How many past events are remembered, so that deliveries can be explained.
@@ -72,6 +78,7 @@ impl Default for CoreLimits {
             durability: Durability::default(),
             sessions: 1_000_000,
             topics: 100_000,
+            keys: published_keys::DEFAULT_LIMIT,
             slow_consumers: SlowConsumers::default(),
             flight: FlightLimits::default(),
             at_once: const { NonZeroUsize::new(512).expect("not zero") },
@@ -92,6 +99,7 @@ impl CoreLimits {
         let for_sessions = limits.share(65).saturating_sub(limits.logs_in_snapshot());
         if memory_bytes.is_some() {
             limits.sessions = self.sessions.min(for_sessions / SNAPSHOT_BYTES_PER_SESSION);
+            limits.keys = self.keys.min((limits.share(10) / BYTES_PER_KEY).max(MIN_KEYS));
         }
         limits
     }

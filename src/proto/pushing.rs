@@ -5,4 +5,5 @@ pub(super) mod inbox;
 pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
+pub(super) mod runner;
 pub(super) mod watches;

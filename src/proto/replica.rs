@@ -54,8 +54,9 @@ use super::{
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
+    pushing::runner::Runner,
 };
-use crate::id::{Cause, Epoch, MessageId, NodeId, Seq, SessionId, TopicName};
+use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName};
 use people::People;
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
@@ -147,7 +148,7 @@ pub struct Replica {
     /// Other operations on sessions that are not known yet.
     early_ops: VecDeque<(SessionId, MessageId, Op)>,
     /// The deduplication keys of recently published messages.
-    keys: PublishedKeys,
+    pub(super) keys: PublishedKeys,
     records: Records,
     /// The last messages that were taken back.
     withdrawals: Withdrawals,
@@ -303,9 +304,10 @@ impl Replica {
     }
 
     /// Returns the session `id`, if its client asked for `path` and a client that presents `shown`
-    /// may use it.
+    /// may use it. No client may use a session that has ended.
     pub fn session_of(&self, id: SessionId, path: &str, shown: &Holder) -> Option<&SessionRecord> {
-        self.session(id).filter(|session| &*session.path == path && session.holder.admits(shown))
+        let session = self.session(id).filter(|_| !self.is_ended(id));
+        session.filter(|session| &*session.path == path && session.holder.admits(shown))
     }
 
     /// Returns how many sessions there are.
@@ -371,10 +373,30 @@ impl Replica {
         self.sessions.get(&session).map(|known| &known.inbox)
     }
 
-    /// Returns the first open push that the handler has not received on this node, and marks it as
-    /// received.
-    pub fn begin_push(&mut self, session: SessionId) -> Option<&OpenPush> {
-        self.known_mut(session)?.inbox.begin()
+    /// See [`Inbox::begin`].
+    pub(super) fn begin_push(
+        &mut self,
+        session: SessionId,
+        runner: Runner,
+        is_request: bool,
+    ) -> Option<&OpenPush> {
+        self.known_mut(session)?.inbox.begin(runner, is_request)
+    }
+
+    /// Notes that another node runs a push, unless this one does so too.
+    pub(super) fn set_runner(&mut self, session: SessionId, key: &PushKey, runner: Runner) {
+        let own = self.origins.own();
+        if let Some(known) = self.known_mut(session).and_then(|known| known.inbox.runner_mut(key))
+            && runner.node() != own
+            && known.is_none_or(|known| known.node() != own)
+        {
+            *known = Some(runner);
+        }
+    }
+
+    /// Marks an open push as not begun. Returns who had begun it.
+    pub(super) fn take_runner(&mut self, session: SessionId, key: &PushKey) -> Option<Runner> {
+        self.known_mut(session)?.inbox.runner_mut(key)?.take()
     }
 
     /// Takes the position that covers a session's `Handled` operations since the last call.
@@ -424,7 +446,7 @@ impl Replica {
         }
         let published = entry.cause().and_then(Cause::published_key);
         let published = published.filter(|_| !entry.to().are_none() || entry.is_gap());
-        if published.is_some_and(|key| !self.keys.remember(&entry.topic, key, entry.id, now)) {
+        if published.is_some_and(|key| !self.keys.remember(key, &entry, now)) {
             let is_history = self.topics.history_of(&entry.topic).messages > 0;
             return Arc::new(entry.emptied(is_history));
         }

@@ -52,6 +52,11 @@ impl Time {
         Self(u64::try_from(time).unwrap_or(u64::MAX))
     }
 
+    /// Returns the time of day, as the time since 1970.
+    pub(crate) fn since_1970(self) -> Duration {
+        self.distance(Self::NONE)
+    }
+
     /// Returns how far two times are apart.
     pub(super) fn distance(self, other: Self) -> Duration {
         Duration::from_micros(self.0.abs_diff(other.0) >> NODE_BITS)
@@ -65,7 +70,7 @@ impl Time {
 
 /// Converts instants to the time of day.
 #[derive(Debug, Default)]
-pub(super) struct Calendar(Option<(Instant, Duration)>);
+pub(crate) struct Calendar(Option<(Instant, Duration)>);
 
 impl Calendar {
     pub(super) fn set(&mut self, since_1970: Duration, now: Instant) {

@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct RefusalCount {
     /// The template of the route, or `none` if the client had not named a topic that has one.
     pub route: String,
-    /// What the node did: `refused` or `slowed`.
+    /// What the node did: `refused` or `slowed` a client, or `dropped` an acknowledged push. A push is `lost` if its
+    /// client was gone by then.
     pub action: String,
     /// The cause: `authentication`, `expired`, `guard`, `guard_failed`, `read_only`, `ready`,
-    /// `ready_without_session`, `message_rate`, `byte_rate`, `session_rate`, `topic_rate`, `sessions`, `topics`, or
-    /// `memory`.
+    /// `ready_without_session`, `message_rate`, `byte_rate`, `session_rate`, `topic_rate`, `sessions`, `topics`,
+    /// `memory`, or `handler`.
     pub cause: String,
     /// How often.
     pub total: u64,
@@ -30,7 +31,8 @@ pub struct RefusalReport {
     pub at_ms: u64,
     /// The id of the node on which it happened.
     pub node: String,
-    /// What the node did: `refused` or `slowed`.
+    /// What the node did: `refused` or `slowed` a client, or `dropped` an acknowledged push. A push is `lost` if its
+    /// client was gone by then.
     pub action: String,
     /// The cause, as in the counts.
     pub cause: String,
@@ -52,6 +54,11 @@ impl RefusalReport {
         let Self { action, cause, reason, times, .. } = self;
         let place = self.topic.as_ref().map_or_else(String::new, |topic| format!(" at {topic}"));
         let often = if *times > 1 { format!(" {times} times") } else { String::new() };
-        format!("a client of this person was {action}{often}{place} ({cause}): {reason}")
+        let what = if matches!(&**action, "dropped" | "lost") {
+            "an acknowledged push"
+        } else {
+            "a client"
+        };
+        format!("{what} of this person was {action}{often}{place} ({cause}): {reason}")
     }
 }

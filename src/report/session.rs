@@ -207,8 +207,8 @@ pub struct StepReport {
     /// The id of the node on which the step happened.
     pub node: String,
     /// The kind of the step: `accepted`, `stored`, `ended`, `attached`, `detached`, `claimed`, `adopted`,
-    /// `joined`, `left`, `gap`, `given`, `withheld`, `confirmed`, or `closed`. Also `refused` and `slowed`, for
-    /// what recently happened to the session or its user.
+    /// `joined`, `left`, `gap`, `given`, `withheld`, `confirmed`, or `closed`. Also `refused`, `slowed`, `dropped`
+    /// and `lost`, for what recently happened to the session or its user.
     pub what: String,
     /// The details, as text for people.
     pub detail: String,

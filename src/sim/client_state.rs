@@ -178,7 +178,7 @@ impl SimQuestions {
         let Some(cause) = entry.cause() else { return false };
         let message = entry.message().clone();
         if let Some(kind) = cause.as_answer() {
-            let reason = message.as_text().unwrap_or_default().to_owned();
+            let reason = Answer::read_reason(message.as_text().unwrap_or_default()).0.to_owned();
             let answer = match kind {
                 Answer::Message => Ok(Some(message)),
                 Answer::Nothing => Ok(None),

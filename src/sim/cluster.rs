@@ -1,23 +1,27 @@
 //! [`Cluster`] and its [`Builder`]: a simulated cluster, as a test uses it.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use http::{HeaderMap, Response, request::Parts};
 use tokio::runtime::{self, Runtime};
-use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::{
     Client,
     connection::{self, Dialer},
-    machine::{Machine, NodeSettings},
+    machine::{Machine, NodeSettings, Process},
     network::Network,
+    store::Store,
 };
 use crate::{
     app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
-    base::Tasks,
+    base::{Tasks, clock},
     hub::{Access, Application, Gate, Rates, Refusal},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
     proto::{Accounting, CoreLimits, Durability, History, Holder},
@@ -25,6 +29,9 @@ use crate::{
 
 /// The port of the first node. Each further node has the next one.
 const FIRST_PORT: usize = 5701;
+
+/// The time of day at which a cluster starts, as the time since 1970.
+const TODAY: Duration = Duration::from_secs(1_800_000_000);
 
 /// A cluster in one thread and in virtual time. See the [module](super) for an example.
 ///
@@ -34,6 +41,9 @@ const FIRST_PORT: usize = 5701;
 pub struct Cluster {
     pub(super) network: Arc<Network>,
     pub(super) settings: NodeSettings,
+    /// The store of each node, if they have stores.
+    stores: Vec<Arc<Store>>,
+    began: Instant,
     tasks: Tasks,
     runtime: Runtime,
 }
@@ -50,7 +60,9 @@ impl Cluster {
         let runtime = runtime.expect("a runtime without sockets can always be built");
         let tasks = Tasks::default();
         let network = Arc::new(Network::new(seed, nodes, tasks.clone()));
-        let cluster = Self { network, settings, tasks, runtime };
+        let stores = (0..nodes).filter(|_| settings.has_stores).map(|_| Arc::default()).collect();
+        let began = runtime.block_on(async { clock::now() });
+        let cluster = Self { network, settings, stores, began, tasks, runtime };
         (0..nodes).for_each(|node| cluster.restart(node));
         let tending = Arc::clone(&cluster.network).tend();
         cluster.run(async {
@@ -164,10 +176,30 @@ impl Cluster {
         // The simulator has no sockets, so the address is only a name.
         let port = u16::try_from(FIRST_PORT + node).unwrap_or(u16::MAX);
         let addr = ([127, 0, 0, 1], port).into();
-        let machine = Machine::start(NodeId::from_bits(self.network.roll()), addr, &self.settings);
+        let id = NodeId::from_bits(self.network.roll());
+        let today = TODAY + (clock::now() - self.began);
+        let machine =
+            Machine::start(id, addr, &self.settings, self.stores.get(node).cloned(), today);
         #[cfg(feature = "socketio")]
         super::socketio::connect_to_network(&machine, &self.network);
         self.network.put(node, Some(machine));
+    }
+
+    /// Stops the timers, the handlers and the links of a running node, until it [thaws](Self::thaw). The caller must
+    /// stall its connections to that node.
+    #[doc(hidden)]
+    pub fn freeze(&self, node: usize) {
+        self.network.machine(node).expect("the node runs").set_frozen(true);
+        for other in (0..self.network.len()).filter(|&other| other != node) {
+            self.partition(node, other);
+        }
+    }
+
+    /// Lets a frozen node go on.
+    #[doc(hidden)]
+    pub fn thaw(&self, node: usize) {
+        self.network.machine(node).expect("the node runs").set_frozen(false);
+        self.network.reconnect(node);
     }
 
     /// Returns what became of the messages that the running nodes stored, added up.
@@ -222,6 +254,13 @@ impl Builder {
             Ok(())
         };
         self.settings.gate.push((String::new(), Box::new(set)));
+        self
+    }
+
+    /// Sets whether each node has a store in memory, which its next start loads.
+    #[doc(hidden)]
+    pub fn stores(mut self, has_stores: bool) -> Self {
+        self.settings.has_stores = has_stores;
         self
     }
 
@@ -311,7 +350,7 @@ impl Builder {
     ///
     /// If it is called within a `tokio` runtime.
     pub fn start(self) -> Result<Cluster, InvalidRoute> {
-        self.settings.application(&CancellationToken::new())?;
+        self.settings.application(&Process::default())?;
         Ok(Cluster::start(self.seed, self.nodes, self.settings))
     }
 }

@@ -2,16 +2,20 @@
 
 use std::{
     net::SocketAddr,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, OnceLock},
+    task::{Poll, Waker},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use http::{Request, Response};
+use parking_lot::Mutex;
 use tokio::{io::DuplexStream, sync::watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Span, info_span};
 
+use super::store::Store;
 use crate::{
     app::{
         handler::AnyHandler,
@@ -51,6 +55,7 @@ pub(super) struct NodeSettings {
     pub(super) gate: Vec<(String, GateRule)>,
     pub(super) limits: CoreLimits,
     pub(super) retention: Retention,
+    pub(super) has_stores: bool,
     #[cfg(feature = "socketio")]
     pub(super) socket_io: Option<Box<dyn Fn() -> SocketIo>>,
 }
@@ -64,18 +69,15 @@ pub(super) struct Application {
 }
 
 impl NodeSettings {
-    /// Makes the handlers of one node. They stop once `dead` is cancelled.
-    pub(super) fn application(
-        &self,
-        dead: &CancellationToken,
-    ) -> Result<Application, InvalidRoute> {
+    /// Makes the handlers of one node. They run only while its process does.
+    pub(super) fn application(&self, process: &Process) -> Result<Application, InvalidRoute> {
         let mut gate = Gate::default();
         for (pattern, add) in &self.gate {
             add(&mut gate).map_err(|why| InvalidRoute { template: pattern.clone(), why })?;
         }
         let mut table = Table::default();
         let mut insert = |path: &str, handler: Arc<dyn AnyHandler>| {
-            let handler = CrashingHandler { handler, dead: dead.clone() };
+            let handler = CrashingHandler { handler, process: process.clone() };
             table.insert(path, Route::sessions(path, Arc::new(handler)))
         };
         for (path, make) in &self.routes {
@@ -109,18 +111,57 @@ pub(super) struct Machine {
     member: Member,
     /// The nodes that this node takes to be alive.
     roster: watch::Sender<Roster>,
+    process: Process,
+}
+
+/// Whether the code of a node runs.
+#[derive(Clone, Default)]
+pub(super) struct Process {
     /// Cancelled once the node has crashed.
     dead: CancellationToken,
+    /// The tasks that wait, while the node is frozen.
+    frozen: Arc<Mutex<Option<Vec<Waker>>>>,
+}
+
+impl Process {
+    /// Runs `work`, but not while the node is frozen. Returns `None` once the node has crashed.
+    async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let thawed = std::future::poll_fn(|cx| {
+            if let Some(waiting) = &mut *self.frozen.lock() {
+                waiting.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            work.as_mut().poll(cx)
+        });
+        tokio::select! {
+            biased;
+            () = self.dead.cancelled() => None,
+            result = thawed => Some(result),
+        }
+    }
 }
 
 impl Machine {
-    /// Starts the node `id`, which the others reach at `addr`.
-    pub(super) fn start(id: NodeId, addr: SocketAddr, settings: &NodeSettings) -> Self {
+    /// Starts the node `id`, which the others reach at `addr`. `today` is the time since 1970.
+    pub(super) fn start(
+        id: NodeId,
+        addr: SocketAddr,
+        settings: &NodeSettings,
+        store: Option<Arc<Store>>,
+        today: Duration,
+    ) -> Self {
         let tasks = Tasks::default();
-        let dead = CancellationToken::new();
-        let app = settings.application(&dead).expect("the builder has checked the routes");
+        let process = Process::default();
+        let app = settings.application(&process).expect("the builder has checked the routes");
         let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()).with_gate(app.gate));
-        hub.with(|core, now| settings.retention.clone().apply(core, now));
+        hub.with(|core, now| {
+            settings.retention.clone().apply(core, now);
+            core.set_calendar(today, now);
+            if let Some(store) = &store {
+                store.load(core, now);
+            }
+        });
         let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
         let members = Members::new(roster.subscribe());
@@ -130,9 +171,16 @@ impl Machine {
         let socket_io = app.socket_io.map(|io| {
             Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
         });
-        let swept = Arc::clone(&hub);
+        let (swept, running) = (Arc::clone(&hub), process.clone());
         tasks.spawn(span, async move {
-            tokio::join!(swept.watch_catching_up(), swept.sweep());
+            let writing = async {
+                if let Some(store) = store {
+                    store.write(&swept).await;
+                }
+            };
+            running
+                .run(async { tokio::join!(swept.watch_catching_up(), swept.sweep(), writing) })
+                .await;
         });
         Self {
             hub,
@@ -142,7 +190,7 @@ impl Machine {
             server: OnceLock::new(),
             member,
             roster,
-            dead,
+            process,
         }
     }
 
@@ -186,34 +234,45 @@ impl Machine {
 
     /// Stops the node at once. The network must tell the other nodes.
     pub(super) fn crash(&self) {
-        self.dead.cancel();
+        self.process.dead.cancel();
         self.hub.tasks().cancel();
     }
 
     /// Returns whether the node has crashed.
     pub(super) fn is_crashed(&self) -> bool {
-        self.dead.is_cancelled()
+        self.process.dead.is_cancelled()
     }
 
     /// Waits until the node has crashed.
     pub(super) async fn crashed(&self) {
-        self.dead.cancelled().await;
+        self.process.dead.cancelled().await;
+    }
+
+    /// Stops the node's timers and handlers, or lets them go on.
+    pub(super) fn set_frozen(&self, is_frozen: bool) {
+        let waiting = std::mem::replace(&mut *self.process.frozen.lock(), is_frozen.then(Vec::new));
+        for waker in waiting.into_iter().flatten() {
+            waker.wake();
+        }
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.process.frozen.lock().is_some()
     }
 }
 
-/// A handler that dies with its node.
+/// A handler that freezes and dies with its node.
 struct CrashingHandler {
     handler: Arc<dyn AnyHandler>,
-    dead: CancellationToken,
+    process: Process,
 }
 
 impl CrashingHandler {
     /// Runs a call of the handler. Once the node has crashed, the call never returns.
     async fn until_crash<T>(&self, call: impl Future<Output = T>) -> T {
-        tokio::select! {
-            biased;
-            () = self.dead.cancelled() => std::future::pending().await,
-            result = call => result,
+        match self.process.run(call).await {
+            Some(result) => result,
+            None => std::future::pending().await,
         }
     }
 }

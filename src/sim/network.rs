@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How often links and membership views are updated.
-const TICK: Duration = Duration::from_millis(50);
+pub(super) const TICK: Duration = Duration::from_millis(50);
 
 /// The latency of a frame, in milliseconds.
 const LATENCY: Range<u64> = 1..21;
@@ -136,6 +136,12 @@ impl Network {
         assert!(from < places && to < places, "there are {places} nodes, counted from 0");
         state.cuts.insert((from, to));
         drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// Unblocks the traffic from and to one node.
+    pub(super) fn reconnect(&self, place: usize) {
+        self.state.lock().cuts.retain(|&(from, to)| from != place && to != place);
         self.changed.notify_waiters();
     }
 
@@ -252,6 +258,9 @@ impl Network {
             running.iter().position(|node| *node == Some(id)).map(|index| groups[index])
         };
         let live: Vec<_> = running.iter().flatten().copied().collect();
+        let machines = state.machines.iter().flatten();
+        let frozen: Vec<_> =
+            machines.filter(|machine| machine.is_frozen()).map(|machine| machine.id()).collect();
         for &node in &live {
             for &other in live.iter().filter(|&&other| other != node) {
                 state.views.entry((node, other)).or_default();
@@ -264,7 +273,7 @@ impl Network {
         for (&(node, other), view) in views {
             let is_linked = links.contains(&(node, other)) || links.contains(&(other, node));
             let is_live = is_linked || of(other).is_some_and(|group| of(node) == Some(group));
-            if view.is_live == is_live {
+            if view.is_live == is_live || frozen.contains(&node) {
                 view.due = None;
             } else if *view.due.get_or_insert_with(|| now + dice.millis(GOSSIPED)) <= now {
                 *view = View { is_live, due: None };

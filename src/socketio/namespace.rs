@@ -271,6 +271,7 @@ impl AnyHandler for Namespace {
                     }
                 }
                 Call::Push
+                | Call::Request
                 | Call::Heartbeat
                 | Call::Resumed
                 | Call::Gap(_)

@@ -3,8 +3,8 @@
 use std::{path::Path, time::Duration};
 
 use exosphere::{
-    Access, Builder, Close, CloseCode, History, Principal, Refusal, Role, StartAt, StreamError,
-    client::Client,
+    Access, Builder, Close, CloseCode, History, Limits, Message, Principal, Refusal, Role, Session,
+    StartAt, StreamError, client::Client,
 };
 use serde_json::{Value, json};
 
@@ -108,6 +108,58 @@ async fn users_are_found_online_and_offline_with_what_all_nodes_know() {
     assert_eq!(a.get("/api/v1/users/nobody").await["devices"], json!([]));
     shows(&a, "users?after=bob", "/status", 400).await;
     shows(&a, &format!("users/{}", "x".repeat(257)), "/status", 400).await;
+}
+
+#[tokio::test]
+async fn a_push_that_a_guard_refuses_after_a_sign_out_is_counted_logged_and_explained() {
+    let log = support::Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    let place = Place::new("dropped-pushes");
+    let (ban, is_banned) = tokio::sync::watch::channel(false);
+    let guard = move |_| {
+        let verdict = if *is_banned.borrow() { Err(Refusal::new("banned")) } else { Ok(()) };
+        std::future::ready(verdict)
+    };
+    let banned = ban.clone();
+    let wait_for_ban = move |_: Session, _: Message| {
+        let mut is_banned = banned.subscribe();
+        async move { Ok(drop(is_banned.wait_for(|is_banned| *is_banned).await)) }
+    };
+    let tower =
+        Tower::start(site(&place).route("/room", wait_for_ban).authorize("/room", guard)).await;
+    let builder = Client::builder([format!("ws://{}/live", tower.http)]).header("user", "bob");
+    let client = builder.connect().await.unwrap();
+    let room = client.subscribe("/room").await.unwrap();
+    let news = tower.node.topic("/room").unwrap().publish("news").await.unwrap();
+    for text in ["first", "second"] {
+        room.push(text).await.unwrap();
+    }
+    let (bob, close) = (Principal::new("bob").unwrap(), Close::new(CloseCode::Forbidden, "bye"));
+    tower.node.cluster().close_sessions(&bob, close).await.unwrap();
+    ban.send(true).unwrap();
+
+    let shown = shows(&tower, "users/bob", "/refusals/0/action", "lost").await;
+    assert_eq!(shown["refusals"][0]["reason"], "banned");
+    assert_metric(&tower, r#"exosphere_pushes_lost_total{route="/room",cause="guard"} 1"#).await;
+    assert!(log.line_with("acknowledged push dropped").contains("banned"));
+    let explain = format!("/api/v1/explain?message={}&session={}", news.id(), client.session());
+    let steps = tower.get(&explain).await["steps"].to_string();
+    assert!(steps.contains("an acknowledged push of this person was lost at /room"), "{steps}");
+}
+
+#[tokio::test]
+async fn a_key_that_gives_way_to_the_limit_is_counted_and_logged() {
+    let log = support::Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    let place = Place::new("evicted-keys");
+    let mut limits = Limits::default();
+    limits.keys = 2;
+    let tower = Tower::start(place.node().limits(limits)).await;
+    for key in ["a", "b", "c", "c"] {
+        tower.node.topic("/news").unwrap().publish_once(key, "text").await.unwrap();
+    }
+    assert_metric(&tower, "exosphere_keys_evicted_total 1").await;
+    support::until("the node warns", || log.has("raise `Limits::keys`")).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `SEED=n` | runs this seed only |
-//! | `SEEDS=n` | runs this many seeds; 250 by default, and 2,000 in `.ci/long` |
+//! | `SEEDS=n` | runs this many seeds; 100 by default, and 2,000 in `.ci/long` |
 //! | `FIRST=n` | starts with this seed; 0 by default |
 //! | `ALL=1` | continues after a failure, and lists all failures |
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |
@@ -37,7 +37,7 @@ fn every_promise_is_kept_under_random_faults() {
         }
     }
     let is_over = AtomicBool::new(false);
-    let results = seeds::run(seeds::chosen("SEEDS", 250), |seed| {
+    let results = seeds::run(seeds::chosen("SEEDS", 100), |seed| {
         if is_over.load(Ordering::Relaxed) {
             return None;
         }

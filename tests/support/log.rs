@@ -23,6 +23,10 @@ impl Log {
         Self { panics: true, ..Self::default() }
     }
 
+    pub(crate) fn has(&self, text: &str) -> bool {
+        self.lines.lock().unwrap().iter().any(|line| line.contains(text))
+    }
+
     pub(crate) fn line_with(&self, text: &str) -> String {
         let line = self.lines.lock().unwrap().iter().find(|line| line.contains(text)).cloned();
         line.expect(text)

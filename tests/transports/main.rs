@@ -30,6 +30,8 @@ mod questions;
 mod refusals;
 mod requests;
 #[cfg(feature = "client")]
+mod round_robin;
+#[cfg(feature = "client")]
 mod rust_client;
 #[cfg(feature = "client")]
 mod rust_client_users;

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{self, Place, TIMEOUT, meet, serve, within};
 use exosphere::{
-    AnswerError, Close, Message, Node, Refusal, Session, SessionId,
+    AnswerError, Close, HandlerError, Message, Node, Refusal, Session, SessionId,
     client::{Client, Event},
 };
 
@@ -16,6 +16,8 @@ async fn say(session: Session, message: Message) -> Result<(), Close> {
     match message.as_text().unwrap_or_default() {
         "quietly" => {}
         "rude" => return Err(Refusal::new("mind your language").into()),
+        "busy" => return Err(Refusal::temporary("later, please").into()),
+        "broken" => return Err(HandlerError::from("the database is away").into()),
         "long" => drop(session.topic().publish(vec![0; 2 << 20]).await?),
         "ask me" => {
             let answer = match session.ask("how much?", TIMEOUT).await {

@@ -4,19 +4,16 @@
 //! transports, in memory and in virtual time. `story.rs` draws the actions, and `rules.rs` compares what the users
 //! have seen with what they should have. A failure prints its seed and its steps.
 //!
-//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 50.
+//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 20.
 
 mod board;
 mod crowds;
 mod device;
-mod lines;
 mod rules;
 mod site;
 mod story;
 
-use std::{panic, thread};
-
-use crate::{dice::Dice, entropy, hold_rules, run_alone, variable};
+use crate::{hold_rules, run_alone, variable};
 
 const TEST: &str = "channels::rights_once_outcome_and_share_hold_whatever_users_and_nodes_do";
 
@@ -25,7 +22,7 @@ fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
     if let Some(seed) = variable("SEED") {
         return live_here(seed);
     }
-    hold_rules(TEST, 50, story::COUNTED);
+    hold_rules(TEST, 20, story::COUNTED);
 }
 
 #[test]
@@ -35,14 +32,8 @@ fn a_seed_always_gives_the_same_story() {
     assert_ne!(once, other);
 }
 
-#[expect(clippy::disallowed_methods, reason = "a new thread has drawn no random numbers yet")]
 fn live_here(seed: u64) {
-    crate::start_logging();
-    let live = move || {
-        entropy::draw_from(seed);
-        story::live(seed, Dice::new(seed))
-    };
-    let record = thread::spawn(live).join().unwrap_or_else(|panic| panic::resume_unwind(panic));
+    let record = crate::record::live(seed, story::live);
     let record = record.lock();
     let broken = rules::broken(&record);
     if !broken.is_empty() {

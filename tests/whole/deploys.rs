@@ -9,6 +9,7 @@
 mod long_runs;
 mod rules;
 mod site;
+mod stops;
 mod story;
 
 use std::{sync::Arc, time::Duration};

@@ -26,9 +26,17 @@ mod crowd;
 mod deploys;
 mod dice;
 mod entropy;
+#[cfg(all(feature = "client", feature = "sim"))]
+mod keys;
 mod licensed;
+#[cfg(all(feature = "client", feature = "sim"))]
+mod lines;
 mod net;
+#[cfg(all(feature = "client", feature = "sim"))]
+mod pushes;
 mod reader;
+#[cfg(all(feature = "client", feature = "sim"))]
+mod record;
 mod story;
 mod timings;
 

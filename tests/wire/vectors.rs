@@ -209,7 +209,7 @@ fn snapshot_values() -> Vec<(&'static str, Frame)> {
         ("snapshot-push", part(7, SnapshotPart::Push { session: session(1), push: open_push() })),
         ("snapshot-withdrawn", part(8, withdrawn)),
         ("snapshot-closure", part(9, SnapshotPart::Closure { topic: topic(), closure })),
-        ("snapshot-keys", part(10, SnapshotPart::Keys { topic: topic(), keys })),
+        ("snapshot-keys", part(10, SnapshotPart::Keys { topic: topic(), keys, ages: Vec::new() })),
         ("snapshot-passed", part(11, passed)),
         ("snapshot-timed", part(13, entry(42, Recipients::Everyone, timed()))),
         ("snapshot-last", part(14, SnapshotPart::LastDropped { topic: topic(), id })),
@@ -404,7 +404,7 @@ fn inbox() -> SnapshotPart {
     for key in [PushKey::Counted { epoch: 0x5ee5, number: 2 }, PushKey::Named("a".into())] {
         inbox.accept(push(key), start());
     }
-    SnapshotPart::Inbox { session: session(1), memory: inbox.memory() }
+    SnapshotPart::Inbox { session: session(1), memory: inbox.memory(None) }
 }
 
 fn released() -> Released {

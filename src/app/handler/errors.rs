@@ -23,6 +23,11 @@ impl Close {
         Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
     }
 
+    /// Returns whether this error of one message may pass, so that its sender should try again. Otherwise it is a refusal.
+    pub(in crate::app) fn is_temporary(&self) -> bool {
+        matches!(self.code, CloseCode::Internal | CloseCode::TryAgainLater)
+    }
+
     /// Returns whether a handler has failed because all topics of the node are in use.
     pub(in crate::app) fn is_for_want_of_topics(&self) -> bool {
         self.failure.as_deref() == Some(Self::NO_TOPICS)
@@ -151,4 +156,4 @@ pub(crate) fn with_causes(error: &dyn StdError) -> String {
 }
 
 /// The answer to a client that must not learn why its message failed.
-const NOT_HANDLED: &str = "the message could not be handled";
+pub(super) const NOT_HANDLED: &str = "the message could not be handled";

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::{Directory, Params, Route, internal_error, table::SessionRoute};
 use crate::{
     app::{
+        handler::Retries,
         session::Session,
         websocket::{AnyWebSocketHandler, BroadcastReader, WebSocket},
     },
@@ -32,11 +33,11 @@ use crate::{
     },
     hub::{
         Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, SocketCall,
-        SocketQueue, Subject, Visit, because, counting_topics,
+        SocketQueue, Subject, Visit, counting_topics,
     },
     id::{Principal, SessionId, TopicName},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed, wire::channels::Envelope},
+    proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
 };
 
 /// How long to wait for another node's call of `ready`, before this node calls it too.
@@ -117,12 +118,21 @@ impl BoundSession {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ready_for_message().await?;
-        match &call {
-            // Boxed, so that other messages reserve no memory for it.
-            Call::Message(message) if call.has_own_gate() => {
-                Box::pin(self.open(message, None)).await.unwrap_or(Ok(()))
+        let Call::Message(message) = &call else {
+            return self.route.handler().call(&self.session, call).await;
+        };
+        if call.has_own_gate() {
+            // This one is fleeting, so it gets no further run. Boxed, so that other messages reserve no memory for it.
+            return Box::pin(self.open(message, None)).await.unwrap_or(Ok(()));
+        }
+        let mut retries = Retries::default();
+        loop {
+            let result =
+                self.route.handler().call(&self.session, Call::Message(message.clone())).await;
+            match retries.pause_after(&result) {
+                Some(pause) if self.pause(&result, pause).await => {}
+                _ => return result,
             }
-            _ => self.route.handler().call(&self.session, call).await,
         }
     }
 
@@ -132,6 +142,7 @@ impl BoundSession {
         match call {
             Call::Ready => self.ready().await,
             Call::Push => self.push().await,
+            Call::Request => Box::pin(self.answer_request()).await,
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.absence(self.id()) {
                 Some(why) => self.route.handler().call(&self.session, Call::Detached(why)).await,
@@ -189,7 +200,7 @@ impl BoundSession {
     }
 
     /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
-    async fn ready_for_message(&self) -> Result<(), Close> {
+    pub(super) async fn ready_for_message(&self) -> Result<(), Close> {
         if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { Box::pin(self.ready()).await }
     }
 
@@ -241,39 +252,6 @@ impl BoundSession {
         refusals.refuse(&self.subject(), Denial::of_close(cause, close)).close().clone()
     }
 
-    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node handles
-    /// the session's pushes.
-    async fn push(&self) -> Result<(), Close> {
-        let id = self.id();
-        let hub = self.session.hub();
-        self.ready_for_message().await?;
-        let Some((key, message)) = hub.with(|core, now| core.begin_push(id, now)) else {
-            return Ok(());
-        };
-        self.charge(message.len(), clock::now());
-        if key.answered().is_some() {
-            // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
-            hub.with(|core, now| core.finish_push(id, &key, now));
-            return Ok(());
-        }
-        hub.counters().received();
-        let handling = async {
-            let result = if Envelope::is_one(&message) {
-                Box::pin(self.open(&message, Some(&key))).await?
-            } else {
-                self.route.handler().call(&self.session, Call::Message(message.clone())).await
-            };
-            self.session.conclude(&result);
-            if let Err(close) = &result {
-                self.report_failure(&key, &message, close);
-            }
-            Some(result)
-        };
-        let Some(result) = because(id, key.clone(), handling).await else { return Ok(()) };
-        hub.with(|core, now| core.finish_push(id, &key, now));
-        result
-    }
-
     /// Returns whether [`wait_for_rate`](Self::wait_for_rate) would wait.
     fn must_wait(&self, now: Instant) -> bool {
         let hub = self.session.hub();
@@ -298,7 +276,7 @@ impl BoundSession {
         !is_dismissed()
     }
 
-    fn charge(&self, bytes: usize, now: Instant) {
+    pub(super) fn charge(&self, bytes: usize, now: Instant) {
         self.session.hub().gate().limiter().charge_message(self.share, bytes, now);
     }
 
@@ -325,7 +303,7 @@ impl Drop for BoundSession {
 impl Callee for BoundSession {
     fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
-            let is_written = call.is_message() || matches!(call, Call::Push);
+            let is_written = call.is_message() || matches!(call, Call::Push | Call::Request);
             let mut began = clock::now();
             if is_written && self.must_wait(began) {
                 if !self.wait_for_rate().await {
@@ -350,7 +328,11 @@ impl Callee for BoundSession {
     }
 
     fn end(&self, close: Close) {
-        self.session.close(close);
+        let hub = self.session.hub();
+        let denial = Denial::of_close(RefusalCause::Handler, close.clone());
+        for _ in 0..hub.abort(self.id(), close) {
+            hub.gate().refusals().drop_push(&self.subject(), &denial, false);
+        }
     }
 
     fn log(&self, fault: Fault<'_>) {

@@ -1,17 +1,23 @@
 //! A client's requests to change its channels: further topics that its session reads and writes. The session joins
 //! them through the gate. `proto/wire/channels.rs` has what is said.
+//!
+//! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts only
+//! once they are handled. The client asks again meanwhile, because its other channels would wait for a late answer.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{bound::BoundSession, rights::adopt_unrecorded};
+use super::{
+    bound::BoundSession,
+    rights::{adopt_unrecorded, pauses},
+};
 use crate::{
     app::{topic::JoinError, users::topic_of},
     base::clock,
     hub::{Denial, Intent, Pass, REUSED_FOR, Refusal, Share, current_question, set_answered},
-    id::{Answer, Cause, MessageId, SessionId, TopicName},
+    id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        AttachmentKey, Choice, Close, Core, Memberships, Position, Recipients, SessionState,
+        AttachmentKey, Choice, Close, Core, Memberships, Position, Recipients, SessionState, Turns,
         wire::channels::{
             ATTRIBUTE, OWN_USER, Outcome, PLAIN, PlannedPage, Request, USERS, WITH_PRESENCE, Wanted,
         },
@@ -21,6 +27,10 @@ use crate::{
 
 /// The most origins of which a client may name its last message.
 const SEEN_ORIGINS: usize = 256;
+
+/// How long an answer that decides nothing waits for earlier pushes, and how often it looks whether they are handled.
+const UNDECIDED_FOR: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// What a client is told if its session has not joined a topic.
 type Refused = Box<Outcome>;
@@ -42,12 +52,27 @@ impl BoundSession {
             Ok(())
         });
         left?;
+        let is_ready = self.wait_for_ready().await;
+        let earlier = hub.look(|core| Turns::last_before(core, id, &question));
         let mut outcomes = Vec::new();
         for wanted in subscribe {
-            let outcome = self.subscribe(&wanted).await.unwrap_or_else(|refusal| *refusal);
+            let outcome = if is_ready {
+                self.subscribe(&wanted, earlier.as_ref()).await
+            } else {
+                Err(moving())
+            };
+            let outcome = outcome.unwrap_or_else(|refusal| *refusal);
             let topic = wanted.topic.chars().take(TopicName::MAX_BYTES + 1).collect();
             let joined = self.is_joined_anyway(&wanted.topic);
             outcomes.push(Outcome { topic, joined, ..outcome });
+        }
+        if let Some(key) =
+            earlier.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
+        {
+            let end = clock::now() + UNDECIDED_FOR;
+            while clock::now() < end && self.is_open(&key) {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
@@ -62,6 +87,25 @@ impl BoundSession {
         set_answered();
         hub.counters().answered();
         Ok(())
+    }
+
+    /// Waits for the handler's `ready`, which may refuse the client. Returns false if the client leaves first.
+    async fn wait_for_ready(&self) -> bool {
+        let is_ready = |core: &Core| match core.replica().session(self.id()) {
+            Some(known) if known.ready => Some(true),
+            _ => core.attachment_of(self.id()).is_none().then_some(false),
+        };
+        for pause in pauses() {
+            match self.session.hub().look(is_ready) {
+                Some(is_ready) => return is_ready,
+                None => tokio::time::sleep(pause).await,
+            }
+        }
+        false
+    }
+
+    fn is_open(&self, key: &PushKey) -> bool {
+        self.session.hub().look(|core| core.replica().is_open_push(self.id(), key))
     }
 
     /// Returns whether the session reads a topic whatever its client wants.
@@ -86,9 +130,24 @@ impl BoundSession {
         TopicName::parse(name).map_err(|error| refusal(&error.to_string()))
     }
 
-    /// Lets this session read one channel, within its rates.
-    async fn subscribe(&self, wanted: &Wanted) -> Result<Outcome, Refused> {
+    /// Lets this session read one channel, within its rates. `earlier` is the last open push before the request.
+    async fn subscribe(
+        &self,
+        wanted: &Wanted,
+        earlier: Option<&PushKey>,
+    ) -> Result<Outcome, Refused> {
         let topic = self.channel_topic(&wanted.topic)?;
+        let applicants = &self.session.directory().applicants;
+        let put_off = |key| {
+            applicants.doubt(self.id(), &topic, key);
+            undecided(wanted)
+        };
+        // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
+        let earlier = match applicants.take_doubt(self.id(), &topic) {
+            Some(key) if self.is_open(&key) => return Err(put_off(key)),
+            Some(_) => None,
+            None => earlier,
+        };
         let (hub, principal) = (self.session.hub(), self.session.principal());
         let limiter = hub.gate().limiter();
         let reading = limiter.share_for_reading(self.session.path(), &topic, self.id());
@@ -99,7 +158,10 @@ impl BoundSession {
         });
         self.check_rates(&topic, reading, Some(opening).filter(|_| !exists))?;
         let outcome = async {
-            let pass = self.admit(&topic).await?;
+            let pass = self.admit(&topic).await.map_err(|refused| match earlier {
+                Some(key) if !refused.again && !refused.renew => put_off(key.clone()),
+                _ => refused,
+            })?;
             self.begin_channel(key, &topic, wanted, pass)
         };
         let outcome = outcome.await;
@@ -221,7 +283,7 @@ fn join(
             let seen = wanted.seen.iter().take(SEEN_ORIGINS);
             let seen = seen.filter_map(|id| id.parse::<MessageId>().ok());
             let seen = seen.map(|id| (id.origin, id.seq.next())).collect();
-            let (position, missed) = core.replica().resume_point(topic, &position, &seen);
+            let (position, missed) = core.replica().resume_point(topic, &position, Some(&seen));
             from = Some(position);
             kept = missed.is_none();
             gap = missed.filter(|_| !core.replica().is_member(session, topic));
@@ -280,6 +342,17 @@ fn refusal(error: &str) -> Refused {
 fn of_denial(denial: &Denial) -> Refused {
     let (again, renew) = (!denial.is_decision(), denial.is_about_credential());
     Box::new(Outcome { again, renew, ..*refusal(&denial.reason()) })
+}
+
+/// Returns the outcome that makes a client ask again. For a page it pauses first, and has a reason to give up with.
+fn undecided(wanted: &Wanted) -> Refused {
+    let error =
+        wanted.before.is_some().then(|| "earlier pushes are still being handled".to_owned());
+    Box::new(Outcome { error, again: true, ..Outcome::default() })
+}
+
+fn is_undecided(outcome: &Outcome) -> bool {
+    outcome.again && outcome.error.is_none() && outcome.page.is_none()
 }
 
 fn moving() -> Refused {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::{bound::BoundSession, rights::pauses};
 use crate::{
-    base::{clock, logging::warn},
-    hub::{Denial, Intent, Pass, Refusal, RefusalCause, tell},
+    base::clock,
+    hub::{Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell},
     id::{PushKey, TopicName},
     message::Message,
     proto::{
@@ -29,6 +29,8 @@ enum Standing {
     Away,
     /// It ends once its pushes are handled.
     Ending,
+    /// The same, because the application has ended it.
+    Ended,
     /// Another node owns it.
     Elsewhere,
 }
@@ -58,7 +60,13 @@ impl BoundSession {
             Ok(pass) => pass,
             Err(denial) => {
                 self.report_denial(&topic, key, &denial);
-                return refused(denial.reason().to_string());
+                let reason = denial.reason().to_string();
+                let refusal = if denial.is_final() {
+                    Refusal::new(reason)
+                } else {
+                    Refusal::temporary(reason)
+                };
+                return Some(Err(refusal.into()));
             }
         };
         match Self::new(self.session.directory(), self.id(), &topic, pass.principal()) {
@@ -75,8 +83,9 @@ impl BoundSession {
         hub.gate().admit_again(hub, directory, &applicant, asked).await
     }
 
-    /// Waits for the gate's decision about a stored push.
+    /// Waits for the gate's decision about a stored push. Returns `None` if the push is left to another node.
     async fn admit_stored(&self, topic: &TopicName, key: &PushKey) -> Option<Result<Pass, Denial>> {
+        use Standing::{Away, Connected, Elsewhere, Ended, Ending};
         let (directory, hub) = (self.session.directory(), self.session.hub());
         if let Err(denial) = directory.check_open(&self.session.applicant(), topic) {
             return Some(Err(denial));
@@ -85,38 +94,38 @@ impl BoundSession {
         let mut renewed_by: Option<Instant> = None;
         for pause in pauses() {
             let before = hub.look(|core| self.standing(core, key))?;
-            if let Some(answer) = self.ask_gate(topic, before).await {
-                let (now, kept) = (clock::now(), hub.look(|core| core.limits().session_kept));
-                let standing = hub.look(|core| self.standing(core, key))?;
-                let is_late =
-                    standing == Standing::Ending && *give_up_at.get_or_insert(now + kept) <= now;
-                match answer {
-                    Ok(pass) => return Some(Ok(pass)),
-                    // The client has come back meanwhile, with a newer request.
-                    Err(_) if before == Standing::Away && standing == Standing::Connected => {}
-                    Err(denial)
-                        if standing == Standing::Connected && denial.is_about_credential() =>
-                    {
-                        if *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now {
-                            return Some(Err(denial));
-                        }
-                    }
-                    Err(denial) if standing == Standing::Connected && denial.is_decision() => {
-                        return Some(Err(denial));
-                    }
-                    Err(denial) if is_late || standing == Standing::Ending && denial.is_final() => {
-                        self.warn_of_loss(topic, &denial);
-                        return Some(Err(denial));
-                    }
-                    Err(_) => {}
+            let answer = self.ask_gate(topic, before).await;
+            let (standing, kept) =
+                hub.look(|core| Some((self.standing(core, key)?, core.limits().session_kept)))?;
+            let now = clock::now();
+            let is_decided = match (&answer, before, standing) {
+                (Some(Ok(_)), ..) => true,
+                // The client has come back with a newer request, or its credential has ended with its session.
+                (Some(Err(_)), Away | Elsewhere, Connected) => continue,
+                (Some(Err(_)), _, Ended) if before != Ended => continue,
+                (Some(Err(denial)), _, Connected) if denial.is_about_credential() => {
+                    *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
                 }
+                (Some(Err(denial)), Connected, Elsewhere) | (Some(Err(denial)), _, Connected) => {
+                    denial.is_decision() && !denial.is_about_credential()
+                }
+                (Some(Err(denial)), _, Ending | Ended) => {
+                    denial.is_final() || *give_up_at.get_or_insert(now + kept) <= now
+                }
+                _ => false,
+            };
+            if is_decided {
+                return answer;
+            }
+            if standing == Elsewhere {
+                return None; // The owner has the client's latest request.
             }
             directory.clients.until_cancelled(tokio::time::sleep(pause)).await?;
         }
         None
     }
 
-    /// Asks the gate about a stored push, unless this node has to wait for the session or for its client's request.
+    /// Asks the gate about a stored push, unless this node lacks the client's request, and may still get it.
     async fn ask_gate(
         &self,
         topic: &TopicName,
@@ -128,12 +137,13 @@ impl BoundSession {
         // The request may be on a node that has died.
         let lacks_request = !applicant.has_request() && directory.hub.gate().authenticate.is_some();
         match standing {
-            Standing::Elsewhere => return None,
-            Standing::Away if lacks_request => return None,
+            Standing::Away | Standing::Elsewhere if lacks_request => return None,
+            // A sign-out revokes the credential. The push is still that of its sender.
+            Standing::Ended if intent == Intent::Member => applicant.vouch_for(topic),
             Standing::Ending if lacks_request && intent == Intent::Member => {
                 applicant.vouch_for(topic);
             }
-            Standing::Ending if lacks_request => {
+            Standing::Ending | Standing::Ended if lacks_request => {
                 let reason = "the client has left the channel, and is gone";
                 return Some(Err(Denial::new(RefusalCause::Authentication, reason)));
             }
@@ -164,7 +174,9 @@ impl BoundSession {
         if !core.replica().is_open_push(id, key) {
             return None;
         }
-        Some(if core.replica().owner(id) != Some(core.id()) {
+        Some(if core.replica().is_ended(id) {
+            Standing::Ended
+        } else if core.replica().owner(id) != Some(core.id()) {
             Standing::Elsewhere
         } else if core.is_ending(id) {
             Standing::Ending
@@ -175,15 +187,24 @@ impl BoundSession {
         })
     }
 
-    fn warn_of_loss(&self, topic: &TopicName, denial: &Denial) {
-        if let Some(messages) = self.route.failed.count(clock::now()) {
-            let (topic, reason) = (topic.as_str(), denial.reason());
-            warn!(topic, %reason, messages, "push dropped: not admitted, and its client is gone");
-        }
-    }
-
-    /// Tells a channel that the gate has refused a push that [`report_failure`](Self::report_failure) leaves out.
+    /// Records that the gate has refused a push. Tells its channel of one that [`report_failure`](Self::report_failure)
+    /// leaves out.
     fn report_denial(&self, topic: &TopicName, key: Option<&PushKey>, denial: &Denial) {
+        if key.is_some() {
+            let hub = self.session.hub();
+            let route = self
+                .session
+                .directory()
+                .table
+                .sessions_at(topic)
+                .map(|route| route.template.clone());
+            let subject = Subject { route, topic: Some(topic.clone()), ..self.subject() };
+            hub.gate().refusals().drop_push(
+                &subject,
+                denial,
+                !hub.look(|core| core.is_ending(self.id())),
+            );
+        }
         if matches!(key, Some(PushKey::Named(_))) {
             let refused = Some(denial.reason().to_string());
             let outcome = Outcome { topic: topic.to_string(), refused, ..Outcome::default() };
@@ -204,7 +225,7 @@ impl BoundSession {
             }
             _ => (self.session.path().to_string(), message.clone(), None),
         };
-        let failed = Some(FailedPush::new(key, &message, reason));
+        let failed = Some(FailedPush::new(key, &message, reason, close.is_temporary()));
         let outcome = Outcome { topic, refused, failed, ..Outcome::default() };
         self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
     }

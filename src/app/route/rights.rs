@@ -17,9 +17,9 @@ use crate::{
     app::users::topic_of,
     base::clock,
     hub::{Applicant, Denial, Gate, Intent, Mailbox, Pass, RefusalCause, Subject},
-    id::{Principal, SessionId, TopicName},
+    id::{Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Choice, Core, Memberships,
+        AttachmentKey, Choice, Core, Memberships, SessionState,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
     },
     server,
@@ -197,6 +197,8 @@ struct Latest {
     mailbox: Weak<Mailbox>,
     applicant: Applicant,
     at: Instant,
+    /// The channels that were refused while a push was open, and that push.
+    doubts: Vec<(TopicName, PushKey)>,
 }
 
 impl Applicants {
@@ -208,9 +210,14 @@ impl Applicants {
         applicant: &Applicant,
     ) -> bool {
         let mailbox = Arc::downgrade(mailbox);
-        let latest =
-            Latest { mailbox, applicant: server::lasting(applicant, true), at: clock::now() };
-        let before = self.0.lock().insert(session, latest);
+        let lasting = server::lasting(applicant, true);
+        let mut all = self.0.lock();
+        let doubts = all
+            .get_mut(&session)
+            .map(|before| std::mem::take(&mut before.doubts))
+            .unwrap_or_default();
+        let before =
+            all.insert(session, Latest { mailbox, applicant: lasting, at: clock::now(), doubts });
         before.is_some_and(|before| !is_alike(&before.applicant, applicant))
     }
 
@@ -220,6 +227,27 @@ impl Applicants {
         if applicants.get(&session).is_some_and(|latest| latest.mailbox.strong_count() == 0) {
             applicants.remove(&session);
         }
+    }
+
+    /// Notes that the gate must be asked about a channel again once the push `key` is handled.
+    pub(super) fn doubt(&self, session: SessionId, topic: &TopicName, key: PushKey) {
+        if let Some(latest) = self.0.lock().get_mut(&session)
+            && latest.doubts.len() < SessionState::MAX_TOPICS
+        {
+            latest.doubts.push((topic.clone(), key));
+        }
+    }
+
+    /// Takes the push for which a channel waits, if it does.
+    pub(super) fn take_doubt(&self, session: SessionId, topic: &TopicName) -> Option<PushKey> {
+        let mut all = self.0.lock();
+        let doubts = &mut all.get_mut(&session)?.doubts;
+        Some(doubts.swap_remove(doubts.iter().position(|(doubted, _)| doubted == topic)?).1)
+    }
+
+    /// Returns the mailbox that keeps a session's request.
+    pub(super) fn mailbox(&self, session: SessionId) -> Option<Arc<Mailbox>> {
+        self.0.lock().get(&session)?.mailbox.upgrade()
     }
 
     /// Returns the latest request of a session, and when it came.

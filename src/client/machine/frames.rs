@@ -11,7 +11,10 @@ use crate::{
     },
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
-    proto::wire::{channels::is_news, postman::FromNode},
+    proto::wire::{
+        channels::is_news,
+        postman::{FromNode, Unanswered},
+    },
 };
 
 impl Machine {
@@ -111,7 +114,12 @@ impl Machine {
     }
 
     /// Handles the answer to a question or to the request of the channels, or news that nobody has asked for.
-    fn handle_answer(&mut self, to: &PushKey, said: Result<Option<Message>, String>, now: Instant) {
+    fn handle_answer(
+        &mut self,
+        to: &PushKey,
+        said: Result<Option<Message>, Unanswered>,
+        now: Instant,
+    ) {
         match (said, self.session) {
             (Ok(Some(news)), _) if is_news(to) => {
                 if self.inbox.seen.record_news(to) {
@@ -127,9 +135,16 @@ impl Machine {
                     now,
                 );
             }
-            (said, _) => self
-                .questions
-                .handle_answer(to, said.map_err(|reason| AnswerError::Refused { reason })),
+            (said, _) => {
+                let said = said.map_err(|Unanswered { reason, is_temporary }| {
+                    if is_temporary && self.reports_failures {
+                        AnswerError::Failed { reason }
+                    } else {
+                        AnswerError::Refused { reason }
+                    }
+                });
+                self.questions.handle_answer(to, said);
+            }
         }
     }
 }

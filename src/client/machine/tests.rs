@@ -346,7 +346,11 @@ fn an_invalid_frame_ends_only_the_connection() {
 
 #[test]
 fn a_client_survives_one_takeover_by_a_connection_that_it_has_just_given_up() {
-    for give_up in [World::lose, |world: &mut World| world.machine.renew(world.now)] {
+    let hear_nothing = |world: &mut World| {
+        world.now += 100 * HEARTBEAT;
+        world.machine.handle_timeout(world.now);
+    };
+    for give_up in [World::lose, |world: &mut World| world.machine.renew(world.now), hear_nothing] {
         let mut world = World::connected(2);
         give_up(&mut world);
         for is_ended in [false, true] {

@@ -104,7 +104,7 @@ fn a_secret_gives_the_released_authority() {
 async fn a_node_signs_the_released_channel_binding() {
     let identity = Identity::derive(&[keys()], &[]).unwrap();
     let bind = || {
-        let binder = Binder::new(&identity, &keys(), None).unwrap();
+        let binder = Binder::new(&identity, &keys(), None, None).unwrap();
         binder.bind(([127, 0, 0, 1], 0).into()).unwrap()
     };
     let [from, to] = [bind(), bind()];

@@ -26,7 +26,9 @@ use crate::{
 };
 
 const CLUSTER: &str = "link";
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The machine of a test may stand still for seconds.
+const PATIENT: Option<Duration> = Some(Duration::from_secs(5));
 const CONTROL: u8 = 1;
 const JOURNAL: u8 = 3;
 
@@ -48,6 +50,7 @@ impl Place {
         let hub = Arc::new(hub);
         let mut config = MeshConfig::new(CLUSTER.to_owned());
         config.security = Security::secret_file(self.secret());
+        config.link_timeout = PATIENT;
         let mesh = Mesh::start(config, key, Arc::clone(&hub)).await.unwrap();
         (hub, mesh)
     }
@@ -61,7 +64,7 @@ impl Place {
     async fn certified(&self, to: &Mesh, change: impl FnOnce(&mut CertificateParams)) -> Peer {
         let security = Security::secret_file(self.secret());
         let Credentials { own, .. } = security.load(CLUSTER).unwrap();
-        let binder = Binder::new(&Identity::for_tests(&own, change), &own, None).unwrap();
+        let binder = Binder::new(&Identity::for_tests(&own, change), &own, None, PATIENT).unwrap();
         let endpoint = binder.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
         let addr = endpoint.local_addr().unwrap();

@@ -1,14 +1,14 @@
 //! Gives the peers of a leaving node what they lack, for as long as that makes progress.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::Mesh;
 use crate::{
     base::clock,
-    proto::{Core, linked_peers},
+    proto::{Core, Position, is_cut_off, linked_peers, unshared},
 };
 
 /// How much a link must carry in one step to count as progress. Gossip and heartbeats stay far below that.
@@ -21,22 +21,51 @@ const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
 
 impl Mesh {
     /// Stops accepting new work, and waits until the peers have all that this node has. Looks for progress after each `step`.
-    pub(super) async fn hand_over(&self, step: Duration) {
+    /// Waits for silent peers until `end`, if they lack something. Returns how many messages and pushes no peer has got.
+    pub(super) async fn hand_over(&self, step: Duration, end: Instant) -> usize {
         let hub = &self.local.hub;
         let view = hub.with(|core, _| {
             core.begin_leaving();
             core.replica().applied().clone()
         });
+        let is_silent = |core: &Core| is_cut_off(core, clock::now());
+        loop {
+            let is_done = self.send_all(&view, step).await;
+            let is_in_doubt = |core: &Core| !is_done || is_silent(core);
+            let messages = hub.look(|core| if is_in_doubt(core) { unshared(core) } else { 0 });
+            if messages == 0 {
+                return 0;
+            }
+            if is_done && clock::now() < end {
+                warn!(
+                    messages,
+                    "shutdown: no peer answers; waiting for one to take the messages that only this node has"
+                );
+                let is_heard = hub.until(|core| !is_silent(core));
+                if timeout_at(end.into(), is_heard).await.is_ok() {
+                    continue;
+                }
+            }
+            warn!(
+                messages,
+                "shutdown: no peer has taken these messages and pushes; they are lost without a store"
+            );
+            return messages;
+        }
+    }
+
+    /// Sends the linked peers what they lack of `view`. Returns false if that has stopped making progress.
+    async fn send_all(&self, view: &Position, step: Duration) -> bool {
+        let hub = &self.local.hub;
         let end = clock::now() + LONGEST_HAND_OVER;
         let mut patience = None;
         loop {
             let before = self.links();
             let is_done = |core: &Core| {
-                core.has_handed_over(&view)
-                    && (patience.is_none() || linked_peers(core).count() > 0)
+                core.has_handed_over(view) && (patience.is_none() || linked_peers(core).count() > 0)
             };
             if timeout(step, hub.until(is_done)).await.is_ok() {
-                return;
+                return true;
             }
             let has_progress = self.links().iter().any(|link| {
                 let then = before.iter().find(|then| then.to == link.to);
@@ -73,5 +102,6 @@ impl Mesh {
                 "shutdown: replication incomplete; some operations are on no other live node, and their messages and sessions are lost without a store"
             ),
         }
+        false
     }
 }

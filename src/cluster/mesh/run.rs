@@ -33,7 +33,7 @@ use crate::{
         warnings::Offence,
     },
     id::NodeId,
-    proto::{Announcement, Core, Departure, Member, MemberEvent, Roster},
+    proto::{Announcement, Core, Departure, Member, MemberEvent, Roster, note_gone},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -312,7 +312,11 @@ impl MeshTask {
     /// Runs `act` on the core, and goes on sending gossip while the core's lock is busy.
     async fn tell_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
-        let mut telling = std::pin::pin!(hub.with_when_free(act));
+        let departed: Vec<_> = self.departed.keys().copied().collect();
+        let mut telling = std::pin::pin!(hub.with_when_free(|core, now| {
+            act(core, now);
+            departed.into_iter().for_each(|node| note_gone(core, node));
+        }));
         loop {
             tokio::select! {
                 biased;

@@ -49,6 +49,8 @@ pub(crate) enum Cause {
     Sessions,
     Topics,
     Memory,
+    /// The handler has ended the session.
+    Handler,
 }
 
 impl Denial {
@@ -197,6 +199,7 @@ impl Cause {
             Self::Sessions => "sessions",
             Self::Topics => "topics",
             Self::Memory => "memory",
+            Self::Handler => "handler",
         }
     }
 
@@ -218,9 +221,12 @@ impl Cause {
     /// Returns what an operator can do. `None` for what an application does on purpose.
     pub(super) fn advice(self) -> Option<&'static str> {
         match self {
-            Self::Authentication | Self::Expired | Self::Guard | Self::ReadOnly | Self::Ready => {
-                None
-            }
+            Self::Authentication
+            | Self::Expired
+            | Self::Guard
+            | Self::Handler
+            | Self::ReadOnly
+            | Self::Ready => None,
             Self::GuardFailed => Some("fix the guard: it must answer within 10 s"),
             Self::ReadyWithoutSession => Some(
                 "a client without a session must pass the handler's `ready`; to let a backend post, \

@@ -59,6 +59,10 @@ struct Record {
 enum Action {
     Refused,
     Slowed,
+    /// An acknowledged push was not handled, and its client is told so.
+    Dropped,
+    /// The same, for a client that is gone.
+    Lost,
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +92,12 @@ impl Refusals {
     /// Records that a rate limit delays a message.
     pub(crate) fn slow(&self, subject: &Subject, cause: Cause) {
         self.record(subject, Action::Slowed, cause, cause.excess());
+    }
+
+    /// Records that an acknowledged push will not reach its handler. `is_told` is false if its client is gone.
+    pub(crate) fn drop_push(&self, subject: &Subject, denial: &Denial, is_told: bool) {
+        let action = if is_told { Action::Dropped } else { Action::Lost };
+        self.record(subject, action, denial.cause(), denial.explanation());
     }
 
     /// Returns the counts by route and cause.
@@ -137,6 +147,18 @@ impl Refusals {
         let principal = subject.principal.as_ref().map(Principal::as_str);
         let what = action.name();
         match (cause.name(), cause.advice()) {
+            (cause, _) if action == Action::Lost => warn!(
+                route,
+                cause,
+                topic,
+                principal,
+                reason,
+                times,
+                "acknowledged push dropped, and its client is gone: a page that must know uses `ask`"
+            ),
+            (cause, _) if action == Action::Dropped => {
+                info!(route, cause, topic, principal, reason, times, "acknowledged push dropped");
+            }
             (cause, Some(advice)) => {
                 warn!(route, cause, topic, principal, reason, times, "client {what}: {advice}");
             }
@@ -187,6 +209,8 @@ impl Action {
         match self {
             Self::Refused => "refused",
             Self::Slowed => "slowed",
+            Self::Dropped => "dropped",
+            Self::Lost => "lost",
         }
     }
 }

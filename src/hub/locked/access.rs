@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use super::Hub;
+use super::{Hub, State};
 use crate::{
     base::clock,
     hub::{Denial, Gate, Pass, RefusalCause, Trial},
     id::SessionId,
-    proto::{Close, CloseReason, Core, Dismissal, Dismissed, Refused},
+    proto::{Close, CloseReason, Core, Dismissal, Dismissed, Refused, SessionEnd},
 };
 
 impl Hub {
@@ -63,18 +63,35 @@ impl Hub {
         if Trial::is_running() { Ok(T::default()) } else { self.with(act) }
     }
 
-    /// Ends a session, and sends `close` to its client on whichever node that is.
+    /// Ends a session, and sends `close` to its client on whichever node that is. Its open pushes are still handled.
     pub(crate) fn end(&self, session: SessionId, close: Close) {
+        self.change(|state, now| state.end(session, close, now));
+    }
+
+    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. Returns how many pushes it drops.
+    pub(crate) fn abort(&self, session: SessionId, close: Close) -> usize {
         self.change(|state, now| {
-            let core = &mut state.core;
-            if core.replica().owner(session).is_some_and(|owner| owner != core.id()) {
-                // A node that is leaving still closes the session below, only without the reason.
-                let _ = core.dismiss(Dismissal::new(Dismissed::Session(session), &close), now);
-            }
-            if let Some(slot) = state.slot_of(session) {
-                slot.ended = Some(close);
-            }
+            let open =
+                state.core.replica().inbox(session).into_iter().flat_map(|inbox| inbox.open());
+            let dropped =
+                open.filter(|push| !push.is_request() && push.key.answered().is_none()).count();
+            state.end(session, close, now);
             state.core.close(session, CloseReason::Application, now);
-        });
+            dropped
+        })
+    }
+}
+
+impl State {
+    fn end(&mut self, session: SessionId, close: Close, now: Instant) {
+        let core = &mut self.core;
+        if core.replica().owner(session).is_some_and(|owner| owner != core.id()) {
+            // A node that is leaving still ends the session below, only without the reason.
+            let _ = core.dismiss(Dismissal::new(Dismissed::Session(session), &close), now);
+        }
+        if let Some(slot) = self.slot_of(session) {
+            slot.ended = Some(close);
+        }
+        SessionEnd::of(&mut self.core, session).begin(now);
     }
 }

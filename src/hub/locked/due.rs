@@ -133,6 +133,7 @@ impl State {
                     due.calls.push((session, Call::Disconnect(reason)));
                 }
                 CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
+                CoreEvent::Requested { session } => due.calls.push((session, Call::Request)),
                 CoreEvent::NodeDied { session } => {
                     due.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }

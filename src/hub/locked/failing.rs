@@ -92,6 +92,16 @@ impl State {
     }
 }
 
+/// A guard that cleans up under the lock when a caller stops waiting.
+pub(super) struct OnDrop<'a, F: FnMut(&mut State)>(pub(super) &'a Hub, pub(super) F);
+
+impl<F: FnMut(&mut State)> Drop for OnDrop<'_, F> {
+    fn drop(&mut self) {
+        // A panic here has already failed the node, so it need not propagate.
+        let _ = self.0.try_locked(&mut self.1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -94,7 +94,8 @@ impl State {
     /// Returns a session's record and why it is detached. `None` unless it is detached and its client was last
     /// connected to this node.
     pub(super) fn absence(&self, session: SessionId) -> Option<(&SessionRecord, Detachment)> {
-        let known = self.core.replica().session(session)?;
+        let replica = self.core.replica();
+        let known = replica.session(session).filter(|_| !replica.is_ended(session))?;
         match known.presence {
             Presence::Detached(why) if known.claim.node == self.core.id() => Some((known, why)),
             _ => None,

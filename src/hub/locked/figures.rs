@@ -87,6 +87,16 @@ impl Hub {
         Arc::strong_count(&self.writers) - 1
     }
 
+    /// Counts a run of a push, until the result is dropped.
+    pub(crate) fn begin_run(&self) -> Arc<()> {
+        Arc::clone(&self.runs)
+    }
+
+    /// Returns how many pushes are running on this node.
+    pub(crate) fn runs(&self) -> usize {
+        Arc::strong_count(&self.runs) - 1
+    }
+
     /// Returns the counters.
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters

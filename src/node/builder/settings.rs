@@ -51,6 +51,7 @@ const SETTINGS: &[[&str; 4]] = &[
     ["node", "tag", "Tags", "none"],
     ["node", "store", "Store", "none"],
     ["node", "memory_bytes", "Memory budget", "none"],
+    ["node", "keys", "Keys of published messages", "none"],
     ["node", "raise_open_files", "Raise the limit of open files", "off"],
     ["node", "flight_recorder", "Flight recorder", "none"],
     ["node", "on_reload", "Reload", "certificates"],
@@ -131,6 +132,10 @@ impl Node {
         let limits = self.limits();
         shown.set("namespace_guards", self.inner.routes.table().guarded());
         shown.set("memory_bytes", limits.memory_bytes.map(|bytes| format!("{bytes} bytes")));
+        shown.set(
+            "keys",
+            Some(format!("at most {}", self.inner.hub.look(|core| core.limits().keys))),
+        );
         shown.set("raise_open_files", limits.raise_open_files.then_some("on"));
         shown.into_reports()
     }

@@ -41,6 +41,13 @@ impl Builder {
         self
     }
 
+    /// Sets after how much silence a link breaks. This is for tests, whose machine may stand still for seconds.
+    #[doc(hidden)]
+    pub fn link_timeout(mut self, time: std::time::Duration) -> Self {
+        self.mesh.link_timeout = Some(time);
+        self
+    }
+
     /// Registers a handler under a name, so that routes can be switched to it while the node runs: see
     /// [`Node::swap`](crate::Node::swap). May be called several times; the later of two handlers with the
     /// same name counts. The handler of a route has the route's template as its name.

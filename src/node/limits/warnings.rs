@@ -39,6 +39,7 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut logged = Logged::default();
     let mut evictions = Evictions::default();
+    let mut key_evictions = Evictions::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
         for (kind, message) in of_limits(&hub) {
             if logged.is_due(kind, clock::now()) {
@@ -50,6 +51,13 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
             warn!(
                 messages,
                 "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
+            );
+        }
+        let evicted = hub.look(|core| core.replica().evicted_keys());
+        if let Some(keys) = key_evictions.take_due(evicted, clock::now()) {
+            warn!(
+                keys,
+                "keys were forgotten before their 10 minutes, so a repeated publish may be delivered twice: raise `Limits::keys` on all nodes"
             );
         }
     }
@@ -139,7 +147,7 @@ fn sentence(near: &NearLimit) -> String {
     }
 }
 
-/// How many evicted messages of histories were logged, and when.
+/// How many evicted messages of histories, or keys, were logged, and when.
 #[derive(Debug, Default)]
 struct Evictions(Option<(u64, Instant)>);
 

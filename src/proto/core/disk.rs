@@ -47,6 +47,7 @@ impl Core {
             }
             Frame::Report(report) => self.load_report(&report, now),
             Frame::Tick(tick) => {
+                self.replica.keys.skip(tick.elapsed);
                 self.disk.uptime.load_tick(tick, self.calendar.at(now));
                 true
             }
@@ -57,6 +58,7 @@ impl Core {
     /// Ends the loading, after the last record.
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.leavers.clear(); // They have left before this node began.
+        self.replica.keys.skip(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         ages::add(self, now, |id| replay.age_of(id), now);
         self.retire_dead(now); // A node in a crash loop does not live until its first sweep.
@@ -96,6 +98,8 @@ impl Core {
     /// Notes that the checkpoint of a `Work` batch is on the disk, and has this many bytes.
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
         self.disk.handle_checkpointed(bytes);
+        // A checkpoint has no time of day, from which its keys could age.
+        self.disk.record_time(Duration::ZERO, &self.calendar, now);
         self.handle_disk_changed(now);
     }
 

@@ -19,6 +19,7 @@ impl Core {
     /// once. Sessions that exist are kept, even if they are too many.
     pub fn set_limits(&mut self, limits: CoreLimits, now: Instant) {
         self.limits = CoreLimits { tail: self.limits.tail, ..limits };
+        self.replica.keys.limit = limits.keys;
         for topic in self.replica.topics_mut().set_limits(limits.log) {
             self.wake_readers(topic);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Core, Lane, disk::ages};
+use super::{Core, Lane, Turns, disk::ages};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -72,7 +72,7 @@ impl Core {
         let was_live = self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
         if was_live && may_return {
-            self.peers.liveness.last_loss = Some(now);
+            self.peers.liveness.silent.insert(node);
             self.standstill.handle_lost_peer(now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
@@ -86,6 +86,7 @@ impl Core {
             self.watches.handle_nodes(&self.peers);
             self.handle_reachable(may_return, now);
             self.check_takeovers(now);
+            Turns::resume_all(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
         }

@@ -200,6 +200,11 @@ pub enum CoreEvent {
         /// The session that sent it.
         session: SessionRecord,
     },
+    /// A client's request about its channels is open, and this node must answer it.
+    Requested {
+        /// The session that sent it.
+        session: SessionRecord,
+    },
     /// The node of a client has died, and this node must notify the handler of the client's session.
     NodeDied {
         /// The session.

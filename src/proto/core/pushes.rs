@@ -1,17 +1,16 @@
 //! Accepts the [pushes](crate::proto::pushing::pushes) of clients, acknowledges them, and hands them to handlers.
 
 pub(super) mod posts;
+pub(super) mod session_end;
+pub(super) mod turns;
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, CoreEvent, Refused, check_message};
+use super::{AttachmentKey, Core, Refused, Turns, check_message};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
-    proto::{
-        CloseReason, Durability, Inbox, Op, OpenPush, PostKey, Recipients,
-        pushing::pushes::Unstored,
-    },
+    proto::{CloseReason, Durability, Inbox, Op, PostKey, Recipients, pushing::pushes::Unstored},
 };
 
 /// The most pushes of one client that wait to be acknowledged, including those that it sent again. At the
@@ -125,28 +124,15 @@ impl Core {
     /// - The handler has received all pushes.
     /// - Another node owns the session, or owned it until now and is being asked.
     /// - This node is about to leave, so the next owner calls its handler.
-    /// - A snapshot is being restored, which may contain what another handler has done. An event follows
-    ///   later.
+    /// - An earlier owner's handler is still running a push. An event follows later.
+    /// - This node has stood still, or is restoring a snapshot, so it may not know what another handler has done.
+    ///   An event follows later.
     ///
     /// A handler that receives one push at a time receives them in the order in which the client sent them,
     /// even if another node owned the session for a while. On every node, the handler's operations for this
     /// push come after the operation that accepted it, and after the operations for earlier pushes.
     pub fn begin_push(&mut self, session: SessionId, now: Instant) -> Option<(PushKey, Message)> {
-        let owner = self.replica.session(session)?.claim.node;
-        if owner != self.id || self.is_taking_over(session) || self.leaving {
-            return None;
-        }
-        if let Some(restoration) = &mut self.restoring {
-            restoration.hold_pushes(session);
-            return None;
-        }
-        let OpenPush { key, id, message, .. } = self.replica.begin_push(session)?.clone();
-        // Peers must apply the push before its effects, or they could not record those effects.
-        if !self.replica.is_retired(id.origin) {
-            self.follow_journal(id.origin, id.seq.next(), now);
-        }
-        self.follow_handled(session, now);
-        Some((key, message))
+        Turns::of(self, session).begin(now)
     }
 
     /// Orders this node's next operations after the `Handled` operations of a session's pushes.
@@ -166,10 +152,7 @@ impl Core {
         if self.replica.open_push(session, key).is_some() {
             self.commit(Op::Handled { session, key: key.clone() }, now);
         }
-        self.pushes.handle_room(session, &mut self.attachments);
-        if let Some(reason) = self.pushes.close_reason(session) {
-            self.close_when_idle(session, reason, now);
-        }
+        Turns::of(self, session).handle_progress(now);
     }
 
     /// Marks a push key as handled in a session, although the client has not sent that push.
@@ -187,14 +170,19 @@ impl Core {
         reason: CloseReason,
         now: Instant,
     ) {
-        let is_own = self.replica.owner(session) == Some(self.id);
-        let is_idle = self.replica.inbox(session).is_none_or(|inbox| inbox.is_idle());
-        if is_own && !is_idle {
-            self.pushes.close_later(session, reason);
-        } else {
+        if self.is_idle(session) {
             self.pushes.cancel_close(session);
             self.close(session, reason, now);
+        } else {
+            self.pushes.close_later(session, reason);
         }
+    }
+
+    /// Returns whether a session has no open push, and its last owner cannot still report one.
+    pub(super) fn is_idle(&self, session: SessionId) -> bool {
+        self.replica
+            .inbox(session)
+            .is_none_or(|inbox| inbox.is_idle() && !self.is_taking_over(session))
     }
 
     /// Lets the clients push again that were slowed for the sake of peers. A handler may wait for such a client.
@@ -208,41 +196,13 @@ impl Core {
     /// Ends the sessions that waited for pushes which another node has handled.
     pub(super) fn close_idle(&mut self, now: Instant) {
         for (session, reason) in self.pushes.closing() {
-            if self.replica.inbox(session).is_none_or(Inbox::is_idle) {
-                self.close_when_idle(session, reason, now);
-            }
+            self.close_when_idle(session, reason, now);
         }
     }
 
     /// Returns whether a session ends as soon as all pushes of its client are handled.
     pub fn is_ending(&self, session: SessionId) -> bool {
-        self.pushes.close_reason(session).is_some()
-    }
-
-    /// Queues an event about a push for the handler, if this node owns the session.
-    pub(super) fn tell_of_push(&mut self, session: SessionId, key: &PushKey) {
-        if key.answered().is_some()
-            && let Some(push) = self.replica.open_push(session, key)
-        {
-            self.pushes.note_answer(session, key.clone(), push.message.clone());
-        }
-        self.pushes.wake_if_patient(session, &mut self.attachments);
-        if let Some(known) = self.replica.session(session)
-            && known.claim.node == self.id
-            && !self.is_taking_over(session)
-        {
-            self.queues.push(CoreEvent::Pushed { session: known.clone() });
-        }
-    }
-
-    /// Queues events about all open pushes of a session.
-    pub(super) fn tell_of_pushes(&mut self, session: SessionId) {
-        let inbox = self.replica.inbox(session).into_iter();
-        let open: Vec<_> =
-            inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone())).collect();
-        for key in open {
-            self.tell_of_push(session, &key);
-        }
+        self.pushes.close_reason(session).is_some() || self.replica.is_ended(session)
     }
 
     /// Handles a change of the number of live peers. `may_return` is true if a lost peer may come back.

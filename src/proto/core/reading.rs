@@ -295,7 +295,7 @@ impl Core {
         let from = position;
         if self.replica.membership(session, topic).is_none() {
             if let Some(attachment) = self.attachments.of_mut(session) {
-                let (position, gap) = self.replica.resume_point(topic, from, &Position::new());
+                let (position, gap) = self.replica.resume_point(topic, from, None);
                 attachment.set_missed(topic, gap);
                 attachment.resumes = Some(Box::new((topic.clone(), position)));
             }

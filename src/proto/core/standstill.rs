@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::Core;
+use super::{Core, Turns};
 use crate::{id::MessageId, proto::duties::lease::Awaited};
 
 impl Core {
@@ -10,10 +10,7 @@ impl Core {
     pub(super) fn check_standstill(&mut self, now: Instant) {
         let stood_still = self.standstill.handle_awake(!self.peers.liveness.is_alone(), now);
         if stood_still && (self.scheduled() > 0 || !self.exclusives.is_empty()) {
-            let next = self.replica.applied().get(self.id);
-            self.standstill.wait_for(Awaited::Answers(MessageId::new(self.id, next)), now);
-            // This changes nothing, but peers confirm it at once.
-            self.update_record(&"awake".into(), None, now);
+            ask_peers(self, now);
         }
         let is_over = match self.standstill.awaited() {
             Some(Awaited::Answers(id)) => {
@@ -26,7 +23,28 @@ impl Core {
         if self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now) || stood_still {
             self.check_exclusives(now);
             self.subscriptions.wake_all();
+            Turns::resume_all(self, now);
         }
+    }
+}
+
+/// Returns whether a node has stood still, and does not know yet what its peers have done meanwhile.
+pub(super) fn may_be_stale(core: &mut Core, now: Instant) -> bool {
+    if core.standstill.stale_until(now).is_none() {
+        return false;
+    }
+    core.check_standstill(now);
+    ask_peers(core, now);
+    matches!(core.standstill.awaited(), Some(Awaited::Answers(_)))
+}
+
+/// Holds a node back until its peers have answered, once for each standstill.
+fn ask_peers(core: &mut Core, now: Instant) {
+    if core.standstill.take_unconfirmed() {
+        let next = core.replica.applied().get(core.id);
+        core.standstill.wait_for(Awaited::Answers(MessageId::new(core.id, next)), now);
+        // This changes nothing, but peers confirm it at once.
+        core.update_record(&"awake".into(), None, now);
     }
 }
 
@@ -47,7 +65,24 @@ pub(crate) fn linked_peers(core: &Core) -> impl Iterator<Item = usize> {
 #[cfg(feature = "node")]
 pub(crate) fn is_cut_off(core: &Core, now: Instant) -> bool {
     let liveness = &core.peers.liveness;
-    let is_recent = |loss: Instant| now.saturating_duration_since(loss) < core.limits.dead_kept;
+    let is_recent = |&node: &_| !liveness.is_dead_for(node, core.limits.dead_kept, now);
     linked_peers(core).next().is_none()
-        && (!liveness.is_alone() || liveness.last_loss.is_some_and(is_recent))
+        && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
+}
+
+/// Notes that a dead node will not return. Gossip may report a node's death although that has said goodbye.
+#[cfg(feature = "node")]
+pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {
+    core.peers.liveness.silent.remove(&node);
+}
+
+/// Returns how many kept messages and open pushes no peer is known to have, not even a silent one.
+#[cfg(feature = "node")]
+pub(crate) fn unshared(core: &Core) -> usize {
+    let is_unshared = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));
+    let entries = core.replica.topics().iter().flat_map(|(_, topic)| topic.log.iter());
+    let messages = entries.filter(|entry| !entry.is_past).map(|entry| entry.id);
+    let inboxes = core.replica.shared().values().map(|known| &known.inbox);
+    let pushes = inboxes.flat_map(|inbox| inbox.open()).map(|push| push.id);
+    messages.chain(pushes).filter(|&id| is_unshared(id)).count()
 }

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused};
+use super::{AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd};
 use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{
@@ -122,7 +122,7 @@ impl Core {
         // Before the closes, which would end the attachments with a general reason.
         self.queues.push(CoreEvent::Dismissed { dismissal, attachments });
         for session in ending {
-            self.close(session, CloseReason::Application, now);
+            SessionEnd::of(self, session).begin(now);
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Happened, Restoration};
+use super::{Core, CoreEvent, Happened, Restoration, SessionEnd};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -145,7 +145,9 @@ impl Core {
     }
 
     pub(super) fn close_abandoned(&mut self, session: SessionId, now: Instant) {
-        if let Some(known) = self.replica.session(session)
+        if self.replica.is_ended(session) {
+            SessionEnd::of(self, session).handle_timeout(now);
+        } else if let Some(known) = self.replica.session(session)
             && known.claim.node == self.id
             && let Presence::Detached(why) = known.presence
         {
@@ -172,6 +174,7 @@ impl Core {
         self.keep_limits(&stable, now);
         self.check_exclusives(now);
         self.replica.sweep_tombstones(now);
+        self.replica.keys.forget(self.limits.steps_at_once(), now);
         let is_missing = self.peers.pull_missing(&self.replica, now);
         if self.sweeps.take_repeat(now) {
             self.repeat(now);

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Core, CoreEvent, Ended};
+use super::{Core, CoreEvent, Ended, SessionEnd, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
         AttachmentKey, Detachment, Op, Parting, Presence, Released, SessionState, Stamp,
-        wire::Encoded,
+        sessions::takeovers::Takeover, wire::Encoded,
     },
 };
 
@@ -39,17 +39,18 @@ impl Core {
             return;
         }
         self.pushes.forget_giving_up(session);
+        self.pushes.release(session);
         if self.keeps(&state) {
             let last_owner = state.session.claim.node;
             if state.session.presence != Presence::Attached {
                 self.queues.push(CoreEvent::NeverGone { session: state.session.clone() });
                 self.attachments.note_parting(session, Parting::Lost); // The last owner never had the client.
             }
+            self.release(session, now); // That node passes the handover back.
             self.claim(state, Presence::Attached, now);
             self.take_over(session, last_owner, now);
         } else {
             let claimed = self.attachments.of(session);
-            let epoch = claimed.map(|attachment| attachment.epoch);
             // Only a polling client moves between requests. Any other client has lost its connection, even if
             // this node has not noticed yet.
             let lost =
@@ -57,11 +58,9 @@ impl Core {
             if let Some(epoch) = lost {
                 self.commit(Op::SessionDetached { session, epoch, why: Detachment::Lost }, now);
             }
-            // If another node had the session in between, that node knows better how far the client has read.
-            let is_last = epoch.is_none_or(|epoch| state.session.claim.epoch <= epoch.next());
             self.confirm_implied(session);
             self.end_attachment(session, Ended::Superseded);
-            self.release(session, is_last, now);
+            self.release(session, now);
         }
     }
 
@@ -138,52 +137,64 @@ impl Core {
         self.check_takeover(session, now);
     }
 
-    /// Tells the new owner of a session all that this node knew, if this node was the last one that had the
-    /// session.
+    /// Gives the new owner of a session the handover, and tells it how far the client has read.
     ///
-    /// If this node was still taking the session over, it passes on what it waits for, if it knows that. If
-    /// not, it still reports how far the client has read, once no other node knows that better. Otherwise
-    /// each node that a moving client reaches would ask in vain until its timeout.
-    fn release(&mut self, session: SessionId, is_last: bool, now: Instant) {
+    /// If this node was still waiting for the handover, it passes that on when it comes. It still reports how far the
+    /// client has read, once no other node knows that better. Otherwise each node that a moving client reaches would
+    /// ask in vain until its timeout.
+    fn release(&mut self, session: SessionId, now: Instant) {
         let Some(state) = self.replica.state_of(session) else {
             return;
         };
-        let claim = state.session.claim;
-        let mut waits = false;
-        let takeover = self.takeovers.remove(session);
-        if let Some(takeover) = &takeover
-            && takeover.from != claim.node
-        {
-            match takeover.next {
-                Some(next) => self.follow_journal(takeover.from, next, now),
-                None if takeover.asking => return, // The client was not written to.
-                None => waits = true,
+        let positions = state.memberships.into_iter();
+        let positions = positions.map(|(topic, member)| (topic, member.acknowledged));
+        let mut released =
+            Released::new(session, state.session.claim.epoch, None, positions.collect());
+        match self.takeovers.remove(session) {
+            Some(Takeover { next: None, asking: true, .. }) => {} // The client was not written to.
+            Some(Takeover { next: None, .. }) => send_released(self, &released),
+            Some(Takeover { next: Some(next), from, awaited, running, .. }) => {
+                self.follow_journal(from, next, now);
+                released.awaited = awaited;
+                released.running = running;
+                self.hand_over(released);
             }
-        }
-        let positions = state.memberships.iter();
-        let positions =
-            positions.map(|(topic, member)| (topic.clone(), member.acknowledged.clone()));
-        let next = (!waits).then(|| self.replica.applied().get(self.id));
-        let mut released = Released::new(session, claim.epoch, next, positions.collect());
-        released.awaited = takeover.map(|takeover| takeover.awaited).unwrap_or_default();
-        if is_last && self.is_linked(claim.node) {
-            self.peers.push_control(claim.node, Encoded::released(&released));
+            None => {
+                let running =
+                    self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.running(now));
+                released.running = running.map(|(key, runner)| (key.clone(), runner)).collect();
+                self.hand_over(released);
+            }
         }
     }
 
-    /// Handles the answer of a session's last owner.
-    pub(super) fn handle_released(&mut self, peer: NodeId, released: Released, now: Instant) {
+    /// Sends the handover of a session to its owner.
+    fn hand_over(&mut self, released: Released) {
+        if let Some(epoch) = self.replica.session(released.session).map(|known| known.claim.epoch) {
+            let next = Some(self.replica.applied().get(self.id));
+            send_released(self, &Released { epoch, next, ..released });
+        }
+    }
+
+    /// Handles the answer of an earlier owner of a session.
+    pub(super) fn handle_released(&mut self, peer: NodeId, mut released: Released, now: Instant) {
         let session = released.session;
-        let is_current = self.replica.session(session).is_some_and(|known| {
-            (known.claim.node, known.claim.epoch) == (self.id, released.epoch)
-        });
-        if !is_current {
+        let Some(claim) = self.replica.session(session).map(|known| known.claim) else { return };
+        if claim.node != self.id {
+            if let Some(next) = released.next {
+                self.follow_journal(peer, next, now);
+                released.awaited.advance(peer, next);
+                self.hand_over(released);
+            }
             return;
         }
-        // The answer may come from a node that owned the session in between, not from the node that was asked.
-        // The answering node knows how far the client has read. But the client's earlier pushes must still come
-        // from the node that was asked.
+        if released.next.is_none() && claim.epoch != released.epoch {
+            return;
+        }
         self.takeovers.handle_answer(peer, &released);
+        for (key, runner) in &released.running {
+            self.replica.set_runner(session, key, *runner); // The takeover may have timed out.
+        }
         for (topic, position) in released.positions {
             if let Some(topic) = self.replica.topics().find(&topic) {
                 self.handle_acknowledged(session, vec![(topic, position)]);
@@ -223,8 +234,13 @@ impl Core {
             let Some(session) = self.takeovers.overdue(now) else { return };
             if self.is_asking(session) {
                 self.takeovers.end_asking(session, &mut self.attachments);
-            } else if let Some(takeover) = self.takeovers.remove(session) {
-                self.end_takeover(session, takeover.from, now);
+                continue;
+            }
+            let claim = self.replica.session(session).map(|known| known.claim);
+            if !claim.is_some_and(|claim| self.takeovers.postpone(session, claim, &self.peers, now))
+                && let Some(takeover) = self.takeovers.remove(session)
+            {
+                self.end_takeover(session, takeover, now);
             }
         }
     }
@@ -235,17 +251,30 @@ impl Core {
         else {
             return false;
         };
-        if done.next.is_some() {
+        if done.next.is_some() && done.from == done.asked {
             self.attachments.note_parting(session, Parting::Whole);
         }
-        self.end_takeover(session, done.from, now);
+        self.end_takeover(session, done, now);
         true
     }
 
-    /// Stops waiting for the last owner. This node's next operations follow those received from `from`.
-    fn end_takeover(&mut self, session: SessionId, from: NodeId, now: Instant) {
+    /// Stops waiting for the last owner. This node's next operations follow those received from it.
+    fn end_takeover(&mut self, session: SessionId, takeover: Takeover, now: Instant) {
+        let Takeover { from, running, .. } = takeover;
         self.follow_journal(from, self.replica.applied().get(from), now);
-        self.tell_of_pushes(session);
+        for (key, runner) in running {
+            self.replica.set_runner(session, &key, runner);
+        }
+        SessionEnd::of(self, session).check(now);
+        Turns::of(self, session).resume(now);
         self.attachments.wake_session(session);
+    }
+}
+
+/// Sends what this node knows of a session to its owner.
+fn send_released(core: &mut Core, released: &Released) {
+    if let Some(owner) = core.replica.owner(released.session).filter(|&owner| core.is_linked(owner))
+    {
+        core.peers.push_control(owner, Encoded::released(released));
     }
 }

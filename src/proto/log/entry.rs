@@ -94,6 +94,13 @@ impl Entry {
         Self { cause, ..self }
     }
 
+    /// Returns when the message was published, as the time since 1970, if the application has given it a key.
+    pub fn keyed_at(&self) -> Option<Duration> {
+        let key = self.cause.as_ref()?.published_key()?;
+        let is_scheduled = matches!(key, PushKey::Named(name) if name.starts_with(crate::proto::replication::records::SCHEDULE));
+        (self.time != Time::NONE && !is_scheduled).then(|| self.time.since_1970())
+    }
+
     pub(in crate::proto) fn add_age(&mut self, age: Duration) {
         self.age = self.age.saturating_add(age);
     }

@@ -4,95 +4,181 @@
 //! first is dead. Two nodes may publish with one key before either has heard of the other. Then each
 //! node delivers the message that reached it first, and empties the other one. A node that knows a key
 //! only from a snapshot, and never had the message, delivers the next one: a session may lack it.
+//!
+//! A key lives for [`KEPT_FOR`] from its message's publication, so its age goes with it into snapshots and stores.
+//! The age of a message leaves out the time in which no node ran. So a key that comes with an old message is also judged
+//! by the time of day. Whether two messages are the same never depends on this node's clock, so all nodes agree on that.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
-use crate::id::{MessageId, PushKey, TopicName};
-
-/// How many keys are remembered, of all topics together. At the limit, the first one is forgotten.
-const MAX_KEYS: usize = 65_536;
+use crate::{
+    id::{MessageId, PushKey, TopicName},
+    proto::{Entry, time::Calendar},
+};
 
 /// How long a key is remembered.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// The message that was published with a key, and when this node learned of it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KnownKey {
-    since: Instant,
-    id: MessageId,
-    /// True if this node had the message.
-    was_here: bool,
-}
+/// Two messages with one key are the same only if they were published within this time. The rest of [`KEPT_FOR`] allows
+/// for the delays and clocks of nodes: one that forgets a key first must not publish a message that others drop.
+pub(crate) const TWINS_WITHIN: Duration = Duration::from_secs(595);
+
+/// How many keys are remembered by default. That is enough for 1,000 a second.
+pub(crate) const DEFAULT_LIMIT: usize = 655_360;
+
+type Place = (TopicName, PushKey);
 
 /// The keys of the last published messages, by topic.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PublishedKeys {
-    known: BTreeMap<(TopicName, PushKey), KnownKey>,
-    order: VecDeque<(TopicName, PushKey)>,
+    known: BTreeMap<Place, KnownKey>,
+    /// The same keys, by the end of their lives.
+    order: BTreeSet<(Duration, Place)>,
+    /// How many keys are remembered, of all topics together. At the limit, the oldest one is evicted.
+    pub(in crate::proto) limit: usize,
+    evicted: u64,
+    /// The table's clock shows the time since `begun`, and what was skipped.
+    begun: Option<Instant>,
+    skipped: Duration,
+    pub(in crate::proto) calendar: Calendar,
+}
+
+/// The message that was published with a key.
+#[derive(Clone, Copy, Debug)]
+struct KnownKey {
+    /// When the key is forgotten, by the table's clock.
+    until: Duration,
+    id: MessageId,
+    /// When the message was published, as the time since 1970.
+    time: Option<Duration>,
+    /// True if the message was old when it came here, so that all nodes may have been down since its publication.
+    came_late: bool,
+    /// True if this node had the message.
+    was_here: bool,
 }
 
 impl PublishedKeys {
     /// Remembers the key of a message that this node stores. Returns false if this node had another message
     /// with it.
-    pub(crate) fn remember(
-        &mut self,
-        topic: &TopicName,
-        key: &PushKey,
-        id: MessageId,
-        now: Instant,
-    ) -> bool {
-        let known = self.learn(topic, key, id, now);
+    pub(crate) fn remember(&mut self, key: &PushKey, entry: &Entry, now: Instant) -> bool {
+        let place = (entry.topic.clone(), key.clone());
+        let Some(known) = self.insert(place, entry.id, entry.age, entry.keyed_at(), now) else {
+            return true;
+        };
         if !known.was_here {
-            (known.id, known.was_here) = (id, true);
+            known.came_late = !entry.age.is_zero();
+            (known.id, known.time, known.was_here) = (entry.id, entry.keyed_at(), true);
         }
-        known.id == id
+        known.id == entry.id
     }
 
-    /// Remembers a key if it is new, whether or not this node has its message.
-    pub(crate) fn learn(
-        &mut self,
-        topic: &TopicName,
-        key: &PushKey,
-        id: MessageId,
-        now: Instant,
-    ) -> &mut KnownKey {
-        self.forget_old(now);
-        let place = (topic.clone(), key.clone());
-        if !self.known.contains_key(&place) {
-            self.order.push_back(place.clone());
+    /// Remembers a key of a snapshot, whether or not this node has its message.
+    pub(crate) fn learn(&mut self, place: Place, id: MessageId, age: Duration, now: Instant) {
+        self.insert(place, id, age, None, now);
+    }
+
+    /// Makes all keys older, by time that has passed in a store.
+    pub(crate) fn skip(&mut self, time: Duration) {
+        self.skipped = self.skipped.saturating_add(time);
+    }
+
+    /// Forgets up to `at_most` keys that are too old, or beyond the limit.
+    pub(crate) fn forget(&mut self, at_most: usize, now: Instant) {
+        let clock = self.clock(Some(now));
+        for _ in 0..at_most {
+            match self.order.first() {
+                Some((until, _)) if *until <= clock => {}
+                Some(_) if self.order.len() > self.limit => self.evicted += 1,
+                _ => return,
+            }
+            if let Some((_, place)) = self.order.pop_first() {
+                self.known.remove(&place);
+            }
         }
-        if self.order.len() > MAX_KEYS {
-            self.forget_first();
-        }
-        let known = self.known.entry(place);
-        known.or_insert(KnownKey { since: now, id, was_here: false })
     }
 
     /// Returns the message that was published with a key.
     pub(crate) fn get(&self, topic: &TopicName, key: &PushKey, now: Instant) -> Option<MessageId> {
         let known = self.known.get(&(topic.clone(), key.clone()))?;
-        (now.saturating_duration_since(known.since) < KEPT_FOR).then_some(known.id)
+        (self.age(known, Some(now)) < KEPT_FOR).then_some(known.id)
     }
 
-    /// Returns all keys and their messages, by topic.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, &PushKey, MessageId)> {
-        self.known.iter().map(|((topic, key), known)| (topic, key, known.id))
+    /// Returns all living keys with their messages and ages, by topic.
+    pub(crate) fn iter(
+        &self,
+        now: Option<Instant>,
+    ) -> impl Iterator<Item = (&Place, MessageId, Duration)> {
+        let all =
+            self.known.iter().map(move |(place, known)| (place, known.id, self.age(known, now)));
+        all.filter(|(.., age)| *age < KEPT_FOR)
     }
 
-    fn forget_old(&mut self, now: Instant) {
-        while let Some(first) = self.order.front().and_then(|first| self.known.get(first))
-            && now.saturating_duration_since(first.since) >= KEPT_FOR
-        {
-            self.forget_first();
+    /// Returns how many keys were forgotten before their time.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
+    /// Returns the entry for a message of this age. `None` if its key is forgotten already, or was used again since.
+    fn insert(
+        &mut self,
+        place: Place,
+        id: MessageId,
+        age: Duration,
+        time: Option<Duration>,
+        now: Instant,
+    ) -> Option<&mut KnownKey> {
+        self.begun.get_or_insert(now);
+        let clock = self.clock(Some(now));
+        let until = clock.saturating_add(KEPT_FOR.checked_sub(age).filter(|left| !left.is_zero())?);
+        let is_twin = |known: &KnownKey| {
+            let apart = known.time.zip(time).map(|(one, other)| one.abs_diff(other));
+            let apart = apart.unwrap_or_default().max(known.until.abs_diff(until));
+            apart < TWINS_WITHIN && clock < known.until
+        };
+        match self.known.get(&place).copied() {
+            Some(known) if known.id == id || is_twin(&known) => {}
+            Some(known) if known.until > until => return None,
+            earlier => {
+                if let Some(earlier) = earlier {
+                    self.order.remove(&(earlier.until, place.clone()));
+                }
+                self.order.insert((until, place.clone()));
+                self.known.insert(
+                    place.clone(),
+                    KnownKey { until, id, time, came_late: false, was_here: false },
+                );
+                self.forget(2, now);
+            }
         }
+        self.known.get_mut(&place)
     }
 
-    fn forget_first(&mut self) {
-        if let Some(first) = self.order.pop_front() {
-            self.known.remove(&first);
+    fn age(&self, known: &KnownKey, now: Option<Instant>) -> Duration {
+        let today = now.filter(|_| known.came_late).and_then(|now| self.calendar.at(now));
+        let by_day = today.zip(known.time).map(|(today, time)| today.saturating_sub(time));
+        let left = known.until.saturating_sub(self.clock(now));
+        KEPT_FOR.saturating_sub(left).max(by_day.unwrap_or_default())
+    }
+
+    fn clock(&self, now: Option<Instant>) -> Duration {
+        let run = now.zip(self.begun).map(|(now, begun)| now.saturating_duration_since(begun));
+        self.skipped.saturating_add(run.unwrap_or_default())
+    }
+}
+
+impl Default for PublishedKeys {
+    fn default() -> Self {
+        Self {
+            known: BTreeMap::new(),
+            order: BTreeSet::new(),
+            limit: DEFAULT_LIMIT,
+            evicted: 0,
+            begun: None,
+            skipped: Duration::ZERO,
+            calendar: Calendar::default(),
         }
     }
 }
@@ -100,44 +186,88 @@ impl PublishedKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{NodeId, Seq};
+    use crate::{
+        id::{Cause, Seq},
+        proto::{
+            Recipients, Time,
+            testing::{node, start},
+        },
+    };
+
+    const SECOND: Duration = Duration::from_secs(1);
 
     fn id(seq: u64) -> MessageId {
-        MessageId::new(NodeId::from_bits(1), Seq::new(seq))
+        MessageId::new(node(1), Seq::new(seq))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
-    fn start() -> Instant {
-        Instant::now()
+    fn topic(name: &str) -> TopicName {
+        TopicName::parse(name).unwrap()
+    }
+
+    fn key(name: u64) -> PushKey {
+        PushKey::Named(name.to_string().into())
+    }
+
+    fn message(seq: u64, age: Duration) -> Entry {
+        let mut entry = Entry::new(id(seq), topic("/a"), Recipients::Everyone, "m".into());
+        entry.add_age(age);
+        entry
     }
 
     #[test]
-    fn a_key_is_remembered_for_its_topic_and_for_a_while() {
+    fn a_key_is_remembered_for_its_topic_and_for_the_rest_of_its_life() {
         let (mut keys, now) = (PublishedKeys::default(), start());
-        let [a, b] = ["/a", "/b"].map(|name| TopicName::parse(name).unwrap());
-        let key = |name: usize| PushKey::Named(name.to_string().into());
-        assert!(keys.remember(&a, &key(1), id(1), now));
-        assert!(keys.remember(&a, &key(1), id(1), now), "it is the same message");
-        assert!(!keys.remember(&a, &key(1), id(2), now));
-        assert!(keys.remember(&b, &key(1), id(3), now));
-        assert_eq!(keys.get(&a, &key(1), now), Some(id(1)));
-        assert_eq!(keys.get(&a, &key(1), now + KEPT_FOR), None);
-        assert!(keys.remember(&a, &key(1), id(4), now + KEPT_FOR));
-        assert_eq!(keys.known.len(), 1, "the other key is too old as well");
-        for number in 0..MAX_KEYS {
-            keys.remember(&b, &key(number), id(5), now + KEPT_FOR);
+        assert!(keys.remember(&key(1), &message(1, 100 * SECOND), now));
+        assert!(keys.remember(&key(1), &message(1, Duration::ZERO), now), "it is the same message");
+        assert!(!keys.remember(&key(1), &message(2, Duration::ZERO), now));
+        assert_eq!(keys.get(&topic("/b"), &key(1), now), None);
+        keys.skip(200 * SECOND);
+        assert_eq!(keys.iter(Some(now)).next().unwrap().2, 300 * SECOND);
+        let found = [299, 300].map(|time| keys.get(&topic("/a"), &key(1), now + time * SECOND));
+        assert_eq!(found, [Some(id(1)), None]);
+    }
+
+    #[test]
+    fn a_message_is_new_if_its_node_has_forgotten_the_key_a_moment_earlier() {
+        let (mut keys, now) = (PublishedKeys::default(), start());
+        keys.remember(&key(1), &message(1, Duration::ZERO), now);
+        let later = now + KEPT_FOR - SECOND;
+        assert!(keys.remember(&key(1), &message(2, Duration::ZERO), later));
+        assert!(keys.remember(&key(1), &message(1, KEPT_FOR - SECOND), later), "it came late");
+        assert_eq!(keys.get(&topic("/a"), &key(1), later + 10 * SECOND), Some(id(2)));
+    }
+
+    #[test]
+    fn a_key_ages_while_no_node_runs() {
+        let (mut keys, now) = (PublishedKeys::default(), start());
+        keys.calendar.set(1_000 * SECOND + KEPT_FOR, now);
+        let mut remember = |seq, published| {
+            let mut stored = message(seq, SECOND).caused_by(Some(Cause::published(key(1))));
+            stored.time = Time::of(published * SECOND);
+            (keys.remember(&key(1), &stored, now), keys.get(&topic("/a"), &key(1), now))
+        };
+        assert_eq!(remember(1, 999), (true, None));
+        assert_eq!(remember(2, 1_000), (false, None), "it is a twin of the first");
+        assert_eq!(remember(3, 1_599), (true, Some(id(3))));
+    }
+
+    #[test]
+    fn only_a_key_that_gives_way_before_its_time_counts_as_evicted() {
+        let (mut keys, now) = (PublishedKeys { limit: 2, ..PublishedKeys::default() }, start());
+        for (name, age) in [(1, 5), (2, 9), (3, 0)] {
+            keys.remember(&key(name), &message(name, age * SECOND), now);
         }
-        assert_eq!((keys.known.len(), keys.order.len()), (MAX_KEYS, MAX_KEYS));
-        assert_eq!(keys.get(&a, &key(1), now + KEPT_FOR), None, "it was the first");
+        assert_eq!(keys.get(&topic("/a"), &key(2), now), None, "it was the oldest");
+        keys.forget(9, now + KEPT_FOR);
+        assert_eq!((keys.known.len(), keys.order.len(), keys.evicted()), (0, 0, 1));
     }
 
     #[test]
     fn a_key_known_only_from_a_snapshot_does_not_suppress_the_next_message() {
         let (mut keys, now) = (PublishedKeys::default(), start());
-        let (topic, key) = (TopicName::parse("/a").unwrap(), PushKey::Named("k".into()));
-        keys.learn(&topic, &key, id(1), now);
-        assert_eq!(keys.get(&topic, &key, now), Some(id(1)));
-        assert!(keys.remember(&topic, &key, id(2), now));
-        assert!(!keys.remember(&topic, &key, id(1), now));
+        keys.learn((topic("/a"), key(1)), id(1), SECOND, now);
+        assert_eq!(keys.get(&topic("/a"), &key(1), now), Some(id(1)));
+        assert!(keys.remember(&key(1), &message(2, Duration::ZERO), now));
+        assert!(!keys.remember(&key(1), &message(1, SECOND), now));
     }
 }

@@ -23,9 +23,8 @@ pub(crate) struct Liveness {
     dead: BTreeMap<NodeId, Instant>,
     /// Since when each has been a stranger.
     strangers: BTreeMap<NodeId, Instant>,
-    /// When a node was last lost without a goodbye.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a drain reads it"))]
-    pub(crate) last_loss: Option<Instant>,
+    /// The dead ones that were lost without a goodbye, and so may return.
+    pub(crate) silent: BTreeSet<NodeId>,
 }
 
 impl Liveness {
@@ -35,7 +34,7 @@ impl Liveness {
             live: BTreeSet::new(),
             dead: BTreeMap::new(),
             strangers: BTreeMap::new(),
-            last_loss: None,
+            silent: BTreeSet::new(),
         }
     }
 
@@ -69,6 +68,7 @@ impl Liveness {
     /// Forgets that a node is dead or a stranger.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.dead.remove(&node);
+        self.silent.remove(&node);
         self.strangers.remove(&node);
     }
 

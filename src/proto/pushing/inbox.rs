@@ -23,6 +23,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::runner::Runner;
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey},
     message::Message,
@@ -49,6 +50,9 @@ const MAX_NAMED: usize = 1_024;
 /// How long a named push is remembered.
 const NAMED_FOR: Duration = Duration::from_secs(600);
 
+/// The first bytes of a request about channels: see `wire/channels.rs`.
+const REQUEST: &[u8] = b"\xffexosphere\0r";
+
 /// The push numbers seen from one run of a client. Each run numbers its pushes separately.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::proto) struct Run {
@@ -70,14 +74,19 @@ pub struct OpenPush {
     pub message: Message,
     /// The operations that the handler has made for it so far.
     pub effects: BTreeMap<u32, MessageId>,
-    /// True if the handler on this node has received it.
-    pub begun: bool,
+    /// The node that has begun it, as far as this one knows.
+    pub(crate) runner: Option<Runner>,
 }
 
 impl OpenPush {
     /// Creates a push that operation `id` accepted.
     pub fn new(key: PushKey, id: MessageId, message: Message) -> Self {
-        Self { key, id, message, effects: BTreeMap::new(), begun: false }
+        Self { key, id, message, effects: BTreeMap::new(), runner: None }
+    }
+
+    /// Returns whether this is a client's request about its channels, which no handler receives.
+    pub(crate) fn is_request(&self) -> bool {
+        self.message.as_bytes().starts_with(REQUEST) && self.key.is_question()
     }
 }
 
@@ -155,11 +164,36 @@ impl Inbox {
         self.open.iter()
     }
 
-    /// Returns the first open push that the handler has not received here, and marks it as received.
-    pub fn begin(&mut self) -> Option<&OpenPush> {
-        let push = self.open.iter_mut().find(|push| !push.begun)?;
-        push.begun = true;
+    /// Returns the first request, or else the first push for a handler, that the node of `runner` has not begun. Marks
+    /// it as begun.
+    pub(in crate::proto) fn begin(
+        &mut self,
+        runner: Runner,
+        is_request: bool,
+    ) -> Option<&OpenPush> {
+        let push = self.open.iter_mut().find(|push| {
+            push.runner.map(Runner::node) != Some(runner.node()) && push.is_request() == is_request
+        })?;
+        push.runner = Some(runner);
         Some(push)
+    }
+
+    /// Returns the pushes that a handler is running, as far as this node knows.
+    pub(in crate::proto) fn running(
+        &self,
+        now: Instant,
+    ) -> impl Iterator<Item = (&PushKey, Runner)> {
+        let begun = self.open.iter().filter_map(|push| Some((push, push.runner?)));
+        begun
+            .filter(move |(push, runner)| {
+                !push.is_request() && !self.has(&runner.resignation(), now)
+            })
+            .map(|(push, runner)| (&push.key, runner))
+    }
+
+    /// Returns who runs a push, if that is open.
+    pub(in crate::proto) fn runner_mut(&mut self, key: &PushKey) -> Option<&mut Option<Runner>> {
+        self.find_mut(key).map(|push| &mut push.runner)
     }
 
     /// Returns whether an earlier push of the same client run is still missing on this node.
@@ -186,11 +220,14 @@ impl Inbox {
         self.open.is_empty()
     }
 
-    /// Returns the deduplication state: the keys of the accepted pushes.
-    pub fn memory(&self) -> InboxMemory {
+    /// Returns the deduplication state: the keys of the accepted pushes. Without `now`, they have no ages.
+    pub fn memory(&self, now: Option<Instant>) -> InboxMemory {
+        let age = |since| Some(now?.saturating_duration_since(since));
+        let named = self.named.iter().filter(|(since, _)| age(*since) < Some(NAMED_FOR));
         InboxMemory {
             runs: self.runs.iter().map(|(&epoch, run)| (epoch, run.clone())).collect(),
-            named: self.named.iter().map(|(_, name)| Arc::clone(name)).collect(),
+            named: named.clone().map(|(_, name)| Arc::clone(name)).collect(),
+            ages: named.filter_map(|(since, _)| Some(age(*since)?.as_secs() as u16)).collect(),
         }
     }
 
@@ -226,9 +263,11 @@ impl Inbox {
             }
         }
         self.forget_runs();
-        for name in memory.named {
-            if self.named.iter().all(|(_, known)| *known != name) {
-                self.named.push_back((now, name));
+        let ages = memory.ages.into_iter().chain(std::iter::repeat(0));
+        for (name, age) in memory.named.into_iter().zip(ages) {
+            if !self.has(&PushKey::Named(Arc::clone(&name)), now) {
+                let since = now.checked_sub(Duration::from_secs(age.into())).unwrap_or(now);
+                self.named.push_back((since, name));
             }
         }
         let surplus = self.named.len().saturating_sub(MAX_NAMED);
@@ -324,6 +363,9 @@ impl Run {
 pub struct InboxMemory {
     runs: Vec<(u64, Run)>,
     named: Vec<Arc<str>>,
+    /// The age of each name, in seconds. Frames have them in an array of their own, which older versions skip.
+    #[serde(skip)]
+    pub(in crate::proto) ages: Vec<u16>,
 }
 
 impl InboxMemory {
@@ -425,6 +467,15 @@ mod tests {
     }
 
     #[test]
+    fn a_named_push_keeps_its_age_in_a_snapshot() {
+        let (mut one, mut other, now) = (Inbox::default(), Inbox::default(), start());
+        let (named, later) = (PushKey::Named("a".into()), now + NAMED_FOR / 2);
+        one.finish(&named, at(0), now);
+        other.merge(one.memory(Some(later)), Vec::new(), |_| true, |_| true, later);
+        assert_eq!([later, now + NAMED_FOR].map(|time| other.has(&named, time)), [true, false]);
+    }
+
+    #[test]
     fn merging_two_inboxes_combines_their_open_and_handled_pushes() {
         let (mut one, mut other, now) = (Inbox::default(), Inbox::default(), start());
         for number in 1..=3 {
@@ -436,7 +487,7 @@ mod tests {
         }
         let open = other.open.iter().cloned().collect();
         // The other node knows only the operations above 3. This node knows only those up to 3.
-        one.merge(other.memory(), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
+        one.merge(other.memory(None), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
         let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
         assert_eq!(left, [2, 3, 4, 5].map(key));
         assert_eq!(one.runs[&7], Run { next: 6, missing: BTreeSet::new() });
@@ -452,9 +503,9 @@ mod tests {
         one.finish(&key(1), at(9), now);
         other.accept(push(key(1), 2), now);
         let open: Vec<_> = other.open.iter().cloned().collect();
-        one.merge(other.memory(), open, |_| true, |id| id.seq.get() == 1, now);
+        one.merge(other.memory(None), open, |_| true, |id| id.seq.get() == 1, now);
         assert!(one.is_idle(), "it is done here");
-        other.merge(one.memory(), Vec::new(), |id| id.seq.get() == 1, |_| true, now);
+        other.merge(one.memory(None), Vec::new(), |id| id.seq.get() == 1, |_| true, now);
         assert!(other.is_idle(), "it is done there");
     }
 
@@ -472,8 +523,8 @@ mod tests {
         for number in [1, 4, 2, 3] {
             inbox.accept(push(key(number), number), now);
         }
-        let told: Vec<_> =
-            std::iter::from_fn(|| inbox.begin().map(|push| push.key.clone())).collect();
+        let next = || inbox.begin(Runner(at(9)), false).map(|push| push.key.clone());
+        let told: Vec<_> = std::iter::from_fn(next).collect();
         assert_eq!(told, [1, 2, 3, 4].map(key));
     }
 
@@ -486,7 +537,7 @@ mod tests {
         let id = at(9);
         other.note(&cause, id);
         let open = other.open.iter().cloned().collect();
-        one.merge(other.memory(), open, |_| true, |_| true, now);
+        one.merge(other.memory(None), open, |_| true, |_| true, now);
         assert_eq!(one.effect(&cause), Some(id));
     }
 

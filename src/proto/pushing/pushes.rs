@@ -2,8 +2,8 @@
 //!
 //! A push is accepted by an operation that contains all of it. The client receives an acknowledgement once
 //! that operation is stored as [`Durability`] asks. The push is open until the handler has returned. The node
-//! that owns the session calls the handler. If that node dies before the handler has returned, the next owner
-//! calls its own handler.
+//! that owns the session calls the handler, and is its [runner](super::runner) from then on. If that node dies before
+//! the handler has returned, the next owner calls its own handler.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -59,6 +59,10 @@ pub(crate) struct Pushes {
     ended: Vec<SessionId>,
     /// The sessions to be closed once all their pushes are handled.
     closing: BTreeMap<SessionId, CloseReason>,
+    /// The sessions whose next push cannot begin yet, and must be reported again.
+    held: BTreeSet<SessionId>,
+    /// True if this node leaves further pushes to its peers.
+    pub(crate) is_stopped: bool,
 }
 
 impl Unstored {
@@ -194,6 +198,26 @@ impl Pushes {
             self.patient.pop_first();
             attachments.wake_session(session);
         }
+    }
+
+    pub(crate) fn hold(&mut self, session: SessionId) {
+        self.held.insert(session);
+    }
+
+    pub(crate) fn release(&mut self, session: SessionId) {
+        self.held.remove(&session);
+    }
+
+    pub(crate) fn release_all(&mut self) -> BTreeSet<SessionId> {
+        std::mem::take(&mut self.held)
+    }
+
+    pub(crate) fn is_held(&self, session: SessionId) -> bool {
+        self.held.contains(&session)
+    }
+
+    pub(crate) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Plans to close a session once all its pushes are handled.

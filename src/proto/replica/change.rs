@@ -80,6 +80,8 @@ pub enum Change {
     Resumed(TopicName),
     /// Another node has retired origins that this one has not.
     RetiredElsewhere,
+    /// Another node may have stopped running a push of a session.
+    RunEnded(SessionId),
     /// A topic was closed.
     TopicClosed,
     /// A message has fewer recipients than before, or none.

@@ -4,7 +4,7 @@ use std::{collections::btree_map::Entry, sync::Arc, time::Instant};
 
 use super::{Change, KnownSession, MAX_EARLY, Replica, Tombstone, people::People};
 use crate::{
-    id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
+    id::{Cause, MessageId, NodeId, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
         Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, TopicKey,
@@ -68,8 +68,13 @@ impl Replica {
                 }
             }
             Op::Handled { session, key } => {
-                if let Some(known) = self.known_mut(session) {
-                    known.inbox.finish(&key, id, now);
+                let is_foreign = id.origin != self.origins.own();
+                let Some(known) = self.known_mut(session) else { return };
+                let was_running =
+                    is_foreign && known.inbox.open().any(|push| push.runner.is_some());
+                known.inbox.finish(&key, id, now);
+                if was_running {
+                    self.changes.push_back(Change::RunEnded(session));
                 }
             }
             Op::RecordSet { name, number, value } => {
@@ -412,12 +417,5 @@ impl Replica {
             Some(key) => self.keys.get(topic, key, now),
             None => self.inbox(cause.session)?.effect(cause),
         }
-    }
-
-    /// Returns the deduplication keys of recently published messages, by topic.
-    pub(in crate::proto) fn published_keys(
-        &self,
-    ) -> impl Iterator<Item = (&TopicName, &PushKey, MessageId)> {
-        self.keys.iter()
     }
 }

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::{
     id::{Epoch, MessageId, PushKey, SessionId, TopicName},
-    proto::{Choice, OpenPush, Recipients, TopicKey},
+    proto::{Choice, OpenPush, Recipients, TopicKey, sessions::attributes::ENDED},
 };
 
 impl Replica {
@@ -72,6 +72,16 @@ impl Replica {
     pub(crate) fn choice(&self, session: SessionId, topic: &TopicName) -> Option<Choice> {
         let member = self.membership(session, topic)?;
         member.until.is_none().then_some(member.choice)
+    }
+
+    /// Returns whether the application has ended a session that still has to be closed.
+    pub(crate) fn is_ended(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|known| known.attributes.get(ENDED).is_some())
+    }
+
+    /// Returns how many keys of published messages were forgotten before their time.
+    pub fn evicted_keys(&self) -> u64 {
+        self.keys.evicted()
     }
 
     /// Returns whether a push is accepted, and no node is known to have handled it.

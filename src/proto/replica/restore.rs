@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
     iter::Peekable,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::{Change, Replica};
@@ -129,9 +129,10 @@ impl Replica {
                 }
             }
             SnapshotPart::Passed { topic, before } => self.restore_passed(&topic, before),
-            SnapshotPart::Keys { topic, keys } => {
-                for (key, id) in keys {
-                    self.keys.learn(&topic, &key, id, now);
+            SnapshotPart::Keys { topic, keys, ages } => {
+                let ages = ages.into_iter().chain(std::iter::repeat(Duration::ZERO));
+                for ((key, id), age) in keys.into_iter().zip(ages) {
+                    self.keys.learn((topic.clone(), key), id, age, now);
                 }
             }
             SnapshotPart::Record { name, number, by, age, value } => {

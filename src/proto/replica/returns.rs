@@ -8,13 +8,16 @@ use crate::{
 
 impl Replica {
     /// Returns where a new session continues in `topic`, whose client has the position `from` and the messages `seen`
-    /// since. Also returns the gap before that place, unless the topic's log will show it.
+    /// since, if it names those. Also returns the gap before that place, unless the topic's log will show it.
     pub(crate) fn resume_point(
         &self,
         topic: &TopicName,
         from: &Position,
-        seen: &Position,
+        seen: Option<&Position>,
     ) -> (Position, Option<Gap>) {
+        let is_adrift = seen.is_some_and(|seen| self.is_adrift(from, seen));
+        let nothing = Position::new();
+        let seen = seen.unwrap_or(&nothing);
         let mut had = from.clone();
         had.merge(seen);
         let mut position = self.place_in(topic, &had);
@@ -23,7 +26,8 @@ impl Replica {
         if gone.is_some_and(|gone| !position.includes(&gone.passed())) {
             return (position, None);
         }
-        let is_missed = from.iter().any(|(origin, next)| self.has_lost(origin, next))
+        let is_missed = is_adrift
+            || from.iter().any(|(origin, next)| self.has_lost(origin, next))
             || gone.is_some_and(|gone| {
                 gone.is_missed_in_past(from, seen, |origin| self.retired_as(origin))
             })
@@ -70,6 +74,13 @@ impl Replica {
         self.topics.horizon().hides(topic, had)
             && self.topics.history_of(topic).messages > 0
             && !traces.any(|trace| LastDropped::is_covered(trace, had) == Some(true))
+    }
+
+    /// Returns whether nothing ties a reader to the nodes of today. After a restart of all nodes without stores, its gap
+    /// ends at a position that names no node. Then only the messages that it has seen can show a further restart.
+    fn is_adrift(&self, from: &Position, seen: &Position) -> bool {
+        *from == Position::new()
+            && seen.iter().all(|(origin, _)| self.has_lost(origin, Seq::new(1)))
     }
 
     /// Returns whether operations of `origin` before `next` are missing, and the origin is not there to send them.

@@ -43,6 +43,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Snapshot {
     number: u64,
+    made_at: Option<Instant>,
     /// The index of the next part.
     index: u32,
     /// The remaining parts of the current session, which come next.
@@ -102,6 +103,7 @@ impl Snapshot {
         let closed = closed.map(|(session, closed)| SnapshotPart::Closed { session, closed });
         Self {
             number,
+            made_at: now,
             index: 0,
             next: VecDeque::new(),
             sessions: replica.shared().freeze(),
@@ -143,7 +145,7 @@ impl Snapshot {
         });
         let state = known.state(memberships.collect());
         self.next.push_back(SnapshotPart::Session(state));
-        let memory = known.inbox.memory();
+        let memory = known.inbox.memory(self.made_at);
         if !memory.is_empty() {
             self.next.push_back(SnapshotPart::Inbox { session, memory });
         }
@@ -182,18 +184,21 @@ impl Iterator for Snapshot {
 const KEYS_IN_PART: usize = 1_000;
 
 /// Returns the parts with the keys of published messages.
-fn keys_of(replica: &Replica) -> Vec<SnapshotPart> {
+fn keys_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let mut parts: Vec<SnapshotPart> = Vec::new();
-    for (of, key, id) in replica.published_keys() {
+    for ((of, key), id, age) in replica.keys.iter(now) {
         match parts.last_mut() {
-            Some(SnapshotPart::Keys { topic, keys })
+            Some(SnapshotPart::Keys { topic, keys, ages })
                 if topic == of && keys.len() < KEYS_IN_PART =>
             {
                 keys.push((key.clone(), id));
+                ages.push(age);
             }
-            _ => {
-                parts.push(SnapshotPart::Keys { topic: of.clone(), keys: vec![(key.clone(), id)] })
-            }
+            _ => parts.push(SnapshotPart::Keys {
+                topic: of.clone(),
+                keys: vec![(key.clone(), id)],
+                ages: vec![age],
+            }),
         }
     }
     parts
@@ -242,7 +247,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         .chain(last)
         .chain(withdrawn)
         .chain(closures)
-        .chain(keys_of(replica))
+        .chain(keys_of(replica, now))
         .chain(records)
         .chain([mark, end])
         .collect()
@@ -312,14 +317,19 @@ impl Arriving {
         self.end.as_ref().is_some_and(|(end, _)| self.parts.len() as u64 == u64::from(*end) + 1)
     }
 
-    /// Returns what the sender knew, and the parts by their index. Its messages have aged on their way.
+    /// Returns what the sender knew, and the parts by their index. Its messages and keys have aged on their way.
     pub(in crate::proto) fn into_parts(
         mut self,
         now: Instant,
     ) -> (Position, BTreeMap<u32, SnapshotPart>) {
+        let under_way = now.saturating_duration_since(self.begun);
         for part in self.parts.values_mut() {
-            if let SnapshotPart::Message { entry, .. } = part {
-                Arc::make_mut(entry).add_age(now.saturating_duration_since(self.begun));
+            match part {
+                SnapshotPart::Message { entry, .. } => Arc::make_mut(entry).add_age(under_way),
+                SnapshotPart::Keys { ages, .. } => {
+                    ages.iter_mut().for_each(|age| *age += under_way)
+                }
+                _ => {}
             }
         }
         let view = self.end.map_or_else(Position::new, |(_, view)| view);

@@ -55,6 +55,11 @@ impl Uptime {
         self.replay.elapsed = self.replay.elapsed.saturating_add(tick.elapsed);
     }
 
+    /// Returns the time of day that has passed since the last tick that was loaded.
+    pub(in crate::proto) fn downtime(&self) -> Duration {
+        self.downtime
+    }
+
     /// Notes an operation that is loaded from the store.
     pub(in crate::proto) fn load_op(&mut self, id: MessageId) {
         if self.replay.age_of(id) > Duration::ZERO {

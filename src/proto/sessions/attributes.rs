@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
+/// The attribute of a session that the application has ended, and whose last pushes are still being handled.
+pub(in crate::proto) const ENDED: &str = "exosphere.ended";
+
 /// The attributes of a session, by name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Vec<Row>", into = "Vec<Row>")]

@@ -28,8 +28,8 @@ use std::{borrow::Cow, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{BrowserId, Epoch, MessageId, NodeId, Principal, Seq, SessionId, TopicName},
-    proto::{Attributes, Choice, Position},
+    id::{BrowserId, Epoch, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
+    proto::{Attributes, Choice, Position, pushing::runner::Runner},
 };
 
 /// The logical time of a decision about a session. The later stamp wins on every node.
@@ -349,7 +349,7 @@ impl Holder {
 }
 
 /// The handover message that a session's previous owner sends to the node that has claimed it.
-/// After sending it, the previous owner does nothing more for the session.
+/// After sending it, the previous owner accepts and begins no more pushes of the session.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Released {
@@ -367,6 +367,9 @@ pub struct Released {
     /// may reach the receiver in place of that journal.
     #[serde(skip)]
     pub(crate) awaited: Position,
+    /// The pushes that the handlers of earlier owners are still running.
+    #[serde(skip)]
+    pub(crate) running: Vec<(PushKey, Runner)>,
 }
 
 impl Released {
@@ -377,7 +380,7 @@ impl Released {
         next: Option<Seq>,
         positions: Vec<(TopicName, Position)>,
     ) -> Self {
-        Self { session, epoch, next, positions, awaited: Position::new() }
+        Self { session, epoch, next, positions, awaited: Position::new(), running: Vec::new() }
     }
 }
 
@@ -391,12 +394,14 @@ pub struct Close {
     pub reason: Cow<'static, str>,
     /// If set, only a single message failed and the session stays open. The text is the cause, for the log.
     pub(crate) failure: Option<Arc<str>>,
+    /// True if the handler wants another run for that message.
+    pub(crate) is_retry: bool,
 }
 
 impl Close {
     /// Creates a close with a code, and a reason for people.
     pub fn new(code: CloseCode, reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, reason: reason.into(), failure: None }
+        Self { code, reason: reason.into(), failure: None, is_retry: false }
     }
 
     /// Creates the failure of one message. If its sender waits for an answer, it gets the code and

@@ -10,15 +10,16 @@
 //! While asking, for [`ASK_FOR`] at most, this node does not write to the client: the last owner knows best
 //! how far the client has read. Only topics for which the client reports its position are written at once.
 //!
-//! Until the takeover is done, for [`WAIT_FOR`] at most, this node does not read from the client. On every
-//! node, the client's next messages must come after those that it sent to its last node. So this node's next
-//! operation names the one that it follows ([`Op::Follows`](crate::proto::Op::Follows)), and other nodes postpone it until they have that
-//! one, too.
+//! Until the takeover is done, this node does not read from the client. On every node, the client's next messages must
+//! come after those that it sent to its last node. So this node's next operation names the one that it follows
+//! ([`Op::Follows`](crate::proto::Op::Follows)), and other nodes postpone it until they have that one, too.
 //!
-//! A polling client can move faster than claims replicate. It may reach a third node that has not seen the
-//! second node's claim, and so asks the first node. Both claims then have the same epoch, and one loses as
-//! soon as both are known. Either way, the second node reports how far the client has read, and the third
-//! node writes to the client from there on.
+//! A [`Released`] with `next` is the *handover*: the right to accept and begin the session's pushes. Only one node has
+//! it. A polling client can move faster than claims replicate, so two nodes may ask the same one. Whichever node gets the
+//! handover passes it on if it no longer owns the session, until it reaches the owner.
+//!
+//! After [`WAIT_FOR`] without a handover, this node takes it for lost. It waits longer only for a node that is linked,
+//! and lags.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +27,10 @@ use std::{
 };
 
 use crate::{
-    id::{NodeId, Seq, SessionId},
+    id::{NodeId, PushKey, Seq, SessionId},
     proto::{
-        Position, Released, readers::attachments::Attachments, replication::peers::Peers,
-        tools::deadlines::earlier,
+        Position, Released, Stamp, pushing::runner::Runner, readers::attachments::Attachments,
+        replication::peers::Peers, tools::deadlines::earlier,
     },
 };
 
@@ -40,11 +41,19 @@ const ASK_FOR: Duration = Duration::from_secs(1);
 /// than it takes to detect a death.
 const WAIT_FOR: Duration = Duration::from_secs(3);
 
+/// How long to wait for a linked node that lags, and how often to look whether it still does.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
 /// A session that is being taken over.
 #[derive(Debug)]
 pub(crate) struct Takeover {
     /// The session's previous owner.
+    pub(crate) asked: NodeId,
+    /// The same, or the node that has sent the handover in its place.
     pub(crate) from: NodeId,
+    /// The pushes that the handlers of earlier owners are still running.
+    pub(crate) running: Vec<(PushKey, Runner)>,
     /// When this node claimed the session.
     since: Instant,
     /// The last owner's answer: where its operations for this session end in its journal.
@@ -80,7 +89,11 @@ impl Takeovers {
         self.has_asked |= asking;
         let due = now + if asking { ASK_FOR } else { WAIT_FOR };
         let awaited = Position::new();
-        self.insert(session, Takeover { from, since: now, next: None, awaited, asking, due });
+        let running = Vec::new();
+        self.insert(
+            session,
+            Takeover { asked: from, from, running, since: now, next: None, awaited, asking, due },
+        );
     }
 
     pub(crate) fn contains(&self, session: SessionId) -> bool {
@@ -89,7 +102,7 @@ impl Takeovers {
 
     /// Returns whether a session is being taken over from `owner`.
     pub(crate) fn is_from(&self, session: SessionId, owner: NodeId) -> bool {
-        self.sessions.get(&session).is_some_and(|takeover| takeover.from == owner)
+        self.sessions.get(&session).is_some_and(|takeover| takeover.asked == owner)
     }
 
     /// Returns the nodes from which sessions are being taken over.
@@ -143,6 +156,29 @@ impl Takeovers {
         if is_done && !awaited.iter().any(is_coming) { self.remove(session) } else { None }
     }
 
+    /// Waits longer, if the handover or the operations before it are only late. `claim` is this node's claim.
+    pub(crate) fn postpone(
+        &mut self,
+        session: SessionId,
+        claim: Stamp,
+        peers: &Peers,
+        now: Instant,
+    ) -> bool {
+        let Some(&Takeover { from, next, since, .. }) = self.sessions.get(&session) else {
+            return false;
+        };
+        let peer = peers.get(from).filter(|peer| peer.linked && !peer.unreachable);
+        let is_late = peer.is_some_and(|peer| next.is_some() || !claim.is_known_at(&peer.have));
+        if is_late
+            && now < since + LONGEST_WAIT
+            && let Some(takeover) = self.remove(session)
+        {
+            self.insert(session, Takeover { due: now + LOOK_EVERY, ..takeover });
+            return true;
+        }
+        false
+    }
+
     /// Returns a session whose wait has timed out.
     pub(crate) fn overdue(&self, now: Instant) -> Option<SessionId> {
         self.dues.first().filter(|(due, _)| *due <= now).map(|&(_, session)| session)
@@ -194,15 +230,15 @@ impl Takeovers {
         Some(takeover)
     }
 
-    /// Records what `peer` has answered about a session, if it is the node that was asked.
+    /// Records the handover of a session, if `released` is one. It counts from any node.
     pub(crate) fn handle_answer(&mut self, peer: NodeId, released: &Released) {
-        let Released { session, next, .. } = *released;
-        if self.is_from(session, peer)
-            && let Some(takeover) = self.remove(session)
+        if let Some(next) = released.next
+            && let Some(mut takeover) = self.remove(released.session)
         {
-            let mut awaited = released.awaited.clone();
-            awaited.advance(peer, next.unwrap_or_default());
-            self.insert(session, Takeover { next, awaited, ..takeover });
+            takeover.awaited.merge(&released.awaited);
+            takeover.awaited.advance(peer, next);
+            takeover.running.clone_from(&released.running);
+            self.insert(released.session, Takeover { from: peer, next: Some(next), ..takeover });
         }
     }
 
@@ -238,11 +274,7 @@ mod tests {
         let answer = |next| {
             Released::new(SESSION, crate::id::Epoch::default(), Some(Seq::new(next)), Vec::new())
         };
-        takeovers.handle_answer(node(3), &answer(1));
-        assert!(
-            takeovers.take_done(SESSION, &applied(9), &peers).is_none(),
-            "another node was asked"
-        );
+        assert!(takeovers.take_done(SESSION, &applied(9), &peers).is_none(), "it has no handover");
         takeovers.handle_answer(node(2), &answer(5));
         assert!(takeovers.take_done(SESSION, &applied(4), &peers).is_none());
         assert!(takeovers.take_done(SESSION, &applied(5), &peers).is_some());

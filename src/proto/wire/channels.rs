@@ -124,6 +124,9 @@ pub(crate) struct PlannedPage {
 pub(crate) struct FailedPush {
     id: String,
     pub(crate) reason: String,
+    /// True if pushing it again may help.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) temporary: bool,
     /// What was pushed, as a text or in base64, unless it is large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     message: Option<String>,
@@ -135,12 +138,12 @@ impl FailedPush {
     /// The largest message that goes back to its client.
     const MAX_BYTES: usize = 64 << 10;
 
-    pub(crate) fn new(key: &PushKey, pushed: &Message, reason: String) -> Self {
+    pub(crate) fn new(key: &PushKey, pushed: &Message, reason: String, temporary: bool) -> Self {
         let pushed = Some(pushed).filter(|pushed| pushed.len() <= Self::MAX_BYTES);
         let message = pushed.and_then(Message::as_text).map(str::to_owned);
         let bytes = pushed.filter(|pushed| !pushed.is_text());
         let binary = bytes.map(|pushed| STANDARD.encode(pushed.as_bytes()));
-        Self { id: key.to_string(), reason, message, binary }
+        Self { id: key.to_string(), reason, temporary, message, binary }
     }
 
     pub(crate) fn pushed(&self) -> Option<Message> {

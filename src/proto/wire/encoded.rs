@@ -53,10 +53,13 @@ impl Encoded {
     /// Encodes the frame that hands over what this node knew of a session when another one claimed it.
     pub fn released(released: &Released) -> Self {
         let head = Head::new(kind::RELEASED).array(released);
-        if released.awaited == Position::new() {
-            return head.end();
+        if !released.running.is_empty() {
+            head.array(&(&released.awaited,)).array(&released.running).end()
+        } else if released.awaited != Position::new() {
+            head.array(&(&released.awaited,)).end()
+        } else {
+            head.end()
         }
-        head.array(&(&released.awaited,)).end()
     }
 
     /// Encodes the frame that forwards a client's post. `number` is this node's id for the post.
@@ -187,7 +190,11 @@ impl Encoded {
             SnapshotPart::Lost { topic, before } => {
                 head(kind::SNAPSHOT_LOST).array(&(topic, before)).end()
             }
-            SnapshotPart::Keys { topic, keys } => nothing_lost(topic).array(keys).end(),
+            SnapshotPart::Keys { topic, keys, ages } => {
+                // A further array would make earlier versions take this for another kind of part.
+                let ages = ages.iter().flat_map(|age| (age.as_millis() as u32).to_be_bytes());
+                nothing_lost(topic).array(keys).payload(ages.collect())
+            }
             SnapshotPart::Passed { topic, before } => no_keys(topic).array(&(before,)).end(),
             SnapshotPart::LastDropped { topic, id } => {
                 no_keys(topic).array(&(Position::new(), id)).end()
@@ -209,7 +216,8 @@ impl Encoded {
             }
             SnapshotPart::End { view } => head(kind::SNAPSHOT_END).array(&(view,)).end(),
             SnapshotPart::Inbox { session, memory } => {
-                head(kind::SNAPSHOT_INBOX).array(&(session, memory)).end()
+                let head = head(kind::SNAPSHOT_INBOX).array(&(session, memory));
+                if memory.ages.is_empty() { head.end() } else { head.array(&memory.ages).end() }
             }
             SnapshotPart::Push { session, push } => {
                 let fields = (session, &push.key, push.id, &push.effects);

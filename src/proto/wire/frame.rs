@@ -150,7 +150,8 @@ impl Frame {
             kind::RELEASED => {
                 let released = header.read()?;
                 let (awaited,) = header.read_further().unwrap_or_default();
-                Self::Released(Released { awaited, ..released })
+                let running = header.read_further().unwrap_or_default();
+                Self::Released(Released { awaited, running, ..released })
             }
             kind::SNAPSHOT_SESSION..=kind::SNAPSHOT_PUSH
             | kind::SNAPSHOT_WITHDRAWN
@@ -262,7 +263,10 @@ fn read_part(
                 return Ok(SnapshotPart::Lost { topic, before });
             };
             let Some(Passed(before, last)) = header.read_further() else {
-                return Ok(SnapshotPart::Keys { topic, keys });
+                let (ages, _) = payload.as_chunks();
+                let ages =
+                    ages.iter().map(|&ms| Duration::from_millis(u32::from_be_bytes(ms).into()));
+                return Ok(SnapshotPart::Keys { topic, keys, ages: ages.collect() });
             };
             if let Some(id) = last {
                 return Ok(match header.read_further::<Vec<_>>().filter(|last| !last.is_empty()) {
@@ -285,7 +289,8 @@ fn read_part(
         }
         kind::SNAPSHOT_END => SnapshotPart::End { view: header.read::<(_,)>()?.0 },
         kind::SNAPSHOT_INBOX => {
-            let (session, memory) = header.read()?;
+            let (session, mut memory): (_, InboxMemory) = header.read()?;
+            memory.ages = header.read_further().unwrap_or_default();
             SnapshotPart::Inbox { session, memory }
         }
         kind::SNAPSHOT_PUSH => {
@@ -410,6 +415,8 @@ pub enum SnapshotPart {
         topic: TopicName,
         /// Each key, and the message that was published with it first.
         keys: Vec<(PushKey, MessageId)>,
+        /// The age of each key. Earlier versions send none.
+        ages: Vec<Duration>,
     },
     /// The message that a topic has dropped last.
     LastDropped {
@@ -485,9 +492,9 @@ impl SnapshotPart {
             Self::Dropped { topic, last } => name(topic) + size_of_val(&last[..]),
             Self::End { view } => view.cost(),
             Self::Inbox { memory, .. } => memory.cost(),
-            Self::Keys { topic, keys } => {
+            Self::Keys { topic, keys, ages } => {
                 let key = |(key, _): &(PushKey, _)| size_of::<(PushKey, MessageId)>() + key.cost();
-                name(topic) + keys.iter().map(key).sum::<usize>()
+                name(topic) + size_of_val(&ages[..]) + keys.iter().map(key).sum::<usize>()
             }
             Self::Lost { topic, before } | Self::Passed { topic, before } => {
                 name(topic) + before.cost()

@@ -69,7 +69,9 @@
 //! LEVEL is `local`, `replicated` or `disk`. `nodes` counts the nodes that have stored the push, including
 //! the node that acknowledges it. The position of a mark is the position in the route's topic. The client
 //! can hand it back as `X-Exosphere-Position`. A message may be published twice, because a node was wrongly
-//! taken for dead. Both copies then have the same `cause`.
+//! taken for dead. Both copies then have the same `cause`. So have two messages with one key of the application. These
+//! also have `keyed`, the time of their publication in milliseconds, and are copies only if that differs by less than 595 s.
+//! An answer with an `error` has `"temporary": true` if asking again may help.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -125,13 +127,13 @@ pub(crate) enum FromNode {
     Message {
         id: MessageId,
         topic: TopicName,
-        cause: Option<String>,
+        cause: Option<NamedCause>,
         message: Message,
         /// The id of this question, if the application waits for an answer.
         ask: Option<String>,
     },
     /// What the handler has answered to a question, if anything, or why it has refused it.
-    Answer { to: PushKey, said: Result<Option<Message>, String> },
+    Answer { to: PushKey, said: Result<Option<Message>, Unanswered> },
     /// A message that needs no confirmation.
     Fleeting { topic: TopicName, message: Message, sender: Option<Shown> },
     /// The client confirms this mark once the application has everything before it.
@@ -146,6 +148,22 @@ pub(crate) enum FromNode {
     Refused { key: PushKey, error: String },
     /// The last frame, on transports that have no close frame.
     Closed { code: u16, reason: String },
+}
+
+/// The push or the key that has led to a message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct NamedCause {
+    pub(crate) name: String,
+    /// For a key, which may be used again: when the message was published, in milliseconds since 1970.
+    pub(crate) keyed_at: Option<u64>,
+}
+
+/// Why a handler has not answered a question.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Unanswered {
+    pub(crate) reason: String,
+    /// True if the handler has failed, so that asking again may help.
+    pub(crate) is_temporary: bool,
 }
 
 /// Who is in a topic.
@@ -255,12 +273,16 @@ impl Serialize for FromNode {
             Self::Message { id, topic, cause, message, ask } => out
                 .field("id", id.to_string())?
                 .field("topic", topic)?
-                .optional("cause", cause)?
+                .optional("cause", &cause.as_ref().map(|cause| &cause.name))?
+                .optional("keyed", &cause.as_ref().and_then(|cause| cause.keyed_at))?
                 .body(message)?
                 .optional("ask", ask)?,
             Self::Answer { to, said: Ok(None) } => out.field("answer", to)?,
             Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to)?.body(body)?,
-            Self::Answer { to, said: Err(why) } => out.field("answer", to)?.field("error", why)?,
+            Self::Answer { to, said: Err(why) } => out
+                .field("answer", to)?
+                .field("error", &why.reason)?
+                .optional("temporary", &why.is_temporary.then_some(true))?,
             Self::Fleeting { topic, message, sender } => {
                 out.field("fleeting", topic)?.body(message)?.optional("sender", sender)?
             }
@@ -335,6 +357,9 @@ struct NodeFields {
     id: Option<String>,
     topic: Option<TopicName>,
     cause: Option<String>,
+    keyed: Option<u64>,
+    #[serde(default)]
+    temporary: bool,
     message: Option<String>,
     binary: Option<String>,
     fleeting: Option<TopicName>,
@@ -380,10 +405,13 @@ impl FromNode {
             let message = required(message_of(fields.message, fields.binary)?)?;
             let topic = required(fields.topic)?;
             let ask = fields.ask;
-            Self::Message { id: parse(fields.id)?, topic, cause: fields.cause, message, ask }
+            let cause = fields.cause.map(|name| NamedCause { name, keyed_at: fields.keyed });
+            Self::Message { id: parse(fields.id)?, topic, cause, message, ask }
         } else if let Some(to) = fields.answer {
             let said = message_of(fields.message, fields.binary)?;
-            Self::Answer { to, said: fields.error.map_or(Ok(said), Err) }
+            let error =
+                fields.error.map(|reason| Unanswered { reason, is_temporary: fields.temporary });
+            Self::Answer { to, said: error.map_or(Ok(said), Err) }
         } else if let Some(topic) = fields.fleeting {
             let message = required(message_of(fields.message, fields.binary)?)?;
             Self::Fleeting { topic, message, sender: fields.sender }
@@ -529,14 +557,17 @@ mod tests {
             FromNode::Message {
                 id,
                 topic: TopicName::private(session),
-                cause: Some("c".into()),
+                cause: Some(NamedCause { name: "c".into(), keyed_at: Some(7) }),
                 message: Message::binary(vec![1]),
                 ask: Some("7".into()),
             },
             FromNode::Answer { to: key.clone(), said: Ok(None) },
             FromNode::Answer { to: key.clone(), said: Ok(Some("yes".into())) },
             FromNode::Answer { to: key.clone(), said: Ok(Some(Message::binary(vec![1]))) },
-            FromNode::Answer { to: key.clone(), said: Err("no".into()) },
+            FromNode::Answer {
+                to: key.clone(),
+                said: Err(Unanswered { reason: "no".into(), is_temporary: true }),
+            },
             FromNode::Fleeting { topic: topic(), message: "typing".into(), sender: None },
             FromNode::Mark { number: 1, position: None },
             FromNode::Mark { number: 1, position: Some("AQ".into()) },

@@ -22,7 +22,7 @@ use crate::{
     message::Message,
     proto::{
         Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position, StoredPush,
-        wire::postman::{FromClient, FromNode, Shown},
+        wire::postman::{FromClient, FromNode, NamedCause, Shown, Unanswered},
     },
     server::{
         Feed, Framing, Greeting, Negotiation, feed::token_of, presence::guest_of,
@@ -296,14 +296,21 @@ pub(crate) fn postman_frame(entry: &Entry) -> FromNode {
         let said = match answer {
             Answer::Message => Ok(Some(message)),
             Answer::Nothing => Ok(None),
-            Answer::Refusal => Err(message.as_text().unwrap_or_default().to_owned()),
+            Answer::Refusal => {
+                let (reason, is_temporary) =
+                    Answer::read_reason(message.as_text().unwrap_or_default());
+                Err(Unanswered { reason: reason.to_owned(), is_temporary })
+            }
         };
         return FromNode::Answer { to: cause.key.clone(), said };
     }
     FromNode::Message {
         id: entry.id(),
         topic: entry.topic().clone(),
-        cause: cause.map(|cause| name_of(cause, entry.topic())),
+        cause: cause.map(|cause| NamedCause {
+            name: name_of(cause, entry.topic()),
+            keyed_at: entry.keyed_at().map(|at| at.as_millis() as u64),
+        }),
         message,
         ask: cause.and_then(|cause| cause.as_question(entry.topic())).map(str::to_owned),
     }

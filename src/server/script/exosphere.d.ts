@@ -59,9 +59,11 @@ export interface Gap {
   to: string;
 }
 
-/** The error of a message or a channel that the node, a guard or a handler refused. Its `message` is the reason. */
+/** The error of a message or a channel that the node, a guard or a handler refused, or for which a handler failed. Its `message` is the reason. */
 export class Refusal extends Error {
   name: "Refusal";
+  /** True if the handler has failed, or has refused for now, so that trying again may help. */
+  temporary?: boolean;
 }
 
 /** The error of a question that was not answered in time. */

@@ -63,6 +63,8 @@ pub(crate) struct World {
     pub(crate) misdated: BTreeSet<u64>,
     /// The messages that two nodes have published.
     pub(crate) twins: BTreeSet<u64>,
+    /// Those that wrong clocks have dated ten minutes apart. They count as two messages.
+    pub(crate) misdated_twins: BTreeSet<u64>,
     pub(crate) cancelled: BTreeSet<u64>,
     /// The scheduled messages that may still be cancelled, and when they were scheduled.
     waiting: Vec<(u64, Instant)>,
@@ -90,6 +92,7 @@ impl World {
                 .into(),
             misdated: BTreeSet::new(),
             twins: BTreeSet::new(),
+            misdated_twins: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             waiting: Vec::new(),
             worked: Got::default(),
@@ -185,6 +188,14 @@ impl World {
                     .expect("room");
                 self.published.entry("/chat").or_default().insert(self.count - 1, None);
                 self.twins.insert(self.count - 1);
+                let [one, other] = [at, (at + 1) % 3].map(|at| {
+                    let reader = HistoryReader::Application;
+                    self.nodes.core(at).history(&topic("/chat"), reader, None, 1).entries[0]
+                        .keyed_at()
+                });
+                if one.zip(other).is_some_and(|(one, other)| one.abs_diff(other).as_secs() > 590) {
+                    self.misdated_twins.insert(self.count - 1);
+                }
             }
             7 if self.nodes.is_settled() && !self.plan.has_wrong_clocks => {
                 let name = self.count.to_string();

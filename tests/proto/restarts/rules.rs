@@ -100,7 +100,11 @@ impl World {
         let places: BTreeMap<_, _> = history.iter().zip(0..).collect();
         // The duplicates of messages with keys take places, too.
         let least = published.len().min(self.plan.history / 2 - 1);
-        if places.len() < history.len() || history.len() < least {
+        let is_again = |(at, number): (usize, &u64)| {
+            places[number] != at && !self.misdated_twins.contains(number)
+        };
+        let is_repeated = history.iter().enumerate().any(is_again);
+        if is_repeated || history.len() < least {
             broken.insert(
                 "kept",
                 format!("of {} messages, these are left: {history:?}", published.len()),
@@ -110,8 +114,10 @@ impl World {
             return;
         }
         // Once a limit has removed the first of two twins, the history has the second.
-        let is_moved =
-            |question: &u64| answers.older == Older::Dropped && self.twins.contains(question);
+        let is_moved = |question: &u64| {
+            answers.older == Older::Dropped && self.twins.contains(question)
+                || self.misdated_twins.contains(question)
+        };
         for (answer, place) in &places {
             if let Some(question) = published[answer]
                 .filter(|question| places.get(question) > Some(place) && !is_moved(question))

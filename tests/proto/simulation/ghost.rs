@@ -94,6 +94,8 @@ pub(super) struct Ghost {
     /// Sessions that pushed on a node which did not know all their earlier pushes, or that moved to a node
     /// which did not know where they had been.
     pub(super) hurried: BTreeSet<SessionId>,
+    /// Sessions whose owner has died, in the view of any node.
+    pub(super) orphans: BTreeSet<SessionId>,
     /// Sessions that the application closed, even if they had open pushes.
     pub(super) cut_off: BTreeSet<SessionId>,
     /// Sessions that were closed or have expired at any time.

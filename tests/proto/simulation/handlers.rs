@@ -103,13 +103,14 @@ impl World {
         let is_split = is_split || self.nodes[node].leaving;
         let begun = self.begun(node, session);
         for &Begun { node: other, epoch, ref strangers } in &pushed.begun {
-            let has_moved = self.connections.iter().filter(|c| c.session == session).count() > 1;
             let is_there = self.is_alive(other) && !self.nodes[other].leaving;
             // Two nodes that have only just met may both adopt a session. Both then pass its open pushes to
             // their handlers, for as long as the handlers run.
             let both_adopted = epoch == begun.epoch && strangers.contains(&node);
-            let is_known = !begun.strangers.contains(&other) && !both_adopted;
-            if other == node || (is_there && is_known && !is_split && !has_moved) {
+            // So may two nodes that take it over at once from a node that has died.
+            let are_rivals = both_adopted || self.ghost.orphans.contains(&session);
+            let is_known = !begun.strangers.contains(&other) && !are_rivals;
+            if other == node || (is_there && is_known && !is_split) {
                 violated("S2 once", text(&format!("as does n{other}, which is still alive")))?;
             }
             self.seen.handled_again += 1;
@@ -118,6 +119,14 @@ impl World {
             pushed.begun.push(begun);
         }
         Ok(Some(key))
+    }
+
+    /// Records the sessions that a node leaves behind.
+    pub(super) fn note_orphans(&mut self, node: usize) {
+        let Some(gone) = self.nodes[node].core.as_ref().map(|core| core.id()) else { return };
+        let sessions = self.alive().into_iter().flat_map(|it| self.core(it).replica().sessions());
+        let own: Vec<_> = sessions.filter(|it| it.claim.node == gone).map(|it| it.id).collect();
+        self.ghost.orphans.extend(own);
     }
 
     fn begun(&self, node: usize, session: SessionId) -> Begun {

@@ -284,6 +284,7 @@ impl World {
 
     /// Ends a node. Everything in its memory is lost, unless other nodes have it.
     pub(super) fn end_node(&mut self, node: usize) -> Checked {
+        self.note_orphans(node);
         let Some(core) = self.nodes[node].core.take() else {
             return Ok(());
         };
@@ -387,6 +388,7 @@ impl World {
             Happening::Farewell { node } => {
                 if self.is_alive(node) {
                     self.pump(node);
+                    self.note_orphans(node);
                     self.say_goodbye(node);
                     // Peers that receive the goodbye consider the node dead, and no longer wait for its
                     // operations.

@@ -12,7 +12,7 @@ use exosphere::{
 };
 use futures_util::future::join_all;
 
-use super::lines::Line;
+use crate::lines::Line;
 use crate::{entropy, isolated};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -19,10 +19,10 @@ use tokio_tungstenite::{client_async, tungstenite::client::IntoClientRequest};
 
 use super::{
     board::{self, BOARD},
-    lines::Line,
     rules::Paging,
     site::{ARCHIVE, STAFF, Shared, USERS},
 };
+use crate::lines::Line;
 
 /// What a user does.
 #[derive(Debug)]

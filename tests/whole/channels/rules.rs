@@ -360,13 +360,16 @@ impl Record {
         let Push { device, topic, at, .. } = push;
         let has_expired = self.devices[*device].expiries.iter().any(|expiry| expiry >= at);
         let fails = text.ends_with('!');
+        // The news of a failure or a refusal ends with its session.
+        let is_untold =
+            has_expired && (fails || self.has_lacked(*device, topic, *at, Right::Write));
         let is_kept = self.kept[topic].contains(text);
         let is_told = push.is_told;
         let what = match push.is_acknowledged {
             _ if text.starts_with('~') => return None,
             None => "is never acknowledged",
             Some(false) if push.handled_for.is_some() => "is refused, and handled",
-            Some(true) if !is_kept && !is_told && !has_expired => "is lost in silence",
+            Some(true) if !is_kept && !is_told && !is_untold => "is lost in silence",
             Some(true) if !is_kept && is_told && !fails => {
                 if self.has_lacked(*device, topic, *at, Right::Write) {
                     return None;

@@ -7,10 +7,9 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
     device::{self, Command, Device},
-    lines::Line,
     site::{self, ARCHIVE, Health, Right, SESSION_KEPT, STAFF, Shared, TOPICS, USERS},
 };
-use crate::dice::Dice;
+use crate::{dice::Dice, lines::Line};
 
 /// What must happen at least once in 50 seeds. Otherwise the runs are too kind.
 pub(super) const COUNTED: &[&str] = &[

@@ -19,10 +19,10 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
-    id::{MessageId, NodeId, SessionId},
+    id::{MessageId, NodeId},
     proto::{
         Op, Position,
-        core::{Core, Lane},
+        core::{Core, Lane, Turns},
         duties::sweep_timer::PAUSE,
         replica::Restoring,
         wire::{Encoded, SnapshotPart},
@@ -45,19 +45,12 @@ pub(in crate::proto::core) struct Restoration {
     room_bytes: usize,
     /// The memory that the snapshot took when it was complete, in bytes.
     bytes: usize,
-    /// The sessions whose pushes are passed to their handlers once the restore ends.
-    pushed: BTreeSet<SessionId>,
 }
 
 impl Restoration {
     /// Returns when to restore the next part.
     pub(in crate::proto::core) fn due(&self) -> Instant {
         self.due
-    }
-
-    /// Delays the pushes of a session until the snapshot is restored.
-    pub(in crate::proto::core) fn hold_pushes(&mut self, session: SessionId) {
-        self.pushed.insert(session);
     }
 
     /// Holds back an operation of another node until the snapshot is restored.
@@ -139,7 +132,6 @@ impl Core {
                     held: Vec::new(),
                     room_bytes: self.limits.held_bytes(),
                     bytes,
-                    pushed: BTreeSet::new(),
                 });
                 self.continue_restoration(now);
             }
@@ -147,7 +139,7 @@ impl Core {
     }
 
     fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
-        let Restoration { held, pushed, .. } = restoration;
+        let Restoration { held, .. } = restoration;
         self.flight.set_now(now);
         self.flight.handle_missed();
         self.disk.record_all();
@@ -167,9 +159,7 @@ impl Core {
         // restore.
         self.peers.wake(Lane::Progress, None);
         self.peers.wake(Lane::Journal, None);
-        for session in pushed {
-            self.tell_of_pushes(session);
-        }
+        Turns::resume_all(self, now);
         for (id, op, encoded) in held {
             self.handle_op(id, op, encoded, now);
         }

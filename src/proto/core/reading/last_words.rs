@@ -3,9 +3,12 @@
 //! The session ends at once, and its topics need not keep anything for it. So its unread messages are read just
 //! before that, and the driver writes them before it closes the connection.
 
-use crate::proto::{
-    Batch, Budget, CloseReason, Op,
-    core::{Core, CoreEvent},
+use crate::{
+    id::SessionId,
+    proto::{
+        Batch, Budget, CloseReason, Op,
+        core::{Core, CoreEvent},
+    },
 };
 
 /// More than a topic keeps by default.
@@ -14,9 +17,13 @@ const BUDGET: Budget = Budget { messages: 16_384, bytes: 32 << 20 };
 impl Core {
     /// Reads all unread messages of a session that `op` is about to end, if its client is connected here.
     pub(in crate::proto::core) fn take_last_words(&mut self, op: &Op) {
-        let &Op::SessionClosed { session, reason: CloseReason::Application, .. } = op else {
-            return;
-        };
+        if let &Op::SessionClosed { session, reason: CloseReason::Application, .. } = op {
+            self.read_last_words(session);
+        }
+    }
+
+    /// Does the same for a session whose connection is about to end.
+    pub(in crate::proto::core) fn read_last_words(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         // A client that `ready` has refused must not read the topics that it has joined meanwhile.
         if !self.replica.session(session).is_some_and(|known| known.ready) {

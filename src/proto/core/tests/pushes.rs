@@ -106,24 +106,24 @@ fn a_client_is_not_read_from_while_too_many_of_its_pushes_are_not_stored() {
 }
 
 #[test]
-fn a_push_that_was_not_handled_is_handled_by_the_next_owner() {
-    for client_comes_back in [false, true] {
+fn the_next_owner_begins_no_push_until_the_running_one_is_handled_or_its_runner_is_gone() {
+    for (ending, expected) in [("returns", 2), ("resigns", 1), ("dies", 1)] {
         let mut nodes = Nodes::new([1, 2]);
         let attachment = nodes.attach(1);
         nodes.push(1, attachment, 1);
+        assert_eq!(nodes.begun(1), [key(1)]);
         nodes.push(1, attachment, 2);
-        assert_eq!(nodes.begun(1), [key(1), key(2)]);
-        nodes.finish(1, 1);
-        if client_comes_back {
-            nodes.attach(2);
-            let now = nodes.now;
-            assert!(nodes.get(1).begin_push(session(), now).is_none());
-        } else {
-            nodes.kill(1);
+        nodes.attach(2);
+        let now = nodes.now;
+        assert!(nodes.get(1).begin_push(session(), now).is_none());
+        assert_eq!(nodes.begun(2), []);
+        match ending {
+            "returns" => nodes.finish(1, 1),
+            "resigns" => crate::proto::Turns::of(nodes.get(1), session()).resign(&key(1), now),
+            _ => nodes.kill(1),
         }
-        assert_eq!(nodes.begun(2), [key(2)]);
-        nodes.finish(2, 2);
-        assert!(nodes.get(2).replica().inbox(session()).unwrap().is_idle());
+        nodes.settle();
+        assert_eq!(nodes.begun(2), (expected..=2).map(key).collect::<Vec<_>>(), "it {ending}");
     }
 }
 

@@ -14,7 +14,9 @@ use std::{
 use super::TopicLog;
 use crate::{
     id::{Cause, MessageId, NodeId, Seq, SessionId},
-    proto::{Entry, Position, Time, log::published_keys::KEPT_FOR, replication::records::SCHEDULE},
+    proto::{
+        Entry, Position, Time, log::published_keys::TWINS_WITHIN, replication::records::SCHEDULE,
+    },
 };
 
 /// What a log remembers to keep its entries in order.
@@ -210,7 +212,7 @@ impl TopicLog {
 /// use a key again once the key is forgotten.
 fn is_new_again(cause: &Cause, before: Duration) -> bool {
     let is_of_application = |key: &_| !ToString::to_string(key).starts_with(SCHEDULE);
-    before >= KEPT_FOR && cause.published_key().is_some_and(is_of_application)
+    before >= TWINS_WITHIN && cause.published_key().is_some_and(is_of_application)
 }
 
 fn hash(cause: &Cause) -> u64 {

@@ -65,7 +65,7 @@ export class Channel {
   #channels;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
-  /** @type {{ place: Place, causes: [string, string][] } | null} Where the page before has stopped. */
+  /** @type {{ place: Place, causes: import("./inbox.js").Cause[] } | null} Where the page before has stopped. */
   saved = null;
 
   /**
@@ -213,10 +213,11 @@ export class Channel {
     const isRefused = error !== undefined && !again;
     if (run.position === null && (isRefused || position !== undefined)) this.#passOn(isRefused || this.#listeners.size === 0);
     if (isRefused) return void this.end(new Refusal(error));
+    // A decision that is put off may outlast a further credential.
+    if (error === undefined) this.#renewedAt = -Infinity;
     if (position === undefined) return error === undefined ? undefined : "wait";
     const isFirst = this.#member !== this.#asked;
     this.#member = this.#asked;
-    this.#renewedAt = -Infinity;
     // Without a history, nobody knows what a new session has missed. If messages follow a gap, it has come before them.
     if (isFirst && wanted.position !== undefined && !kept && (run.position !== position || position === wanted.position)) this.#loseTrack(wanted.position, position);
     run.position ??= position;

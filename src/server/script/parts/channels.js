@@ -118,8 +118,8 @@ export class Channels {
       const pushed = failed && readMessage(failed);
       if (renew) this.#postman.wire.onStale?.();
       else if (error !== undefined) channel?.revoke(new Refusal(error));
-      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, new Refusal(refused), pushed);
-      else if (failed !== undefined) this.#postman.fail(new Refusal(failed.reason), pushed);
+      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, new Refusal(refused, { temporary: failed?.temporary }), pushed);
+      else if (failed !== undefined) this.#postman.fail(new Refusal(failed.reason, { temporary: failed.temporary }), pushed);
     }
     this.sync();
   }

@@ -1,8 +1,17 @@
 // The errors that an application can tell apart.
 
-/** The node, a guard or a handler has refused something. Trying again does not help. */
+/** The node, a guard or a handler has refused something, or the handler has failed. */
 export class Refusal extends Error {
   name = /** @type {const} */ ("Refusal");
+
+  /**
+   * @param {string} [message]
+   * @param {ErrorOptions & { temporary?: boolean }} [options] `temporary` is true if trying again may help.
+   */
+  constructor(message, options) {
+    super(message, options);
+    this.temporary = options?.temporary === true;
+  }
 }
 
 /** No answer came in time. */

@@ -8,6 +8,8 @@ const MARKS_LIMIT = 4096;
 const CAUSES_LIMIT = 16384;
 // How many causes are kept across a reload. They are written after each message.
 const CAUSES_KEPT = 64;
+// Two messages with one key are the same only if they were published within this time. Then the key may be used again.
+const TWINS_WITHIN_MS = 595_000;
 
 /** Queues incoming items, in order, until the application has received them. */
 export class Inbox {
@@ -103,16 +105,19 @@ export class Marks {
   }
 }
 
+/** @typedef {[name: string, id: string, keyed?: number | null]} Cause A cause, its first message, and that one's time if the cause is a key. */
+
 /** Detects duplicate messages. */
 export class Seen {
   #marks;
+  /** @type {Map<string, Cause>} */
   #causes;
   /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
   #live = new Map();
 
   constructor(marks = [], causes = []) {
     this.#marks = new Marks(marks);
-    this.#causes = new Map(causes);
+    this.#causes = new Map(causes.map((cause) => [cause[0], cause]));
   }
 
   isNew(frame) {
@@ -144,19 +149,20 @@ export class Seen {
   }
 
   /** Returns whether a message is the first one with its cause. */
-  isFirst(frame) {
-    if (frame.cause === undefined) return true;
+  isFirst({ cause, id, keyed = undefined }) {
+    if (cause === undefined) return true;
     // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
-    const first = this.#causes.get(frame.cause) ?? frame.id;
-    this.#causes.delete(frame.cause);
-    this.#causes.set(frame.cause, first);
+    const first = this.#causes.get(cause) ?? [cause, id, keyed];
+    const later = (keyed ?? NaN) - (first[2] ?? NaN);
+    this.#causes.delete(cause);
+    this.#causes.set(cause, later >= TWINS_WITHIN_MS ? [cause, id, keyed] : first);
     if (this.#causes.size > CAUSES_LIMIT) this.#causes.delete(this.#causes.keys().next().value);
-    return first === frame.id;
+    return first[1] === id || Math.abs(later) >= TWINS_WITHIN_MS;
   }
 
   /** The latest causes. */
   causes() {
-    return [...this.#causes].slice(-CAUSES_KEPT);
+    return [...this.#causes.values()].slice(-CAUSES_KEPT);
   }
 }
 

@@ -256,8 +256,8 @@ export class Questions {
   }
 
   receive(frame) {
-    const { answer, error } = frame;
-    this.#settle(answer, error === undefined ? null : new Refusal(error), readMessage(frame));
+    const { answer, error, temporary } = frame;
+    this.#settle(answer, error === undefined ? null : new Refusal(error, { temporary }), readMessage(frame));
   }
 
   /** @type {(error: Error, isMeant?: (question: any) => boolean) => void} Rejects open questions. */

@@ -17,10 +17,12 @@ await run(300_000, async () => {
 
 async function exchange(transport) {
   const told = [];
+  const failures = [];
   let answer = /** @type {() => any} */ (() => 7);
   const client = exosphere.connect(alone[0], {
     transports: [transport],
     onMessage: (message) => void told.push(message),
+    onError: (error) => void failures.push(error),
     onQuestion: (question) => (question === "how much?" ? answer() : null),
   });
   const ask = (message) => client.ask(message).catch(({ name, message }) => `${name}: ${message}`);
@@ -33,6 +35,12 @@ async function exchange(transport) {
   client.push("pushed");
   await until(() => told.length === 3, TIMEOUT, () => `${transport}: a push is answered by messages, not ${told}`);
   check(told[1] === "you said pushed", told[1]);
+  for (const text of ["rude", "busy", "broken"]) {
+    await client.push(text);
+    await client.ask(text).catch((error) => failures.push(error));
+  }
+  const temporary = failures.map((error) => error.temporary).join();
+  check(temporary === "false,false,true,true,true,true" && failures[3].message === "later, please", `${transport}: ${temporary}: ${failures}`);
   const open = client.ask("quietly").catch(({ message }) => message);
   client.close();
   check((await open) === "the client was closed", await open);

@@ -1,0 +1,88 @@
+//! [`Retry`]: a handler's wish for another run, and the pauses between its runs.
+
+use std::{error::Error as StdError, time::Duration};
+
+use super::errors::{HandlerError, NOT_HANDLED, with_causes};
+use crate::proto::{Close, CloseCode};
+
+/// The pause before the second run. Each further one is twice as long.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
+/// How often a handler is run again for one message.
+const MAX_RETRIES: u32 = 6;
+
+/// An error with which a handler asks to get its message again, for example because its database is restarting.
+///
+/// The node runs the handler up to six more times, after pauses that grow from 0.25 s to 8 s. The client's later messages
+/// wait meanwhile. If the last run asks again, the message fails as with any other error.
+///
+/// What an earlier run has published or answered for a push is not published again, if each run does so in the same order.
+/// Writes to your database are repeated: give them [`Session::push_id`](crate::Session::push_id) as a unique key.
+///
+/// Only [`Handler::message`](crate::Handler::message) is run again. Elsewhere this is an ordinary error.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::{Close, Message, Retry, Session};
+///
+/// # async fn save(_: &Message) -> std::io::Result<()> { Ok(()) }
+/// async fn say(session: Session, message: Message) -> Result<(), Close> {
+///     save(&message).await.map_err(Retry::because)?;
+///     session.topic().publish(message).await?;
+///     Ok(())
+/// }
+/// ```
+#[derive(Debug)]
+#[doc(alias = "requeue", alias = "nack")]
+pub struct Retry(String);
+
+impl Retry {
+    /// Creates the error. Only the log shows `cause`, never the client.
+    pub fn because(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self(with_causes(&*cause.into()))
+    }
+}
+
+impl From<Retry> for Close {
+    fn from(retry: Retry) -> Self {
+        Self { is_retry: true, ..Self::of_message(CloseCode::Internal, NOT_HANDLED, &retry.0) }
+    }
+}
+
+impl From<Retry> for HandlerError {
+    fn from(retry: Retry) -> Self {
+        Close::from(retry).into()
+    }
+}
+
+/// How often a handler has asked for one message again.
+#[derive(Debug, Default)]
+pub(in crate::app) struct Retries(u32);
+
+impl Retries {
+    /// Returns the pause before the next run, if the handler asks for one and has one left.
+    pub(in crate::app) fn pause_after(&mut self, result: &Result<(), Close>) -> Option<Duration> {
+        if self.0 == MAX_RETRIES || !result.as_ref().is_err_and(|close| close.is_retry) {
+            return None;
+        }
+        self.0 += 1;
+        Some(FIRST_PAUSE * (1 << (self.0 - 1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hub::Refusal;
+
+    #[test]
+    fn only_a_retry_gets_further_runs_and_only_six() {
+        let mut retries = Retries::default();
+        assert_eq!(retries.pause_after(&Err(Refusal::temporary("busy").into())), None);
+        let pauses =
+            std::iter::from_fn(|| retries.pause_after(&Err(Retry::because("away").into())));
+        let pauses: Vec<_> = pauses.map(|pause| pause.as_millis()).collect();
+        assert_eq!(pauses, [250, 500, 1_000, 2_000, 4_000, 8_000]);
+    }
+}

@@ -1,0 +1,125 @@
+//! Runs the pushes of a session, and runs a handler again that asks for it.
+
+use std::{sync::Arc, time::Duration};
+
+use tracing::Span;
+
+use super::bound::BoundSession;
+use crate::{
+    app::handler::Retries,
+    base::{clock, logging::debug},
+    hub::{Call, because},
+    id::PushKey,
+    message::Message,
+    proto::{Close, Turns, wire::channels::Envelope},
+};
+
+/// How often a node looks whether the pushes of a session still wait, so that it still needs the client's request.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl BoundSession {
+    /// Passes the next push to the handler. Does nothing if no push is pending, or if it is another node's turn.
+    pub(super) async fn push(&self) -> Result<(), Close> {
+        let (id, hub) = (self.id(), self.session.hub());
+        let _running = hub.begin_run();
+        self.ready_for_message().await?;
+        let begun = hub.with(|core, now| {
+            let was_held = Turns::are_held(core, id);
+            core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))
+        });
+        match begun {
+            Ok((key, message)) => self.run(&key, &message).await,
+            Err(is_newly_held) => {
+                if is_newly_held {
+                    self.keep_request();
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Answers the client's next request about its channels, if there is one for this node.
+    pub(super) async fn answer_request(&self) -> Result<(), Close> {
+        match self.session.hub().with(|core, now| Turns::of(core, self.id()).begin_request(now)) {
+            Some((key, message)) => self.run(&key, &message).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Handles a push that this node has begun, or leaves it to the session's next owner.
+    async fn run(&self, key: &PushKey, message: &Message) -> Result<(), Close> {
+        let (id, hub) = (self.id(), self.session.hub());
+        self.charge(message.len(), clock::now());
+        if key.answered().is_some() {
+            // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
+            hub.with(|core, now| core.finish_push(id, key, now));
+            return Ok(());
+        }
+        hub.counters().received();
+        let mut retries = Retries::default();
+        // Each run numbers its effects from the start, so that a later one does not repeat them.
+        while let Some((result, pause)) =
+            because(id, key.clone(), self.run_once(key, message, &mut retries)).await
+        {
+            let Some(pause) = pause else {
+                hub.with(|core, now| core.finish_push(id, key, now));
+                return result;
+            };
+            // Another node has handled the push if it has taken this one for dead.
+            if !self.pause(&result, pause).await
+                || !hub.look(|core| core.replica().is_open_push(id, key))
+            {
+                break;
+            }
+        }
+        hub.with(|core, now| Turns::of(core, id).resign(key, now));
+        Ok(())
+    }
+
+    /// Returns the handler's result, and the pause before its next run if there is one. Returns `None` if the push is left
+    /// to another node.
+    async fn run_once(
+        &self,
+        key: &PushKey,
+        message: &Message,
+        retries: &mut Retries,
+    ) -> Option<(Result<(), Close>, Option<Duration>)> {
+        let result = if Envelope::is_one(message) {
+            Box::pin(self.open(message, Some(key))).await?
+        } else {
+            self.route.handler().call(&self.session, Call::Message(message.clone())).await
+        };
+        let pause = retries.pause_after(&result);
+        if pause.is_none() {
+            self.session.conclude(&result);
+            if let Err(close) = &result {
+                self.report_failure(key, message, close);
+            }
+        }
+        Some((result, pause))
+    }
+
+    /// Waits before a handler's next run. Returns false if the node shuts down first.
+    pub(super) async fn pause(&self, result: &Result<(), Close>, pause: Duration) -> bool {
+        let cause = result.as_ref().err().and_then(|close| close.failure.as_deref());
+        debug!(cause, ?pause, "handler asks for another run");
+        let clients = &self.session.directory().clients;
+        // Boxed, so that other messages reserve no memory for the timer.
+        Box::pin(clients.until_cancelled(tokio::time::sleep(pause))).await.is_some()
+    }
+
+    /// Keeps the client's request while its pushes wait. The client may leave meanwhile, and guards need that request.
+    fn keep_request(&self) {
+        let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
+        let Some(mailbox) = directory.applicants.mailbox(id) else { return };
+        self.session.spawn(Span::current(), async move {
+            let waiting = async {
+                while directory.hub.look(|core| Turns::are_held(core, id)) {
+                    tokio::time::sleep(LOOK_EVERY).await;
+                }
+            };
+            directory.clients.until_cancelled(waiting).await;
+            drop(mailbox);
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! [`SessionEnd`]: how the application ends a session without losing the pushes that were acknowledged.
+//!
+//! ```text
+//!          end: the attribute is set            its owner has handled all pushes
+//!   open -----------------------------> ended ----------------------------------> closed
+//!     |                                                                             ^
+//!     +------------------- end, on the owner, with no open push --------------------+
+//! ```
+//!
+//! An ended session has no connection, and no client can resume it. Only its owner knows all of its pushes, so that
+//! node closes it. Nodes of earlier versions carry the attribute along, and close the session for the dismissal.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    id::SessionId,
+    proto::{
+        CloseReason, Detachment, Op, Presence,
+        core::{Core, Ended, steering},
+        sessions::attributes::ENDED,
+    },
+};
+
+/// After how long a node closes a session that it has ended, if the owner has not. The first two releases never do.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The end of one session.
+#[derive(Debug)]
+pub(crate) struct SessionEnd<'a> {
+    core: &'a mut Core,
+    session: SessionId,
+}
+
+impl<'a> SessionEnd<'a> {
+    pub(crate) fn of(core: &'a mut Core, session: SessionId) -> Self {
+        Self { core, session }
+    }
+
+    /// Ends the session's connection now, and the session once its pushes are handled. Harmless if it has ended.
+    pub(crate) fn begin(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        let Some(owner) = core.replica.owner(*session) else { return };
+        let is_elsewhere = owner != core.id && core.peers.liveness.is_live(owner);
+        if !is_elsewhere && core.is_idle(*session) {
+            core.close(*session, CloseReason::Application, now);
+        } else if !core.replica.is_ended(*session) {
+            let number = core.replica.next_attribute();
+            let value = Some("true".into());
+            if owner != core.id {
+                core.deadlines.set(*session, now + OWNER_TIMEOUT);
+            }
+            core.commit(
+                Op::AttributeSet { session: *session, name: ENDED.into(), number, value },
+                now,
+            );
+        }
+    }
+
+    /// Does this node's part, if the session has ended.
+    pub(in crate::proto::core) fn check(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        let known = core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
+        let Some(known) = known.cloned() else { return };
+        core.read_last_words(*session);
+        steering::report_dismissal(core, &known, CloseReason::Application);
+        core.end_attachment(*session, Ended::Closed(CloseReason::Application));
+        core.pushes.note_ended(*session);
+        if known.claim.node != core.id {
+            return;
+        }
+        if known.presence == Presence::Attached && !core.is_idle(*session) {
+            let epoch = known.claim.epoch;
+            core.commit(
+                Op::SessionDetached { session: *session, epoch, why: Detachment::Other },
+                now,
+            );
+        }
+        core.close_when_idle(*session, CloseReason::Application, now);
+    }
+
+    /// Closes an ended session that has waited for its owner, or waits for its remaining pushes.
+    pub(in crate::proto::core) fn handle_timeout(&mut self, now: Instant) {
+        self.core.close_when_idle(self.session, CloseReason::Application, now);
+    }
+}

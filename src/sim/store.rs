@@ -1,0 +1,58 @@
+//! The store of a simulated node, in memory. It outlasts the node.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::{
+    hub::Hub,
+    proto::{
+        Core,
+        wire::{Encoded, Frame},
+    },
+};
+
+/// A disk that loses nothing that it has stored.
+#[derive(Debug, Default)]
+pub(super) struct Store(Mutex<Contents>);
+
+#[derive(Debug, Default)]
+struct Contents {
+    checkpoint: Vec<Encoded>,
+    records: Vec<Encoded>,
+}
+
+impl Store {
+    /// Gives a new node all that is stored.
+    pub(super) fn load(&self, core: &mut Core, now: Instant) {
+        let contents = self.0.lock();
+        let decode =
+            |frame: &Encoded| Frame::decode(&frame.to_bytes()).expect("nodes store valid frames");
+        let parts = contents.checkpoint.iter().filter_map(|frame| match decode(frame) {
+            Frame::Snapshot { part, .. } => Some(part),
+            _ => None,
+        });
+        core.load_checkpoint(parts.collect(), now);
+        for record in &contents.records {
+            core.load(decode(record), now);
+        }
+        core.finish_loading(now);
+        core.handle_disk();
+    }
+
+    /// Stores what a node has for its disk, until the future is dropped.
+    pub(super) async fn write(&self, hub: &Hub) {
+        loop {
+            let work = hub.with(|core, _| core.poll_work());
+            tokio::time::sleep(super::network::TICK).await;
+            let Some(work) = work else { continue };
+            let mut contents = self.0.lock();
+            contents.records.extend(work.records);
+            hub.with(|core, now| core.handle_stored(work.up_to, now));
+            if let Some(parts) = work.checkpoint {
+                *contents = Contents { checkpoint: parts.collect(), records: Vec::new() };
+                hub.with(|core, now| core.handle_checkpointed(1 << 20, now));
+            }
+        }
+    }
+}

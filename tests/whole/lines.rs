@@ -1,0 +1,137 @@
+//! The lines between devices and nodes. They delay bytes, and can be cut or stalled.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use exosphere::sim::Entrance;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split},
+    time::sleep,
+};
+use tokio_util::sync::CancellationToken;
+
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// The line of one device.
+#[derive(Clone)]
+pub(crate) struct Line {
+    entrance: Entrance,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    is_down: bool,
+    delay: Duration,
+    /// The node that a load balancer without sticky sessions chooses next, if the device is behind one.
+    next_node: Option<usize>,
+    nodes: usize,
+    /// True if that balancer chooses a node for each request, and not only for each connection.
+    is_per_request: bool,
+    /// The node that takes connections, and neither reads nor writes.
+    stalled: Option<usize>,
+    /// The nodes that are out of reach.
+    barred: BTreeSet<usize>,
+    /// The open connections, with their nodes.
+    open: Vec<(usize, CancellationToken)>,
+}
+
+impl Line {
+    pub(crate) fn new(entrance: Entrance, delay: Duration, is_balanced: bool) -> Self {
+        let state =
+            State { delay, next_node: is_balanced.then_some(0), nodes: 3, ..State::default() };
+        Self { entrance, state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub(crate) fn connect(&self, mut node: usize) -> io::Result<DuplexStream> {
+        let mut state = self.state.lock().unwrap();
+        let nodes = state.nodes;
+        if let Some(next) = &mut state.next_node {
+            node = std::mem::replace(next, (*next + 1) % nodes);
+        }
+        let (device, near) = duplex(BUFFER_BYTES);
+        let (far, served) = duplex(BUFFER_BYTES);
+        if state.is_down || state.barred.contains(&node) || !self.entrance.accept(node, served) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let cut = CancellationToken::new();
+        state.open.push((node, cut.clone()));
+        let line = self.clone();
+        crate::spawn(async move {
+            let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
+            tokio::select! {
+                biased;
+                () = cut.cancelled() => {}
+                _ = line.carry(node, from_near, to_far) => {}
+                _ = line.carry(node, from_far, to_near) => {}
+            }
+        });
+        Ok(device)
+    }
+
+    /// Lets a balancer, if there is one, send each request to the next of these nodes.
+    pub(crate) fn balance_requests(&self, nodes: usize) {
+        let mut state = self.state.lock().unwrap();
+        state.nodes = nodes;
+        state.is_per_request = state.next_node.is_some();
+    }
+
+    /// Stalls the connections to a node, or to none.
+    pub(crate) fn stall(&self, node: Option<usize>) {
+        self.state.lock().unwrap().stalled = node;
+    }
+
+    /// Cuts all connections, and refuses new ones while `is_down`.
+    pub(crate) fn cut(&self, is_down: bool) {
+        let mut state = self.state.lock().unwrap();
+        state.is_down = is_down;
+        for (_, cut) in state.open.drain(..) {
+            cut.cancel();
+        }
+    }
+
+    pub(crate) fn mend(&self) {
+        self.state.lock().unwrap().is_down = false;
+    }
+
+    /// Cuts the connections to a node and refuses new ones, or allows them again.
+    pub(crate) fn bar(&self, node: usize, is_barred: bool) {
+        let mut state = self.state.lock().unwrap();
+        if !is_barred {
+            state.barred.remove(&node);
+            return;
+        }
+        state.barred.insert(node);
+        for (_, cut) in state.open.extract_if(.., |(to, _)| *to == node) {
+            cut.cancel();
+        }
+    }
+
+    async fn carry(
+        &self,
+        node: usize,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut bytes = Vec::with_capacity(BUFFER_BYTES);
+        while from.read_buf(&mut bytes).await? > 0 {
+            let State { delay, is_per_request, .. } = *self.state.lock().unwrap();
+            sleep(delay).await;
+            while self.state.lock().unwrap().stalled == Some(node) {
+                sleep(Duration::from_millis(20)).await;
+            }
+            // The client then needs a new connection for its next request.
+            if is_per_request && bytes.starts_with(b"HTTP/1.1 2") {
+                let line_end = bytes.iter().position(|&byte| byte == b'\n').unwrap() + 1;
+                bytes.splice(line_end..line_end, *b"connection: close\r\n");
+            }
+            to.write_all(&bytes).await?;
+            bytes.clear();
+        }
+        Ok(())
+    }
+}

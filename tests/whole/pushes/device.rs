@@ -1,0 +1,146 @@
+//! A device, from one sign-in to its sign-out.
+
+use std::time::Duration;
+
+use exosphere::{
+    AnswerError,
+    client::{Channel, Client, SubscribeError},
+};
+use tokio::sync::mpsc;
+
+use super::site::{PATH, ROOM, Shared, Task};
+use crate::lines::Line;
+
+/// How a device connects.
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) line: Line,
+    pub(super) nodes: usize,
+    pub(super) polls: bool,
+    pub(super) token_life: Duration,
+}
+
+/// What a user does.
+#[derive(Debug)]
+pub(super) enum Command {
+    /// Pushes to the channel, or else to the path of the connection.
+    Push {
+        wait: Duration,
+        task: Task,
+        is_to_channel: bool,
+    },
+    Ask {
+        wait: Duration,
+        task: Task,
+    },
+    /// Subscribes to a further channel, and leaves it again.
+    Open,
+    Renew,
+}
+
+struct Device {
+    visit: usize,
+    record: Shared,
+    client: Client,
+    room: Channel,
+}
+
+/// Signs in. Returns the number of that visit, and where its commands go.
+pub(super) async fn start(
+    setup: Setup,
+    record: &Shared,
+) -> (usize, mpsc::UnboundedSender<Command>) {
+    let Setup { line, nodes, polls, token_life } = setup;
+    let visit = record.lock().sign_in(token_life);
+    let urls =
+        (0..nodes).map(|node| format!("ws://127.0.0.1:{}{PATH}", 1 + (visit + node) % nodes));
+    let clock = record.clone();
+    let mut builder = Client::builder(urls)
+        .header_with("token", move || {
+            format!("{visit} {}", (clock.lock().steps.now() + token_life).as_millis())
+        })
+        .on_question(async |_| Ok("yes".into()))
+        .report_failures()
+        .dial_with(move |port| line.connect(usize::from(port) - 1));
+    if polls {
+        builder = builder.long_polling_only();
+    }
+    let client = builder.connect().await.unwrap();
+    let room = client.subscribe(ROOM).await.unwrap();
+    let (commands, received) = mpsc::unbounded_channel();
+    crate::spawn(Device { visit, record: record.clone(), client, room }.run(received));
+    (visit, commands)
+}
+
+impl Device {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+        loop {
+            tokio::select! {
+                biased;
+                Some(event) = self.client.next() => self.record.lock().see(self.visit, &event),
+                command = commands.recv() => match command {
+                    Some(command) => self.obey(command).await,
+                    None => return,
+                },
+            }
+        }
+    }
+
+    async fn obey(&self, command: Command) {
+        let record = self.record.clone();
+        match command {
+            Command::Push { wait, task, is_to_channel } => {
+                let push = record.lock().send(self.visit, wait, task, false);
+                let pushed = if is_to_channel {
+                    self.room.begin_push(push.to_string()).await
+                } else {
+                    self.client.begin_push(push.to_string()).await
+                };
+                let (Ok(pushed), granted) =
+                    (pushed, self.client.subscribe(format!("/granted/{push}")))
+                else {
+                    return;
+                };
+                crate::spawn(async move {
+                    if pushed.await.is_err() {
+                        return;
+                    }
+                    record.lock().acknowledge(push);
+                    if task == Task::Grant {
+                        let channel = granted.await;
+                        let is_refused = matches!(channel, Err(SubscribeError::Refused { .. }));
+                        record.lock().check_grant(push, is_refused);
+                    }
+                });
+            }
+            Command::Ask { wait, task } => {
+                let push = record.lock().send(self.visit, wait, task, true);
+                let room = self.room.clone();
+                crate::spawn(async move {
+                    let is_temporary =
+                        match room.ask(push.to_string(), Duration::from_secs(600)).await {
+                            Ok(_) => None,
+                            Err(AnswerError::Failed { .. }) => Some(true),
+                            Err(AnswerError::Refused { .. }) => Some(false),
+                            Err(_) => return,
+                        };
+                    record.lock().acknowledge(push);
+                    record.lock().tell(push, is_temporary);
+                });
+            }
+            Command::Open => {
+                let (visit, since) = (self.visit, record.lock().steps.now());
+                let subscribe =
+                    self.client.subscribe(format!("/room/{}", since.as_micros())).history(5);
+                crate::spawn(async move {
+                    let channel = subscribe.await;
+                    record.lock().check_opening(visit, since, channel.is_ok());
+                    if let Ok(channel) = channel {
+                        channel.unsubscribe();
+                    }
+                });
+            }
+            Command::Renew => self.client.renew(),
+        }
+    }
+}

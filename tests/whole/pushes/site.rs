@@ -1,0 +1,97 @@
+//! The application of the seeded run. Each push says what its handler must do.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use exosphere::{
+    Access, Close, Handler, HandlerError, Message, Principal, Refusal, Retry, Session, sim::Cluster,
+};
+use http::{Response, StatusCode, request::Parts};
+use tokio::time::sleep;
+
+use super::rules::Record;
+
+/// The path of each connection, and the channel that each device pushes to.
+pub(super) const PATH: &str = "/live";
+pub(super) const ROOM: &str = "/room/all";
+
+/// What a handler does after its wait.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Task {
+    Publish,
+    Fail,
+    Refuse,
+    /// It asks for this many further runs, and then publishes.
+    Retry(usize),
+    AskClient,
+    /// It lets the device into the channel `/granted/` and the push's number.
+    Grant,
+}
+
+/// The record, as all parts of a run share it.
+#[derive(Clone, Default)]
+pub(super) struct Shared(Arc<Mutex<Record>>);
+
+impl Shared {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
+        self.0.lock().unwrap()
+    }
+}
+
+pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shared) -> Cluster {
+    let [signs, guards, paths, rooms] = [(); 4].map(|()| record.clone());
+    Cluster::builder(seed)
+        .nodes(nodes)
+        .authenticate(move |request| std::future::ready(sign_in(&signs, &request)))
+        .route(PATH, move || Worker(paths.clone()))
+        .route("/room/{name}", move || Worker(rooms.clone()))
+        .authorize("/room/{name}", move |_| async move {
+            sleep(guard_time).await;
+            Ok(())
+        })
+        .authorize("/granted/{push}", move |access: Access| {
+            let is_granted = guards.lock().has_run(access.param("push").unwrap().parse().unwrap());
+            std::future::ready(if is_granted { Ok(()) } else { Err(Refusal::new("not yet")) })
+        })
+        .start()
+        .unwrap()
+}
+
+/// A token is the number of a device's sign-in, and the milliseconds at which it expires.
+#[expect(clippy::result_large_err, reason = "`authenticate` returns this")]
+fn sign_in(record: &Shared, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
+    let (visit, until) = request.headers["token"].to_str().unwrap().split_once(' ').unwrap();
+    let mut record = record.lock();
+    let is_fresh = record.steps.now().as_millis() < until.parse().unwrap();
+    if is_fresh && !record.visits[visit.parse::<usize>().unwrap()].is_signed_out {
+        return Ok(Principal::new(visit).ok());
+    }
+    Err(Response::builder().status(StatusCode::UNAUTHORIZED).body(Bytes::new()).unwrap())
+}
+
+struct Worker(Shared);
+
+impl Handler for Worker {
+    async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
+        let push = message.as_text().unwrap().parse().unwrap();
+        let node = session.cluster().node();
+        let (run, wait, task) = self.0.lock().begin_run(push, node, session);
+        sleep(wait).await;
+        let result = match task {
+            Task::Fail => Err(HandlerError::from("the database is away").into()),
+            Task::Refuse => Err(Refusal::new("no").into()),
+            Task::Retry(1..) => Err(Retry::because("the database is away").into()),
+            Task::AskClient => {
+                let answer = session.ask("sure?", Duration::from_secs(20)).await;
+                self.0.lock().check_answer(run, answer.is_ok());
+                Ok(())
+            }
+            _ => session.topic().publish(message).await.map(drop).map_err(Close::from),
+        };
+        self.0.lock().end_run(run, matches!(task, Task::Retry(1..)));
+        result
+    }
+}
