@@ -5,12 +5,15 @@ import { Board, BOARD } from "./board.mjs";
 
 const SESSION_KEPT_MS = 120_000;
 const HEARTBEAT_MS = 25_000;
+const KEY_KEPT_MS = 600_000;
 const NEWS = "ask:0000000000000000.";
 const MAGIC_BYTES = 11;
 
 export class Cluster {
   /** What the handlers were given: `{ user, topic, text }`. */
   handled = [];
+  /** The session of each push that the guard has refused, by its text. */
+  dropped = new Map();
   /** The topics that have no history, and the pairs "user topic" that the guard refuses. */
   unkept = new Set();
   banned = new Set();
@@ -38,8 +41,10 @@ export class Cluster {
     return this.#logs.get(topic);
   }
 
-  publish(topic, message) {
-    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message };
+  publish(topic, message, key = undefined) {
+    const { now } = this.#clock;
+    if (key !== undefined && this.log(topic).some(({ cause, keyed }) => cause === key && keyed > now - KEY_KEPT_MS)) return;
+    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, ...(key !== undefined && { cause: key, keyed: now }) };
     this.log(topic).push(frame);
     for (const session of this.#sessions.values()) if (session.topics.has(topic)) this.#queue(session, frame);
   }
@@ -54,7 +59,11 @@ export class Cluster {
   }
 
   closeSessions(user) {
-    for (const session of this.#sessions.values()) if (session.user === user) this.#close(session, 4403, "signed out");
+    for (const session of this.#sessions.values()) if (session.user === user) this.#close(Object.assign(session, { isEnded: true }), 4403, "signed out");
+  }
+
+  isOpen(session) {
+    return this.#sessions.has(session);
   }
 
   /** Ends all connections, as a drain does, or as a second tab with the same session does. */
@@ -176,7 +185,7 @@ export class Cluster {
   #attach(request, wire, more) {
     const { user, left } = this.#identify(request);
     const known = this.#find(request.query, user);
-    const session = known ?? { id: `s${++this.#count}`, user, topics: new Set(["/live"]), frames: [], keys: new Set(), work: Promise.resolve(), link: null };
+    const session = known ?? { id: `s${++this.#count}`, user, topics: new Set(["/live"]), frames: [], keys: new Set(), queues: {}, link: null };
     this.#sessions.set(session.id, session);
     this.#detach(session, 4409, "a newer connection of this session has taken over");
     this.#clock.cancel(session.expiry);
@@ -229,14 +238,20 @@ export class Cluster {
       return [];
     }
     if (frame.fleeting) return [];
-    if (!session.keys.has(frame.id)) session.work = session.work.then(() => this.#handle(session, frame));
+    if (!session.keys.has(frame.id)) this.#accept(session, frame);
     session.keys.add(frame.id);
     return [{ ack: frame.id, level: "local", nodes: 1 }];
   }
 
-  async #handle(session, { id, message, binary }) {
+  /** Requests about channels do not wait for handlers. */
+  #accept(session, frame) {
+    const envelope = frame.binary && Buffer.from(frame.binary, "base64").toString("utf8", MAGIC_BYTES);
+    const queue = envelope?.startsWith("r") ? "requests" : "pushes";
+    session.queues[queue] = Promise.resolve(session.queues[queue]).then(() => this.#handle(session, frame, envelope));
+  }
+
+  async #handle(session, { id, message }, envelope) {
     const answer = (said) => id.startsWith("ask:") && this.#queue(session, () => ({ answer: id, ...said() }));
-    const envelope = binary && Buffer.from(binary, "base64").toString("utf8", MAGIC_BYTES);
     if (envelope?.startsWith("r")) {
       const { subscribe = [], unsubscribe = [] } = JSON.parse(envelope.slice(1));
       for (const name of unsubscribe) if (name !== "/live") this.#leave(session, topicOf(session, name));
@@ -248,6 +263,7 @@ export class Cluster {
     }
     const [, topic, text] = envelope ? /^t(.*)\n([^]*)$/.exec(envelope) : [null, "/live", message];
     const refused = envelope && (await this.#admitPush(session, topic));
+    if (refused) this.dropped.set(text, session.id);
     if (refused && id.startsWith("ask:")) return answer(() => ({ error: refused }));
     if (refused) return this.#tell(session, { topic, refused, failed: { id, reason: refused, message: text } });
     if (topic === BOARD) {
@@ -263,9 +279,9 @@ export class Cluster {
   async #admitPush(session, topic) {
     await this.#clock.sleep(this.guardMs);
     for (let renewedBy; ; await this.#clock.sleep(1000)) {
-      const isKnown = this.#identify(session.request) !== undefined;
+      const isKnown = this.#identify(session.request) !== undefined || (session.isEnded && session.topics.has(topic));
       if (isKnown && !this.isGuardFailing) return this.banned.has(`${session.user} ${topic}`) && "members only";
-      if (!isKnown && !this.#sessions.has(session.id)) return (this.handled.push({ isLost: true, user: session.user }), "the client is gone");
+      if (!isKnown && !this.#sessions.has(session.id)) return "the client is gone";
       if (isKnown || session.link === null) continue;
       if (renewedBy === undefined) this.#tell(session, { topic, renew: true });
       if ((renewedBy ??= this.#clock.now + 5000) <= this.#clock.now) return "401 Unauthorized";

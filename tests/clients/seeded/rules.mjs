@@ -9,7 +9,7 @@ export function checkRecovery(story) {
     else if (pending > 0) story.broken("recovery", `${pending} pushes are pending`);
     for (const reader of tab.readers) {
       const now = tab.app.stateOf(reader);
-      const mayBeRefused = reader.topic === "/live" || (reader.topic === "/project/b" && story.disturbedAt >= 0) || isReplaced(story, reader);
+      const mayBeRefused = reader.topic === "/live" || story.everBanned.has(`${user} ${reader.topic}`) || isReplaced(story, reader);
       if (now !== "subscribed" && !(now === "refused" && mayBeRefused) && !(now === "closed" && isReplaced(story, reader))) story.broken("recovery", `reader ${reader.id} of ${reader.topic} is ${now}`);
       if (now === "subscribed" && cluster.banned.has(`${user} ${reader.topic}`) && reader.turns.at(-1).subscribedAt === undefined) story.broken("recovery", `reader ${reader.id} has no right`);
     }
@@ -56,20 +56,22 @@ function brokenIn(story, reader, turn, isLast) {
 
 export function checkOutcomes(story) {
   const { cluster, setup } = story;
-  for (const { tab, reader, user, text, isAsk, at, result } of story.writes) {
+  for (const { tab, reader, user, text, isAsk, at, presumed, result } of story.writes) {
     const name = `"${text.slice(0, 12)}"`;
     const handled = cluster.handled.filter((push) => push.text === text);
     for (const push of handled) {
-      if (push.user !== user) story.broken("owner", `${name} is handled as ${push.user || "a guest"}'s`);
+      if (push.user !== user && push.user !== presumed) story.broken("owner", `${name} is handled as ${push.user || "a guest"}'s`);
       if (push.topic !== reader.topic) story.broken("outcome", `${name} was for ${reader.topic}, and is handled in ${push.topic}`);
     }
     // Only a new session does not know what the one before has handled.
     if (new Set(handled.map(({ session }) => session)).size < handled.length) story.broken("outcome", `${name} is handled twice`);
     if (handled.length > 0 || story.told.has(text)) continue;
-    const isExcused = story.disturbedAt >= 0 || cluster.handled.some(({ isLost }) => isLost);
+    // A page cannot be told of a refusal once its session or its user is another one.
+    const isUntold = cluster.dropped.has(text) && (!cluster.isOpen(cluster.dropped.get(text)) || story.signedInAt >= at || tab.isGone);
+    const wasRefused = story.everBanned.has(`${user} ${reader.topic}`) || cluster.dropped.has(text);
     if (result === undefined && !tab.isGone) story.broken("outcome", `${name} is never settled`);
-    else if (result?.error && !isAsk && !isExcused && !reader.turns.some(({ wasRefused }) => wasRefused)) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
-    else if (result && !result.error && !tab.isGone && !isExcused) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
-    else if (result === undefined && setup.persists && !isAsk && !isExcused && tab.greeted === user && tab.goneAt > at + 100 && tab.isReloaded) story.broken("outcome", `${name} is lost by a reload`);
+    else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
+    else if (result && !result.error && !isUntold) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
+    else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100 && tab.isReloaded) story.broken("outcome", `${name} is lost by a reload`);
   }
 }

@@ -26,8 +26,12 @@ export class Story {
   /** The first failure of each rule. */
   failures = new Map();
   steps = [];
-  /** When something has last happened that lets a client give a push up. */
-  disturbedAt = -1;
+  /** When somebody has last signed in or out. */
+  signedInAt = -1;
+  /** Whom a node has last named to any tab. */
+  lastGreeted = undefined;
+  /** The pairs "user topic" that the guard has ever refused. */
+  everBanned = new Set();
   #isTokenStuck = false;
   #stuckUntil = 0;
   #shownAt = 0;
@@ -100,9 +104,11 @@ export class Story {
     const padding = dice.chance(0.05) ? ` ${"x".repeat(200_000)}` : "";
     const text = `${user || "guest"} ${this.writes.length}${padding}`;
     const write = { tab, reader, user, text, isAsk: dice.chance(0.2), at: this.clock.now, result: undefined };
+    // A page that has loaded offline can only presume that its user is the previous one.
+    if (tab.greeted === undefined && this.line.fault && this.setup.persists) Object.assign(write, { presumed: this.lastGreeted });
     this.say(`  ${text.slice(0, 12)} to ${reader.topic} by reader ${reader.id}`);
     this.writes.push(write);
-    const settle = (result) => (write.result = { ...result, at: this.clock.now });
+    const settle = (result) => (write.result = { ...result, hasOtherUser: [this.user, tab.user, tab.greeted ?? user].some((now) => now !== user) || this.signedInAt >= write.at });
     writer[write.isAsk ? "ask" : "push"](text).then(() => settle({}), (error) => settle({ error }));
   }
 
@@ -126,16 +132,17 @@ export class Story {
       "subscribe twice": [1, (tab) => [5, 2, 0].forEach((history) => this.#subscribe(tab, "/project/a", history))],
       unsubscribe: [2, (tab, reader) => reader && (this.say(`  reader ${reader.id}`), tab.unsubscribe(reader))],
       publish: [6, () => Array.from({ length: 1 + dice.below(3) }, () => this.#publish())],
+      "a job publishes with its key": [2, () => cluster.publish("/project/a", "eve reports", "daily-report")],
       push: [5, (tab, reader) => mayWrite(tab) && reader?.topic.startsWith("/project") && this.write(tab, reader, tab.app.writerOf(reader))],
       "change the board": [4, (tab) => mayWrite(tab) && tab.app.board()?.change(`${tab.user || "guest"} ${this.steps.length}${dice.chance(0.15) ? "!" : ""}`).catch(() => {})],
       "jobs change the board": [2, () => [1, 2, 3].forEach((job) => cluster.board.change(`job ${this.steps.length}.${job}`))],
       "push to the path": [2, (tab) => mayWrite(tab) && tab.client && this.write(tab, tab.own, tab.client)],
       "change the room during an upload": [1, (tab, reader) => {
         if (!setup.hasReact || !mayWrite(tab) || !reader?.topic.startsWith("/project")) return;
-        const [writer, user, signedIn] = [tab.app.writerOf(reader), tab.user, this.disturbedAt];
+        const [writer, user, signedIn] = [tab.app.writerOf(reader), tab.user, this.signedInAt];
         tab.subscribe(reader.topic === "/project/b" ? "/project/a" : "/project/b", 2, reader);
         // Until a node has named the next user, a page cannot know that there is one.
-        clock.after(dice.pick([10, 3000]), () => !tab.isGone && (this.disturbedAt === signedIn || tab.greeted === this.user) && this.write(tab, reader, writer, user));
+        clock.after(dice.pick([10, 3000]), () => !tab.isGone && (this.signedInAt === signedIn || tab.greeted === this.user) && this.write(tab, reader, writer, user));
       }],
       "page back": [2, (tab, reader) => reader && !setup.hasReact && this.#pageBack(tab, reader)],
       "hide or show": [2, (tab) => setup.hasReact && tab.readers.length > 0 && this.#hide(tab, dice.pick(tab.readers))],
@@ -203,7 +210,7 @@ export class Story {
     this.say(`  as ${user || "nobody"}${closesSessions ? ", and the sessions end" : ""}${how ? ", forgetting" : ""}`);
     this.user = user;
     this.#isTokenStuck = false;
-    this.disturbedAt = this.#shownAt = this.clock.now;
+    this.signedInAt = this.#shownAt = this.clock.now;
     if (!setup.hasTokens) this.browser.cookie = user || undefined;
     if (closesSessions && before !== "" && before !== user) this.cluster.closeSessions(before);
     for (const [at, tab] of this.tabs.entries()) {
@@ -213,7 +220,7 @@ export class Story {
 
   #changeRights(pair) {
     const { cluster } = this;
-    this.disturbedAt = this.clock.now;
+    this.everBanned.add(pair);
     if (cluster.banned.delete(pair)) return;
     cluster.banned.add(pair);
     if (this.dice.chance(0.5)) cluster.removePerson(...pair.split(" "));

@@ -159,7 +159,8 @@ export class Tab {
         if (this.#sockets.at(-30) > clock.now - 15_000) story.broken("recovery", "30 WebSockets within 15 s");
       },
       onStatus: (status, retryAfter) => {
-        if (retryAfter !== undefined) this.#notBefore = clock.now + retryAfter * 1000;
+        // The answer to a request from before a sign-in does not bind the next user.
+        if (retryAfter !== undefined && clock.now > story.signedInAt + 50) this.#notBefore = clock.now + retryAfter * 1000;
         if (status >= 400) story.say(`  ${status}`, true);
       },
       onFrames: (text) => {
@@ -168,6 +169,7 @@ export class Tab {
         if (hello === null) return;
         const { user, session } = JSON.parse(hello[1]);
         const name = user.replace("key of ", "");
+        story.lastGreeted = name;
         if (name !== this.greeted) this.#beginAnew(name);
         else if (session !== this.#session) for (const reader of [this.own, ...this.readers]) reader.turns.at(-1).wasAway = true;
         this.#session = session;
