@@ -7,7 +7,7 @@ use crate::support;
 async fn drive(driver: &str, example: &str) {
     let has_all = support::has_stock_clients() && support::has_program("nginx");
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
-    let (driver, program) = (format!("{driver}.mjs"), support::example(example));
+    let (driver, program) = (format!("pages/examples/{driver}.mjs"), support::example(example));
     let mut command =
         support::node_js(&[&driver, program.to_str().unwrap(), "--chromium", &chromium]);
     assert!(command.status().await.unwrap().success());
@@ -36,7 +36,7 @@ async fn the_page_of_hello_shows_its_node_and_fits_a_phone() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_python_job_notifies_a_user_once_through_the_shipped_nginx_and_a_kill() {
-    drive("deployment", "notifications").await;
+    drive("notifications-deployment", "notifications").await;
 }
 
 fn deploy_folder() -> PathBuf {
