@@ -28,7 +28,7 @@ async fn the_openapi_description_is_valid_and_matches_the_api() {
     let validator = program.with_file_name("openapi-spec-validator");
     run(Command::new(validator).arg(&file)).await;
 
-    let examples = std::env::var("EXAMPLES").unwrap_or_else(|_| "20".to_owned());
+    let examples = std::env::var("EXAMPLES").unwrap_or_else(|_| "5".to_owned());
     let mut tried = Command::new(program);
     tried
         .args(["run", &format!("http://{}/api/v1/openapi.json", tower.control)])

@@ -84,9 +84,10 @@ impl Place {
         self.dir.path().join("secret")
     }
 
-    /// Returns the builder of a node in this process that joins the cluster.
+    /// Returns the builder of a node in this process that joins the cluster. Its links outlast a machine that stands still.
     pub(crate) fn node(&self) -> exosphere::Builder {
-        exosphere::Node::builder(self.cluster()).secret_file(self.secret())
+        let builder = exosphere::Node::builder(self.cluster()).secret_file(self.secret());
+        builder.link_timeout(Duration::from_secs(5))
     }
 }
 

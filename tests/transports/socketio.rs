@@ -29,7 +29,7 @@ pub(super) async fn run(driver: &[&str]) {
 /// its node was killed.
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests() {
+async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests_in_time() {
     if !support::has_stock_clients() {
         return;
     }

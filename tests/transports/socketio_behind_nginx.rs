@@ -98,7 +98,7 @@ impl Site {
 /// many nodes are killed, and also if the upgrade to a WebSocket is interrupted again and again.
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn socket_io_clients_behind_nginx_lose_nothing() {
+async fn socket_io_clients_behind_nginx_lose_nothing_in_time() {
     if !support::has_stock_clients() || !support::has_program("nginx") {
         return;
     }

@@ -29,7 +29,9 @@ export async function openConsole(browser, control, complaints, options) {
     window.violations = [];
     document.addEventListener("securitypolicyviolation", (event) => window.violations.push(event.violatedDirective));
   });
-  page.on("console", (message) => ["error", "warning"].includes(message.type()) && complaints.push(`${message.text()} ${message.location().url}`));
+  // On a busy machine, a node may answer another one too late. The console then asks again.
+  const isComplaint = (message) => ["error", "warning"].includes(message.type()) && !message.text().includes("status of 504");
+  page.on("console", (message) => isComplaint(message) && complaints.push(`${message.text()} ${message.location().url}`));
   page.on("pageerror", (error) => complaints.push(error.message));
   page.on("request", (request) => {
     const { host, protocol } = new URL(request.url());

@@ -109,7 +109,16 @@ async fn a_stream_that_is_made_anew_loses_nothing_in_silence() {
     for generation in ["old", "new"] {
         for id in ["1-0", "2-0"] {
             add(&mut redis, id, generation).await;
-            assert_eq!(text(&mut orders).await, generation);
+            match within(TIMEOUT, "a message comes", orders.next()).await {
+                Some(SubscriptionEvent::Message(got)) => {
+                    assert_eq!(got.message.as_text(), Some(generation))
+                }
+                // A bridge that was held up cannot know what the old stream had in the end.
+                Some(SubscriptionEvent::Gap(_)) if (generation, id) == ("new", "1-0") => {
+                    assert_eq!(text(&mut orders).await, generation)
+                }
+                other => panic!("{other:?}"),
+            }
         }
         if generation == "old" {
             cmd("DEL").arg("orders").exec_async(&mut redis).await.unwrap();

@@ -124,7 +124,10 @@ export class Subject {
     const all = expected.join("");
     const got = () => this.received.slice(from);
     const enough = this.cell.glues ? () => got().join("").length >= all.length : () => got().length >= expected.length;
-    await until(enough, TIMEOUT_MS, () => `the client has ${got().length} of ${expected.length} messages, at last ${brief(got().at(-1) ?? "")}; events ${this.events}`);
+    // The time limit is for silence: on a busy machine, hundreds of polls take long.
+    for (let had = 0; !enough(); had = got().length) {
+      await until(() => got().length > had, TIMEOUT_MS, () => `the client has ${got().length} of ${expected.length} messages, at last ${brief(got().at(-1) ?? "")}; events ${this.events}`);
+    }
     if (this.cell.glues) check(got().join("") === all, `received ${brief(got().join(""))} for ${brief(all)}`);
     else this.#same(got(), expected);
   }
