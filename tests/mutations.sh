@@ -2,6 +2,7 @@
 # Proves that the simulation can fail: takes out, one by one, lines that keep an invariant, and
 # expects the simulation to notice each. Works on a copy; the tree is left alone.
 # Where a fault is too rare for that, the mutation names the unit test that must notice it.
+# Each rule of the seeded runs of whole nodes and of the script has a mutation too, which that very rule must notice.
 #
 # An optimized build takes minutes, so all mutations share one: each changed function gets its mutated
 # body as a first branch, which the variable MUTATION chooses. So only bodies of functions can be mutated.
@@ -28,8 +29,9 @@ cat >>"$copy/src/lib.rs" <<'RUST'
 static MUTATION: std::sync::LazyLock<Option<usize>> =
     std::sync::LazyLock::new(|| std::env::var("MUTATION").ok()?.parse().ok());
 RUST
+ln -s "$root/tests/clients/node_modules" "$copy/tests/clients/"
 names=()
-unit_tests=()
+checks=()
 missed=0
 
 # add_branches <number> <original> <mutated> <file>: adds the bodies that differ to the functions of the file.
@@ -39,7 +41,7 @@ add_branches() {
 my $number = shift;
 my $path = $ARGV[2];
 my ($original, $mutated, $file) = <>;
-my $function = qr/^( *)(?:pub(?:\([^)]*\))? )?fn [^{]*\{\n\K(.*?)(?=^\1\})/ms;
+my $function = qr/^( *)(?:pub(?:\([^)]*\))? )?(?:async )?fn [^{]*\{\n\K(.*?)(?=^\1\})/ms;
 sub take_bodies { my @bodies; $_[0] =~ s/$function/push @bodies, $2; ""/ge; @bodies }
 exit 1 if $original eq $mutated;
 my @old = take_bodies($original);
@@ -58,21 +60,37 @@ PERL
 }
 
 report() {
-  printf '%-60s %s\n' "$1" "$2"
+  printf '%-72s %s\n' "$1" "$2"
 }
 
-# mutate <name> <file below src/proto> <perl expression> [unit test]: adds a mutation to the build.
-mutate() {
-  local name=$1 file=src/proto/$2 expression=$3
+# add <name> <file> <perl expression> <check>: adds a mutation. The script is compiled for each run, so it needs no branch.
+add() {
+  local name=$1 file=$2 expression=$3 number=${#names[@]}
   [[ $name == *"$only"* ]] || return 0
-  perl -0pe "$expression" "$root/$file" >"$copy/mutated"
-  if add_branches "${#names[@]}" "$root/$file" "$copy/mutated" "$copy/$file"; then
+  perl -0pe "$expression" "$root/$file" >"$copy/mutated-$number"
+  if ! cmp -s "$root/$file" "$copy/mutated-$number" &&
+    { [[ $file == *.js ]] || add_branches "$number" "$root/$file" "$copy/mutated-$number" "$copy/$file"; }; then
     names+=("$name")
-    unit_tests+=("${4:-}")
+    checks+=("$4")
   else
     report "$name" 'NO LONGER FITS THE SOURCE'
     missed=$((missed + 1))
   fi
+}
+
+# mutate <name> <file below src/proto> <perl expression> [unit test]
+mutate() {
+  add "$1" "src/proto/$2" "$3" "${4:+unit $4}"
+}
+
+# whole <test of tests/whole> <rule> <name> <file below src> <perl expression>
+whole() {
+  add "${1%%::*}, $2: $3" "src/$4" "$5" "whole $1 ${2// /.}"
+}
+
+# script <rule> <name> <file of the script's parts> <perl expression>
+script() {
+  add "script, $1: $2" "src/server/script/parts/$3" "$4" "script src/server/script/parts/$3 ${1// /.}"
 }
 
 mutate 'a log drops what not all live nodes have' log/topic_log.rs \
@@ -125,8 +143,8 @@ mutate 'operations are applied while a snapshot is taken over' core/links.rs \
 mutate 'reports are sent while a snapshot is taken over' core/links.rs \
   's/if self\.restoring\.is_none\(\) \{/if true {/' \
   progress_reports_wait_until_a_snapshot_is_restored
-mutate 'handlers are told while a snapshot is taken over' core/pushes.rs \
-  's/restoration\.hold_pushes\(session\);\n\s+return None;/let _ = restoration;/' \
+mutate 'handlers are told while a snapshot is taken over' core/pushes/turns.rs \
+  's/if core\.restoring\.is_some\(\) \{/if false {/' \
   a_handler_gets_no_push_until_a_snapshot_is_restored
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
@@ -181,10 +199,12 @@ mutate 'a takeover says nothing of what it follows' replication/dependencies.rs 
 mutate 'a takeover waits for nothing' sessions/takeovers.rs \
   's/Some\(next\) => here >= next,/Some(_) => true,/; s/WAIT_FOR(;| \})/Duration::ZERO$1/g; s/any\(is_coming\)/take(0).$&/' \
   a_takeover_is_done_once_the_operations_that_the_last_owner_names_are_applied
-mutate 'every node tells the handler' core/pushes.rs \
-  's/if owner != self\.id \|\| self\.is_taking_over\(session\) \|\| self\.leaving \{/if owner.to_bits() == u64::MAX {/; s/\n\s+&& known\.claim\.node == self\.id\n\s+&& !self\.is_taking_over\(session\)//'
+mutate 'every node tells the handler' core/pushes/turns.rs \
+  's/if !is_own \|\| .* \{/if false {/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
+mutate 'a handover names no running push' core/takeover.rs \
+  's/released\.running = running\.map.*;//'
 mutate 'the handler is told again after each takeover' pushing/inbox.rs \
-  's/push\.begun = true;/push.begun = false;/; s/find\(\|push\| !push\.begun\)/next()/' \
+  's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
 mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
   's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(epoch\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(epoch).is_none() \&\& false }/'
@@ -193,7 +213,7 @@ mutate 'a message with a known key is published again' replica/fold.rs \
 mutate 'both messages with one key are delivered' replica.rs \
   's/Arc::new\(entry\.emptied\(is_history\)\)/{ let _ = is_history; Arc::clone(&entry) }/'
 mutate 'a snapshot does not say which keys are known' replication/snapshot.rs \
-  's/replica\.published_keys\(\)/replica.published_keys().take(0)/' \
+  's/replica\.keys\.iter\(now\)/$&.take(0)/' \
   a_snapshot_contains_the_key_of_a_trimmed_message
 mutate 'each node publishes with a key of its own what is due' duties/schedules.rs \
   's/self\.plan\.accepted, self\.plan\.turn\)/format_args!("{:p}", &self.plan), self.plan.turn)/'
@@ -217,8 +237,8 @@ mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
 mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//' \
   an_operation_with_an_unknown_dependency_is_applied_after_a_timeout
-mutate 'what a push led to does not follow the push' core/pushes.rs \
-  's/if !self\.replica\.is_retired\(id\.origin\) \{/if false {/' \
+mutate 'what a push led to does not follow the push' core/pushes/turns.rs \
+  's/if !core\.replica\.is_retired\(id\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_dead_for\(GIVE_UP_AFTER\) && !is_coming/is_dead_for(GIVE_UP_AFTER) \&\& (true || is_coming)/' \
@@ -233,7 +253,7 @@ mutate 'a session waits for ever for what another node handled' core/sweep.rs \
   's/self\.close_idle\(now\);/let _ = Self::close_idle;/' \
   a_session_ends_once_another_node_has_handled_its_pushes
 mutate 'a session is closed whatever it has pushed' core/pushes.rs \
-  's/if is_own && !is_idle \{/if is_own \&\& !is_idle \&\& false {/' \
+  's/if self\.is_idle\(session\) \{/if true {/' \
   a_session_ends_once_all_its_pushes_are_handled
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.index_session\(session, topic\);/let _ = topic;/' \
@@ -245,26 +265,101 @@ mutate 'a reader is woken only once in a loan' readers/live_topic.rs \
 mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
   's/entry\.to\(\)\.include\(reader\.session\)/true/'
 
-# check [unit test]: runs the unit test, or else the simulation.
+whole channels::rights rights 'a returning client is not checked again' app/route/rights.rs \
+  's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
+whole channels::rights once 'a channel resumes at the end' app/route/channels.rs \
+  's/from = Some\(position\);//'
+whole channels::rights outcome 'a failed push is not reported' app/route/pushes.rs \
+  's/self\.report_failure\(key, message, close\);//'
+whole channels::rights share 'a greedy user does not give way first' proto/log/topics/fair_share.rs \
+  's/self\.drop_largest\(people, .*;//'
+whole channels::rights state 'a change is applied across a hole' client/state/follower.rs \
+  's/\*next\.key\(\) <= self\.version\.saturating_add\(1\)/true/'
+whole deploys::ready ready 'a node is ready before it has caught up' hub/catching_up.rs \
+  's/Some\(lacks\) => return Some\(lacks\),/Some(_) => Self::Ready,/'
+whole deploys::ready age 'a message gets younger in a snapshot' proto/replication/snapshot.rs \
+  's/Arc::make_mut\(&mut entry\)\.age = age;/Arc::make_mut(\&mut entry).age = Duration::ZERO;/'
+whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \
+  's/self\.seen\.record\([^{]*?cause\)/(true | $&)/'
+whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
+  's/self\.finish_pushes\(end\)\.await;//'
+whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/core/pushes/turns.rs \
+  's/self\.runs_elsewhere\(now\) \|\| //'
+whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
+  's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
+whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
+  's/\{ Queue::Requests \} else/{ Queue::Handler } else/'
+whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/route/channels.rs \
+  's/Turns::last_before\(core, id, &question\)/$&.filter(|_| false)/'
+whole pushes:: told 'a failure looks like a refusal' app/handler/errors.rs \
+  's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
+whole keys:: 'one lifetime' 'a key gets younger in a snapshot' proto/log/published_keys.rs \
+  's/self\.insert\(place, id, age, /self.insert(place, id, Duration::ZERO, /'
+whole keys:: 'one lifetime' 'a client keeps a key for ever' client/seen.rs \
+  's/match first\.1\.zip\(cause\.keyed_at\)/$&.filter(|_| false)/'
+whole keys:: gap 'a second restart is not noticed' proto/replica/returns.rs \
+  's/let is_missed = is_adrift/let is_missed = false/'
+
+script once 'a message that comes again is new' inbox.js \
+  's/if \(!this\.#marks\.advance\(frame\)\) return false;//'
+script once 'a key is kept for ever' inbox.js \
+  's/595_000/Infinity/'
+script outcome 'a refused push is not reported' channels.js \
+  's/this\.#fail\(channel, new Refusal\(refused.*;/void 0;/'
+script state 'a change is applied across a hole' state.js \
+  's/copy\.ahead\.set\(message\.version, /copy.ahead.set(copy.version + 1, /'
+script owner 'the next user sends the pushes of the one before' postman.js \
+  's/this\.#disown\(owns\);//'
+script recovery 'Retry-After is ignored' dialing.js \
+  's/if \(waitMs > 0\) this\.#notBefore/if (false) this.#notBefore/'
+
+# first_failure <rule> <command>: runs the command for one seed after the other, until a seed breaks the rule.
+first_failure() {
+  local seed
+  for ((seed = 0; seed < SEEDS; seed++)); do
+    if ! SEED=$seed "${@:2}" >seed.log 2>&1 && grep -aqE "^(broken|seed $seed): $1:" seed.log; then
+      echo "1 of $((seed + 1)) seeds failed, first seed $seed: ${1//./ }:"
+      return 1
+    fi
+  done
+}
+
+run_script() {
+  node tests/clients/seeded/run.mjs --seed "$SEED"
+}
+
+# check [unit TEST | whole TEST RULE | script FILE RULE]: fails if the check notices a fault. The default is the simulation.
 check() {
-  if [[ -n ${1:-} ]]; then
-    cargo test --quiet --target-dir "$target/mutations" --lib "$1"
-  else
-    cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test simulation every_promise
-  fi
+  local status=0
+  case ${1:-} in
+  unit) cargo test --quiet --target-dir "$target/mutations" --lib "$2" ;;
+  whole) first_failure "$3" cargo test --quiet --target-dir "$target/mutations" --test whole -- --include-ignored "$2" ;;
+  script)
+    cp "mutated-$MUTATION" "$2"
+    first_failure "$3" run_script || status=$?
+    cp "$root/$2" "$2"
+    return "$status"
+    ;;
+  *) cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test simulation every_promise ;;
+  esac
 }
 
 cd "$copy"
 sed -i '1i #![allow(warnings)]' src/lib.rs
-# Without a mutation, the copy must keep the rules.
-check proto::
-SEEDS=20 check
+# Without a mutation, the copy must build and keep the rules.
+[[ ${checks[*]} != *unit* ]] || check unit proto::
+[[ ${checks[*]} != *whole* ]] || SEEDS=1 cargo test --quiet --target-dir "$target/mutations" --test whole keys::
 for number in "${!names[@]}"; do
-  if MUTATION=$number check "${unit_tests[number]}" >log 2>&1; then
-    report "${names[number]}" "NOT NOTICED by ${unit_tests[number]:-$SEEDS seeds}"
+  [[ -n ${checks[number]} ]] || { SEEDS=20 check; break; }
+done
+for number in "${!names[@]}"; do
+  read -r -a how <<<"${checks[number]}"
+  [[ ${how[0]:-} == unit ]] && by=${how[1]} || by=
+  if MUTATION=$number check "${how[@]}" >log 2>&1; then
+    report "${names[number]}" "NOT NOTICED by ${by:-$SEEDS seeds}"
     missed=$((missed + 1))
   else
-    report "${names[number]}" "${unit_tests[number]:-$(perl -ne \
+    report "${names[number]}" "${by:-$(perl -ne \
       'if (/\d+ of (\d+) seeds failed, first seed \d+: ([^:]*):/) { print "$2, after $1 seeds"; exit }' log)}"
   fi
 done
