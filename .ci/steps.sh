@@ -38,15 +38,6 @@ finish() {
     printf '\n=== all is well after %d s\n' $((SECONDS - began))
 }
 
-# Lints the library with each of these sets of features.
-lint_features() {
-    local set
-    for set in "$@"; do
-        echo "--- ${set:-no feature}"
-        cargo clippy --no-default-features --features "$set" -- -D warnings
-    done
-}
-
 system() {
     local wanted=()
     command -v node >/dev/null && command -v npm >/dev/null || wanted+=(nodejs npm)

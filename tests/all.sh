@@ -4,10 +4,11 @@
 #   bash tests/all.sh               all but the long tests, and then a list of the 20 slowest
 #   bash tests/all.sh FILTER...     the tests whose names contain a filter; takes the options of `cargo nextest run`
 #   bash tests/all.sh --long [...]  the long tests, which `.config/nextest.toml` lists, with optimized code
+#   bash tests/all.sh --frozen [...] all but those named `_in_time`, while their processes stop for 2 s in every 10
 #   bash tests/all.sh --install     only installs
-#   bash tests/all.sh --build       only builds the tests; `--build-simulations` builds those of `tests/proto`
+#   bash tests/all.sh --build       only builds the tests
 #
-# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test` runs.
+# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs.
 #
 # The stock clients need Node and npm, the page needs Chromium, the cases of Autobahn need Python. On a
 # machine without them their tests are skipped, loudly; with CI set, that is a failure.
@@ -201,20 +202,7 @@ build() {
 }
 
 run() {
-    cargo nextest run "${everything[@]}" --cargo-profile "$profile" --run-ignored all "$@"
-}
-
-list() {
-    cargo nextest list --cargo-quiet --message-format oneline "$@" | sort
-}
-
-# Sets `tests` and `doctests` to the arguments that choose what `cargo test` does not run.
-choose_the_rest() {
-    local everyday all
-    everyday=$(list)
-    all=$(list "${everything[@]}" --run-ignored all)
-    read -r -a tests <<<"-- --exact $(comm -13 <(echo "$everyday") <(echo "$all") | awk '{ printf "%s ", $2 }')"
-    doctests=(tests/external src/bridge src/cluster/backplane src/server/grpc src/hub/traces)
+    "${around[@]}" cargo nextest run "${everything[@]}" --cargo-profile "$profile" --run-ignored "$ignored" "$@"
 }
 
 # An interrupted incremental build can make the next one fail to link, and the build of these may be interrupted.
@@ -237,12 +225,13 @@ run_everything() {
         renice 19 "$BASHPID" >/dev/null
         # The model's search does not depend on the library, so it is among the long checks.
         simulate -- --skip all_rules_hold_in_every_scenario || failed=$?
-        cargo test "${everything[@]}" --doc -- "${doctests[@]}" && exit "${failed:-0}"
+        [[ $ignored == only ]] || cargo test "${everything[@]}" --doc || failed=$?
+        exit "${failed:-0}"
     ) </dev/null >"$log" 2>&1 &
     background=$!
     set +m
     trap 'kill -- "-$background" 2>/dev/null || true; rm -f "$log"' EXIT
-    run "${tests[@]}" || status=$?
+    run || status=$?
     echo "waiting for the simulations and the doctests"
     renice 0 -g "$background" >/dev/null 2>&1 || true # Only root may. On a busy machine they starve otherwise.
     wait "$background" || status=$?
@@ -255,8 +244,8 @@ run_everything() {
 
 everything=(--workspace --all-features)
 profile=test
-tests=()
-doctests=()
+around=()
+ignored=all
 mkdir -p "$target"
 tools=$(cd "$target" && pwd)/tools
 PATH=$PATH:$tools/bin
@@ -264,16 +253,21 @@ status=0
 case ${1:-} in
 --install) install ;;
 --build) build ;;
---build-simulations) simulate --no-run ;;
 --long)
     install
     profile=full
     build
     run --profile long "${@:2}" || status=$?
     ;;
+--frozen)
+    install
+    build
+    around=(python3 tests/freeze.py)
+    run --filterset 'not test(/_in_time$/)' "${@:2}" || status=$?
+    ;;
 "")
     install
-    [[ -z ${SKIP_EVERYDAY:-} ]] || choose_the_rest
+    [[ -z ${SKIP_EVERYDAY:-} ]] || ignored=only
     build
     run_everything || status=$?
     ;;

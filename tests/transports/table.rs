@@ -52,7 +52,17 @@ async fn start(place: &Place) -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier: other software"]
+async fn the_latest_stock_client_works_over_each_of_its_transports() {
+    try_cells("5.0.45").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier: slow"]
 async fn every_stock_client_works_over_each_of_its_transports() {
+    try_cells(&std::env::var("TABLE").unwrap_or_default()).await;
+}
+
+async fn try_cells(wanted: &str) {
     if !support::has_stock_clients() {
         return;
     }
@@ -63,6 +73,6 @@ async fn every_stock_client_works_over_each_of_its_transports() {
     let mut driver =
         support::node_js(&["drivers/atmosphere/compatibility.mjs", &urls[0], &urls[1]]);
     // The output is not captured, because the growing table is worth seeing.
-    let status = driver.stdin(Stdio::null()).status().await.unwrap();
+    let status = driver.env("TABLE", wanted).stdin(Stdio::null()).status().await.unwrap();
     assert!(status.success(), "the table has a cell that fails");
 }
