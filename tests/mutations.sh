@@ -280,7 +280,7 @@ whole deploys::ready ready 'a node is ready before it has caught up' hub/catchin
 whole deploys::ready age 'a message gets younger in a snapshot' proto/replication/snapshot.rs \
   's/Arc::make_mut\(&mut entry\)\.age = age;/Arc::make_mut(\&mut entry).age = Duration::ZERO;/'
 whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \
-  's/self\.seen\.record\([^{]*?cause\)/(true | $&)/'
+  's/self\.seen\.record\([^()]*cause\)/(true | $&)/'
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
   's/self\.finish_pushes\(end\)\.await;//'
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/core/pushes/turns.rs \

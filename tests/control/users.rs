@@ -123,7 +123,10 @@ async fn a_push_that_a_guard_refuses_after_a_sign_out_is_counted_logged_and_expl
     let banned = ban.clone();
     let wait_for_ban = move |_: Session, _: Message| {
         let mut is_banned = banned.subscribe();
-        async move { Ok(drop(is_banned.wait_for(|is_banned| *is_banned).await)) }
+        async move {
+            is_banned.wait_for(|is_banned| *is_banned).await.unwrap();
+            Ok(())
+        }
     };
     let tower =
         Tower::start(site(&place).route("/room", wait_for_ban).authorize("/room", guard)).await;
