@@ -277,8 +277,8 @@ whole channels::rights state 'a change is applied across a hole' client/state/fo
   's/\*next\.key\(\) <= self\.version\.saturating_add\(1\)/true/'
 whole deploys::ready ready 'a node is ready before it has caught up' hub/catching_up.rs \
   's/Some\(lacks\) => return Some\(lacks\),/Some(_) => Self::Ready,/'
-whole deploys::ready age 'a message gets younger in a snapshot' proto/replication/snapshot.rs \
-  's/Arc::make_mut\(&mut entry\)\.age = age;/Arc::make_mut(\&mut entry).age = Duration::ZERO;/'
+whole deploys::ready age 'a message gets younger in a journal' proto/wire/encoded.rs \
+  's/fn older_by.*\{\n/$&let age = Duration::ZERO;\n/'
 whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \
   's/self\.seen\.record\([^()]*cause\)/(true | $&)/'
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \

@@ -159,7 +159,7 @@ impl Story {
         if !self.has_stores {
             self.known.clear();
         }
-        self.cluster.run_for(SECOND);
+        self.cluster.run_for(5 * SECOND); // The nodes have met then.
         if self.dice.happens(600) {
             self.publish();
         }

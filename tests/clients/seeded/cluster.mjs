@@ -5,7 +5,7 @@ import { Board, BOARD } from "./board.mjs";
 
 const SESSION_KEPT_MS = 120_000;
 const HEARTBEAT_MS = 25_000;
-const KEY_KEPT_MS = 600_000;
+export const KEY_KEPT_MS = 600_000;
 const NEWS = "ask:0000000000000000.";
 const MAGIC_BYTES = 11;
 

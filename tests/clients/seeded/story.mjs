@@ -3,7 +3,7 @@
 import { BOARD } from "./board.mjs";
 import { Browser } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
-import { Cluster } from "./cluster.mjs";
+import { Cluster, KEY_KEPT_MS } from "./cluster.mjs";
 import { FAULTS, Line } from "./line.mjs";
 import { checkOutcomes, checkReaders, checkRecovery } from "./rules.mjs";
 import { Tab } from "./tab.mjs";
@@ -72,10 +72,14 @@ export class Story {
       if (tab.user !== this.user) tab.signIn(this.user);
       for (const reader of tab.readers.filter(({ isHidden }) => isHidden)) this.#hide(tab, reader, false);
     }
+    cluster.publish("/project/a", "eve reports", "last-report");
     await clock.pass(RECOVERY_MS);
+    checkRecovery(this);
+    await clock.pass(KEY_KEPT_MS - RECOVERY_MS);
+    cluster.publish("/project/a", "eve reports again", "last-report");
     for (const topic of [...PROJECTS, "/live", "@me"]) this.#publish(topic);
     await clock.pass(10_000);
-    for (const check of [checkRecovery, checkReaders, checkOutcomes]) check(this);
+    for (const check of [checkReaders, checkOutcomes]) check(this);
     for (const tab of this.tabs) if (tab.app.board()) tab.checkBoard(tab.board, true);
   }
 
