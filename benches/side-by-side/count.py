@@ -60,9 +60,9 @@ def control(server: Server, command: str) -> None:
         subprocess.run(["callgrind_control", command, str(pid)], check=True, capture_output=True)
 
 
-def send(crowd: Crowd, silent_nodes: int, seconds: float) -> float:
+def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int = RATE) -> float:
     """Returns how many messages were sent."""
-    crowd.begin_sending(silent_nodes, (RATE, seconds))
+    crowd.begin_sending(silent_nodes, (rate, seconds))
     return crowd.end()[0]["messages"]
 
 
@@ -82,6 +82,8 @@ def profile(chat: pathlib.Path, roles: tuple[str, ...], folder: pathlib.Path) ->
             crowd.do("join")
         time.sleep(2)  # Until all nodes know all clients.
         control(server, "--instr=on")
+        # Callgrind now translates all code again. Under the full load, the nodes would take each other for dead.
+        send(busy, len(server.ports) - 1, WARM_SECONDS, RATE // 10)
         send(busy, len(server.ports) - 1, WARM_SECONDS)
         control(server, "--zero")
         messages = send(busy, len(server.ports) - 1, SECONDS)
