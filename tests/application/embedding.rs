@@ -385,7 +385,13 @@ async fn a_message_to_a_session_reaches_it_on_another_node() {
     assert_eq!(client.closed().await, 1000);
     let Told::Disconnect(ended, _) = next(&mut tells).await else { panic!("no disconnect") };
     assert_eq!(ended, session.id());
-    assert!(session.send("nowhere").await.is_err());
+    // The owner closes the session, and the first node hears of that a moment later.
+    let refused = async {
+        while session.send("nowhere").await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    within(TIMEOUT, "a message to the closed session is refused", refused).await;
     assert!(timeout(QUIET, tells.recv()).await.is_err(), "no further call");
 }
 

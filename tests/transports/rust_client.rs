@@ -377,9 +377,9 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     let refused = Err(PushError::Refused { reason: "not now".to_owned() });
     assert_eq!(within(TIMEOUT, "the push is refused", pushed.remove(0)).await, refused);
 
-    let frame = tungstenite::protocol::CloseFrame { code: 4409.into(), reason: "newer".into() };
+    let frame = tungstenite::protocol::CloseFrame { code: 4403.into(), reason: "bye".into() };
     node.0.send(tungstenite::Message::Close(Some(frame))).await.unwrap();
-    let ended = Event::Ended { code: 4409, reason: "newer".to_owned() };
+    let ended = Event::Ended { code: 4403, reason: "bye".to_owned() };
     assert_eq!(next(&mut client).await, ended);
     assert_eq!(within(TIMEOUT, "the end", client.next()).await, None);
 }

@@ -234,8 +234,10 @@ impl Record {
                     format!("one lifetime: device {device} gets {index} twice"),
                 );
             }
-            Event::Gap { .. } => {
-                *last_gap = self.steps.now();
+            Event::Gap { topic, .. } => {
+                if topic.as_str() == NEWS {
+                    *last_gap = self.steps.now();
+                }
                 self.steps.step("gaps", format!("device {device} sees {event:?}"));
                 self.steps.check(!has_stores, format!("gap: device {device} gets a false one"));
             }
