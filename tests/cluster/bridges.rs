@@ -200,7 +200,9 @@ async fn survive_deaths(bridge: &dyn Fn(&'static str) -> Bridge, other: Other) {
     let start = || {
         let into = bridge("orders").into_topic("/orders").name("in");
         let out = bridge("chats").from_topics("/chats").name("out");
-        Mortal::start(place.node().bridge(into).bridge(out))
+        // The takeover is timed, so these links break as soon as real ones.
+        let builder = place.node().link_timeout(Duration::from_millis(1_450));
+        Mortal::start(builder.bridge(into).bridge(out))
     };
     let steady = place.node().start().await.unwrap();
     let mut mortals = vec![start().await, start().await];
