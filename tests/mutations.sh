@@ -9,7 +9,7 @@
 # A function that returns `impl Trait` cannot have two bodies: its mutation must use the condition `MUTATED`.
 #
 #   tests/mutations.sh            tries all
-#   tests/mutations.sh departed   tries those whose name contains this
+#   tests/mutations.sh departed   tries those whose name matches this
 #
 #   SEEDS=n             how many seeds each mutation may survive; 250 if it is not set
 #   CARGO_TARGET_DIR    where to build; the crate's own target directory if it is not set
@@ -66,7 +66,7 @@ report() {
 # add <name> <file> <perl expression> <check>: adds a mutation. The script is compiled for each run, so it needs no branch.
 add() {
   local name=$1 file=$2 expression=$3 number=${#names[@]}
-  [[ $name == *"$only"* ]] || return 0
+  [[ $name =~ $only ]] || return 0
   perl -0pe "$expression" "$root/$file" >"$copy/mutated-$number"
   if ! cmp -s "$root/$file" "$copy/mutated-$number" &&
     { [[ $file == *.js ]] || add_branches "$number" "$root/$file" "$copy/mutated-$number" "$copy/$file"; }; then
