@@ -304,8 +304,8 @@ script once 'a message that comes again is new' inbox.js \
   's/if \(!this\.#marks\.advance\(frame\)\) return false;//'
 script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
-script outcome 'a refused push is not reported' channels.js \
-  's/this\.#fail\(channel, new Refusal\(refused.*;/void 0;/'
+script outcome 'a push is not sent on the next connection' outbox.js \
+  's/push\.connection !== connection &&/push.connection == null &&/'
 script state 'a change is applied across a hole' state.js \
   's/copy\.ahead\.set\(message\.version, /copy.ahead.set(copy.version + 1, /'
 script owner 'the next user sends the pushes of the one before' postman.js \
