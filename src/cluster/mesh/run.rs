@@ -315,7 +315,9 @@ impl MeshTask {
         let departed: Vec<_> = self.departed.keys().copied().collect();
         let mut telling = std::pin::pin!(hub.with_when_free(|core, now| {
             act(core, now);
-            departed.into_iter().for_each(|node| note_gone(core, node));
+            for node in departed {
+                note_gone(core, node);
+            }
         }));
         loop {
             tokio::select! {
