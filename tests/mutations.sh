@@ -96,6 +96,9 @@ script() {
 mutate 'a log drops what not all live nodes have' log/topic_log.rs \
   's/entry\.is_past \|\| stable\.covers/true || stable.covers/g' \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
+mutate 'a handover overtakes the end of an earlier run' core/takeover.rs \
+  's/self\.follow_handled\(session, now\);//' \
+  each_push_runs_once_however_frames_overtake_each_other
 mutate 'a log drops what not all sessions have' log/topic_log.rs \
   's/if is_settled && \(/if (true || is_settled) && (/'
 mutate 'a log drops at once, without the floor' log/topic_log.rs \

@@ -136,7 +136,7 @@ impl Core {
     }
 
     /// Orders this node's next operations after the `Handled` operations of a session's pushes.
-    fn follow_handled(&mut self, session: SessionId, now: Instant) {
+    pub(super) fn follow_handled(&mut self, session: SessionId, now: Instant) {
         for (origin, next) in self.replica.take_handled(session).iter() {
             self.follow_journal(origin, next, now);
         }

@@ -163,6 +163,8 @@ impl Core {
                 let running =
                     self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.running(now));
                 released.running = running.map(|(key, runner)| (key.clone(), runner)).collect();
+                // An earlier owner's handler may have returned meanwhile. The next owner must not run its push again.
+                self.follow_handled(session, now);
                 self.hand_over(released);
             }
         }

@@ -26,6 +26,7 @@ mod explain;
 mod gaps;
 mod leases;
 mod load;
+mod moves;
 mod partitions;
 mod posts;
 mod presence;

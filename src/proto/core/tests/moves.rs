@@ -1,0 +1,108 @@
+//! Goal: each push runs once, in order and alone, however the frames between nodes overtake each other.
+//!
+//! Method: a seed chooses each step. The client moves or pushes, a handler begins or returns, or one lane of one link
+//! delivers. No node dies, and no wait times out.
+
+use super::*;
+use crate::{
+    id::PushKey,
+    proto::{Push, dice::Dice},
+};
+
+const NODES: u64 = 4;
+
+struct Story {
+    seed: u64,
+    nodes: Nodes,
+    client: (u64, AttachmentKey),
+    pushed: u64,
+    begun: u64,
+    runner: Option<u64>,
+}
+
+fn key(number: u64) -> PushKey {
+    PushKey::Counted { epoch: 9, number }
+}
+
+impl Story {
+    fn new(seed: u64) -> Self {
+        let mut nodes = Nodes::new(1..=NODES);
+        let client = (1, nodes.attach(1));
+        Self { seed, nodes, client, pushed: 0, begun: 0, runner: None }
+    }
+
+    fn move_to(&mut self, id: u64, polls: bool) {
+        let now = self.nodes.now;
+        self.nodes.get(self.client.0).set_away(self.client.1, polls);
+        let core = self.nodes.get(id);
+        self.client =
+            (id, core.attach(Some(session()), session(), "/a", &Holder::default(), now).key);
+    }
+
+    fn push(&mut self) {
+        let now = self.nodes.now;
+        let core = self.nodes.get(self.client.0);
+        if core.push(self.client.1, &key(self.pushed + 1), &"p".into(), now) == Push::Accepted {
+            self.pushed += 1;
+        }
+    }
+
+    fn begin(&mut self) {
+        let now = self.nodes.now;
+        for id in 1..=NODES {
+            if self.runner != Some(id)
+                && let Some((begun, _)) = self.nodes.get(id).begin_push(session(), now)
+            {
+                self.begun += 1;
+                assert_eq!(begun, key(self.begun), "seed {}", self.seed);
+                assert_eq!(self.runner.replace(id), None, "seed {}", self.seed);
+            }
+        }
+    }
+
+    fn finish(&mut self) {
+        let now = self.nodes.now;
+        if let Some(id) = self.runner.take() {
+            self.nodes.get(id).finish_push(session(), &key(self.begun), now);
+        }
+    }
+
+    fn deliver(&mut self, from: u64, to: u64, lane: Lane) {
+        let now = self.nodes.now;
+        let sender = self.nodes.get(from);
+        for frame in sender.poll_transmit(NodeId::from_bits(to), lane, usize::MAX, now) {
+            let frame = Frame::decode(&frame.to_bytes()).unwrap();
+            self.nodes.get(to).handle_frame(NodeId::from_bits(from), frame, now);
+        }
+    }
+}
+
+#[test]
+fn each_push_runs_once_however_frames_overtake_each_other() {
+    for seed in 0..std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().unwrap()) {
+        let mut dice = Dice::new(seed);
+        let mut story = Story::new(seed);
+        let choices = dice.between(10, 60);
+        for _ in 0..1_500 {
+            story.nodes.now += Duration::from_micros(500);
+            let node = dice.between(1, NODES);
+            match dice.between(0, choices) {
+                0 => story.move_to(node, dice.chance(800)),
+                1 => story.push(),
+                2 => story.finish(),
+                _ => {
+                    let lane = Lane::ALL[dice.below(Lane::ALL.len())];
+                    story.deliver(node, dice.between(1, NODES), lane);
+                }
+            }
+            story.begin();
+        }
+        for _ in 0..=story.pushed {
+            story.nodes.now += Duration::from_millis(10);
+            story.finish();
+            story.nodes.settle();
+            story.begin();
+        }
+        assert_eq!(story.begun, story.pushed, "seed {seed}: the handover is lost");
+    }
+}
