@@ -11,8 +11,7 @@
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
 //!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
 //!   All of this runs on a `thread` of its own.
-//! - Members: [`gossip`] knows which ones are alive. `warden` enforces the licensed node limit, and
-//!   `warnings` counts what other nodes do wrong.
+//! - Members: [`gossip`] knows which ones are alive. `warden` enforces the licensed node limit.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
 //!   application or a test.
 
@@ -35,7 +34,6 @@ mod thread;
 #[cfg(target_os = "linux")]
 mod udp;
 mod warden;
-mod warnings;
 
 pub use backplane::{Backplane, Carrier, Datagram, Datagrams};
 pub use credentials::security::Security;

@@ -33,6 +33,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use rustix::process::{Resource, getrlimit};
 use thiserror::Error;
 
 pub use service::ControlService;
@@ -42,7 +43,7 @@ use self::{publisher::Publisher, service::Base};
 use crate::{
     hub::InvalidPattern,
     node::{IntoListener, Node, ServeError, address_in},
-    server::{Hosts, HttpLimits, Slots, Tls, TlsError, TlsFiles, service::responder},
+    server::{Hosts, HttpLimits, Tls, TlsError, TlsFiles, service::responder},
 };
 use token::Token;
 
@@ -53,8 +54,8 @@ const TOKEN_BYTES: usize = 32;
 const MIN_TOKEN_BYTES: usize = 16;
 
 /// Maximum number of simultaneous connections to the console and the API. Each has one request at a time,
-/// because they speak HTTP/1.1 only.
-const MAX_CONNECTIONS: usize = 256;
+/// because they speak HTTP/1.1 only. They may take half of the process's open files at most.
+const MAX_CONNECTIONS: u64 = 8_192;
 
 /// Configuration of Tower Control: the tokens of its operators, the hosts that it answers for, and TLS.
 ///
@@ -156,6 +157,13 @@ impl Control {
         self
     }
 
+    /// Adds a token that may read `/metrics` and nothing else, as for Prometheus. It needs at least 16 bytes, and must
+    /// differ from all other tokens.
+    pub fn metrics_token(mut self, name: impl Into<String>, token: impl AsRef<str>) -> Self {
+        self.add(Token::of_scraper(name.into(), token.as_ref()), token.as_ref());
+        self
+    }
+
     /// Returns a random token of 256 bits, as 43 characters that are safe in a URL.
     pub fn random_token() -> String {
         let mut bytes = [0; TOKEN_BYTES];
@@ -215,8 +223,9 @@ impl Node {
     /// Serves Tower Control on `addr` until the node has shut down. Without this call, a node does not
     /// serve it.
     ///
-    /// The listener speaks HTTP/1.1, and accepts 256 connections. For each token, the node runs eight requests at
-    /// once and queues 64 more. Further requests get status 429. Publishing has limits of its own.
+    /// The listener speaks HTTP/1.1, and accepts 8,192 connections, or half of the limit of open files. Beyond half of
+    /// those, idle ones give way. For each token, the node runs eight requests at once and queues 64 more. Further
+    /// requests get status 429. Publishing has limits of its own.
     ///
     /// Queries take at most a fifth of the node's time. With thousands of sessions or messages, the metric
     /// `exosphere_messages_awaited` shows the value from the previous scrape.
@@ -280,8 +289,9 @@ impl Node {
         }
         let tls = control.tls.take().map(|files| Tls::watch(files, self.client_tasks()));
         let tls = tls.transpose().map_err(ControlError::Tls)?;
-        let service = responder(service::router(self, control, &Base::default()));
-        let slots = Slots::new(MAX_CONNECTIONS).kept_like(self.slots());
+        let service =
+            responder(service::router(self, control, &Base::default(), max_connections()));
+        let slots = self.slots().for_control(max_connections());
         let limits = HttpLimits { streams: 0, ..HttpLimits::default() };
         self.serve_to("operators", listener, service, tls.as_deref(), &slots, limits).await?;
         Ok(())
@@ -327,8 +337,13 @@ impl Node {
         if control.tls.is_some() {
             return Err(ControlError::NotItsOwnServer);
         }
-        Ok(ControlService::new(service::router(self, control, &base), base))
+        Ok(ControlService::new(service::router(self, control, &base, max_connections()), base))
     }
+}
+
+fn max_connections() -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    MAX_CONNECTIONS.min(files / 2) as usize
 }
 
 /// The reason why Tower Control is not served, or no longer served. The node keeps running, except after
@@ -382,9 +397,7 @@ pub enum ControlError {
     /// A publisher has no pattern, or an invalid one.
     #[error(transparent)]
     InvalidPattern(InvalidPattern),
-    /// A publisher's token was added twice, so it would allow more than the publisher's patterns.
-    #[error(
-        "a publisher's token is also that of an operator or another publisher: give each its own"
-    )]
+    /// A token for publishing or for metrics was added twice, so it would allow more than it should.
+    #[error("a token for publishing or for metrics also has another use: give each its own")]
     SharedToken,
 }

@@ -10,9 +10,11 @@ mod event;
 mod fan_out;
 mod filters;
 mod gate;
+mod incidents;
 mod load;
 mod locked;
 mod mailbox;
+mod reach;
 mod scribe;
 mod socket_queue;
 pub(crate) mod states;
@@ -29,6 +31,7 @@ pub(crate) use self::{
         HeldPage, Intent, Pass, REUSED_FOR, RouteGuards, Share, Subject, Trial, UserKeys, Visit,
         counting_topics,
     },
+    incidents::{Incident, Incidents},
     load::{Load, LoadFigures},
     locked::{
         CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
@@ -38,6 +41,7 @@ pub(crate) use self::{
         AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox, because,
         current_push, current_question, next_cause, set_answered,
     },
+    reach::{Links, Reach},
     scribe::Scribe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
 };
@@ -52,3 +56,5 @@ pub use crate::proto::InvalidPattern;
 pub(crate) use crate::proto::Pattern;
 #[cfg(feature = "socketio")]
 pub(crate) use event::{Acknowledge, Emitted, Outline, Payload, Rejection, is_reserved, split};
+#[cfg(feature = "socketio")]
+pub(crate) use gate::CATCH_UP_TIMEOUT;

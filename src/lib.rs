@@ -127,6 +127,7 @@ mod environment {
     mod builder;
     #[cfg(feature = "control")]
     mod console;
+    mod mistakes;
     mod variables;
 }
 #[cfg(feature = "node")]

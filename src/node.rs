@@ -359,6 +359,10 @@ impl Node {
         &self.inner.clients
     }
 
+    pub(crate) fn incidents(&self) -> &crate::hub::Incidents {
+        self.inner.hub.incidents()
+    }
+
     /// Returns the log of what operators did on this node.
     pub(crate) fn audit_log(&self) -> &AuditLog {
         &self.inner.audit

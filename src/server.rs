@@ -42,6 +42,7 @@ pub(crate) use http::{
     tls::Tls,
 };
 pub(crate) use request::{
+    allowed_origin::AllowedOrigin,
     client_version::ClientVersion,
     cookies::Cookies,
     host::Hosts,

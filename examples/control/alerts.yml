@@ -27,6 +27,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "cluster {{ $labels.cluster }} is split: one of its nodes knows of only {{ $value }}"
+      - alert: ExosphereWarning
+        expr: exosphere_warnings{kind!~"overload|store"} > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the warning {{ $labels.kind }}: its log has the remedy"
       - alert: ExosphereLinksMissing
         expr: exosphere_links < on (job, instance) sum by (job, instance) (exosphere_members) - 1
         for: 1m

@@ -77,7 +77,13 @@ tests:
       - { series: 'exosphere_log_bytes{job="exosphere", instance="a"}', values: "90x20" }
       - { series: 'exosphere_log_limit_bytes{job="exosphere", instance="a"}', values: "100x20" }
       - { series: 'exosphere_store_working{job="exosphere", instance="a"}', values: "0x20" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="alone"}', values: "1x20" }
     alert_rule_test:
+      - alertname: ExosphereWarning
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: a, kind: alone, severity: warning }
+            exp_annotations: { summary: "a has the warning alone: its log has the remedy" }
       - alertname: ExosphereNodeUnreachable
         eval_time: 5m
         exp_alerts:

@@ -8,10 +8,10 @@ use std::{
 use futures_util::FutureExt;
 use tokio::sync::{mpsc, watch};
 
-use super::{address::Interfaces, network::Network, warnings::Warnings};
+use super::{address::Interfaces, network::Network};
 use crate::{
     base::{Tasks, message_of},
-    hub::Arrival,
+    hub::{Arrival, Incidents},
     id::NodeId,
 };
 
@@ -174,7 +174,7 @@ pub(crate) struct Scout {
     pub(super) sightings: mpsc::Sender<Sighting>,
     /// The live members, including this node.
     pub(super) members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
-    pub(super) warnings: Arc<Warnings>,
+    pub(super) incidents: Incidents,
     pub(super) arrival: Arc<Arrival>,
     /// The address at which peers reach this node.
     pub(super) addr: SocketAddr,
@@ -202,14 +202,13 @@ impl Scout {
     -> (Self, mpsc::Receiver<Sighting>, watch::Sender<BTreeMap<NodeId, SocketAddr>>) {
         let (sightings, heard) = mpsc::channel(64);
         let members = watch::Sender::default();
-        let warnings = Arc::default();
         let tasks = Tasks::default();
         let members_seen = members.subscribe();
         let (arrival, addr) = (Arc::default(), ([127, 0, 0, 1], 0).into());
         let scout = Self {
             sightings,
             members: members_seen,
-            warnings,
+            incidents: Incidents::default(),
             arrival,
             addr,
             tasks,

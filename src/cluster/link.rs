@@ -17,11 +17,10 @@ use super::{
     lanes,
     lanes::{Frames, LinkError},
     questions::{PeerQuestions, read_to_end},
-    warnings::{Offence, Warnings},
 };
 use crate::{
     base::Tasks,
-    hub::Hub,
+    hub::{Hub, Incident, Incidents},
     id::NodeId,
     proto::{
         Departure, Lane,
@@ -62,7 +61,6 @@ pub(super) struct LocalNode {
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
     pub(super) questions: PeerQuestions,
-    pub(super) warnings: Arc<Warnings>,
 }
 
 /// A connection on which both nodes have said hello.
@@ -127,7 +125,7 @@ pub(super) async fn run(
     greeted: Greeted,
     mut sending: watch::Receiver<usize>,
 ) -> Option<Departure> {
-    let LocalNode { hub, warnings, protocol, .. } = &*local;
+    let LocalNode { hub, protocol, .. } = &*local;
     let Greeted { connection, hello, control_out, control_in, .. } = greeted;
     let peer = hello.node;
     let mut readers = JoinSet::new();
@@ -166,13 +164,13 @@ pub(super) async fn run(
                 connection.close(FAILED.into(), b"failed");
                 return None;
             },
-            Some(ended) = readers.join_next() => handle_end(&connection, ended, warnings),
+            Some(ended) = readers.join_next() => handle_end(&connection, ended, hub.incidents()),
             Some(ended) = writers.join_next() => {
                 if let Ok(Err(error)) = &ended {
                     debug!(%error, "cannot write to a lane; closing its link");
                     connection.close(MALFORMED.into(), b"a lane ended");
                 }
-                handle_end(&connection, ended, warnings);
+                handle_end(&connection, ended, hub.incidents());
             }
             Ok(stream) = connection.accept_bi() => {
                 let answering = answer(Arc::clone(&local), stream).with_current_subscriber();
@@ -217,7 +215,7 @@ async fn read(
             match read.and_then(|message| local.gossip.handle(addr, peer, message)) {
                 Ok(()) => {}
                 Err(gossip::Refusal::Busy) => debug!("gossip message dropped: queue full"),
-                Err(refusal) => local.warnings.note(Offence::Gossip, peer.short(), refusal),
+                Err(refusal) => local.hub.incidents().note(Incident::Gossip, peer.short(), refusal),
             }
             Ok(())
         }
@@ -249,11 +247,11 @@ async fn read_code(stream: &mut RecvStream) -> Result<Option<u8>, LinkError> {
 fn handle_end(
     connection: &Connection,
     ended: Result<Result<(), LinkError>, tokio::task::JoinError>,
-    warnings: &Warnings,
+    incidents: &Incidents,
 ) {
     match ended {
         Ok(Err(error @ (LinkError::Wire(_) | LinkError::NoHello))) => {
-            warnings.note(Offence::Frame, connection.remote_address(), error);
+            incidents.note(Incident::Frame, connection.remote_address(), error);
             connection.close(MALFORMED.into(), b"malformed");
         }
         Ok(Err(error)) => debug!(%error, "peer stream failed"),
@@ -280,6 +278,13 @@ pub(super) enum GreetError {
 }
 
 impl GreetError {
+    /// Returns whether the node has dialed itself. Either end may notice that first.
+    pub(super) fn is_oneself(&self, connection: &Connection) -> bool {
+        let code = Refusal::Oneself.code().into();
+        matches!(self, Self::Refused(Refusal::Oneself))
+            || matches!(connection.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code)
+    }
+
     /// Returns whether the peer broke the protocol. A lost connection or a self-dial does not count.
     pub(super) fn is_offence(&self) -> bool {
         match self {

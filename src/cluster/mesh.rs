@@ -5,6 +5,7 @@
 //! on the one that the lower node id opened. The node that opened the other one closes it after a moment.
 //! Operations are numbered, so the change loses and repeats nothing.
 
+mod connect;
 mod dials;
 mod hand_over;
 mod peers;
@@ -91,6 +92,9 @@ pub(crate) struct MeshConfig {
     pub(crate) backplane: Option<Backplane>,
     pub(crate) discoveries: Vec<Discovery>,
     pub(crate) seeds: Vec<String>,
+    /// True if the seeds alone replace the beacons of a node on loopback.
+    pub(crate) seeds_only: bool,
+    pub(crate) min_nodes: usize,
     pub(crate) security: Security,
     pub(crate) announcement: Announcement,
     pub(crate) licensing: Terms,
@@ -121,7 +125,7 @@ impl MeshConfig {
                         sources.push(Source::Seed(parse_seed(seed)?));
                     }
                 }
-                Method::Dns(name) => sources.push(Source::Dns(parse_seed(name)?.or_first_port())),
+                Method::Dns(name) => sources.push(Source::Dns(parse_seed(name)?)),
                 Method::Own(own) => sources.push(Source::Own(Arc::clone(own))),
             }
         }
@@ -203,7 +207,7 @@ impl MeshConfig {
         if is_local && interfaces.contains(&Interfaces::All) {
             return Err(MeshError::Unreachable { addr });
         }
-        if is_local && self.discoveries.is_empty() {
+        if is_local && self.discoveries.is_empty() && !self.seeds_only {
             interfaces.push(Interfaces::Loopback);
         }
         Ok(interfaces)
@@ -307,6 +311,7 @@ impl Mesh {
         if plane.is_some() || !sources.is_empty() {
             hub.arrival().begin(plane.is_some());
         }
+        hub.arrival().set_min_nodes(config.min_nodes, clock::now());
         seeds::start(seeds::system, sources, &scout);
         let plane = Mutex::new(plane.map(|plane| plane.start(scout.clone(), &runtime.handle)));
         let limit = warden.as_ref().map(Warden::licensed);
@@ -322,7 +327,6 @@ impl Mesh {
             protocol: announcement.protocol,
             gossip,
             questions: PeerQuestions::new(),
-            warnings: scout.warnings,
         });
         if let Some(files) = files {
             start_renewal(Arc::clone(&local), files);
@@ -473,7 +477,7 @@ fn scout(
     Scout {
         sightings,
         members: gossip.members(),
-        warnings: Arc::default(),
+        incidents: hub.incidents().clone(),
         arrival: Arc::clone(hub.arrival()),
         addr,
         tasks: hub.tasks().essential("discovery"),

@@ -22,12 +22,12 @@ use tokio::{
 };
 use tracing::debug_span;
 
-use super::{
-    discovery::{DynDiscover, Scout},
-    warnings::Offence,
-};
+use super::discovery::{DynDiscover, Scout};
 
-use crate::base::{clock, saved_text::is_blank};
+use crate::{
+    base::{clock, saved_text::is_blank},
+    hub::Incident,
+};
 
 /// A source of addresses, which the node looks up.
 #[derive(Clone)]
@@ -46,10 +46,12 @@ pub(super) type Resolver = fn(String) -> Addresses;
 
 /// Starts to look up each of the sources, until the node ends.
 ///
-/// A node that is alone looks often. A node with peers looks now and then, in case the cluster is split.
+/// A node that is alone or misses a peer looks often. Any other looks now and then, in case the cluster is split.
 pub(super) fn start(resolver: Resolver, sources: Vec<Source>, scout: &Scout) {
-    for source in sources {
-        scout.tasks.spawn(debug_span!("seed", %source), run(source, resolver, scout.clone()));
+    for (number, source) in sources.into_iter().enumerate() {
+        scout
+            .tasks
+            .spawn(debug_span!("seed", %source), run(number, source, resolver, scout.clone()));
     }
 }
 
@@ -58,52 +60,64 @@ pub(super) fn system(host: String) -> Addresses {
     Box::pin(async move { Ok(lookup_host((&*host, 0)).await?.collect()) })
 }
 
-async fn run(source: Source, resolver: Resolver, scout: Scout) {
+async fn run(number: usize, source: Source, resolver: Resolver, scout: Scout) {
     let tasks = scout.tasks.clone();
     let mut members = scout.members.clone();
     let mut pace = Pace::new(clock::now());
+    let mut nodes = 1;
     loop {
         tokio::select! {
             biased;
             () = tasks.cancelled() => return,
             changed = members.changed() => match changed {
                 Ok(()) => {
-                    let has_peer = members.borrow_and_update().len() > 1;
-                    pace.handle_peer(has_peer, clock::now());
+                    let before = std::mem::replace(&mut nodes, members.borrow_and_update().len());
+                    pace.handle_peers(nodes > before, clock::now());
                 }
                 Err(_) => return,
             },
             () = sleep_until(pace.due.into()) => {
-                tokio::select! {
-                    () = tasks.cancelled() => return,
-                    () = look_up(&source, resolver, &scout) => pace.handle_looked_up(clock::now()),
-                }
+                let found = tasks.until_cancelled(look_up(number, &source, resolver, &scout)).await;
+                let has_all = found == Some(true) && nodes > 1 && !scout.arrival.reach().lacks_nodes();
+                pace.handle_peers(has_all, clock::now());
+                pace.handle_looked_up(clock::now());
             }
         }
     }
 }
 
-async fn look_up(source: &Source, resolver: Resolver, scout: &Scout) {
-    let found = match source {
-        Source::Seed(seed) | Source::Dns(seed) => {
-            timeout(RESOLVER_TIMEOUT, addrs_of(seed, resolver)).await
+/// Looks a source up, and reports its addresses. Returns false if that fails.
+async fn look_up(number: usize, source: &Source, resolver: Resolver, scout: &Scout) -> bool {
+    let mut peers = match source.peers(resolver, scout).await {
+        Ok(peers) => peers,
+        Err(error) => {
+            scout.incidents.note(Incident::Lookup, source, error);
+            return false;
         }
-        Source::Own(own) => timeout(OWN_TIMEOUT, Arc::clone(own).addresses()).await,
     };
-    match found.map_err(Into::into).flatten() {
-        Ok(found) => {
-            scout.arrival.handle_looked_up(clock::now());
-            for addr in found.into_iter().take(MAX_ADDRS) {
-                if !is_own(addr, scout) {
-                    scout.arrival.handle_named(clock::now());
-                } else if let Source::Seed(_) = source {
-                    scout.arrival.handle_own_seed(clock::now());
-                }
-                scout.tell(addr);
-            }
+    let now = clock::now();
+    let addrs = peers.concat();
+    scout.arrival.handle_looked_up(now);
+    for addr in &addrs {
+        if !is_own(*addr, scout) {
+            scout.arrival.handle_named(now);
+            continue;
         }
-        Err(error) => scout.warnings.note(Offence::Lookup, source, error),
+        peers.retain(|peer| !peer.contains(addr));
+        if let Source::Seed(_) = source {
+            scout.arrival.handle_own_seed(now);
+        }
     }
+    // A name may list each node twice, with IPv4 and with IPv6.
+    let is_usable = |addr: &SocketAddr| addr.is_ipv4() == scout.addr.is_ipv4();
+    if addrs.iter().any(is_usable) {
+        peers.retain(|peer| peer.iter().any(is_usable));
+    }
+    scout.arrival.reach().handle_named(number, peers, now);
+    for addr in addrs {
+        scout.tell(addr);
+    }
+    true
 }
 
 /// Returns whether an address is this node's. Its host may have several, such as one of IPv4 and one of IPv6.
@@ -112,16 +126,41 @@ fn is_own(addr: SocketAddr, scout: &Scout) -> bool {
     addr == scout.addr || addr.port() == scout.addr.port() && is_of_this_host()
 }
 
-async fn addrs_of(
-    seed: &Seed,
-    resolver: Resolver,
-) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
-    let found = resolver(seed.host().to_owned()).await?;
-    let with = |mut addr: SocketAddr, port| {
-        addr.set_port(port);
-        addr
-    };
-    Ok(seed.ports().flat_map(|port| found.iter().map(move |&addr| with(addr, port))).collect())
+impl Source {
+    /// Returns the peers that the source names now, each with the addresses at which it may be.
+    async fn peers(
+        &self,
+        resolver: Resolver,
+        scout: &Scout,
+    ) -> Result<Vec<Vec<SocketAddr>>, Box<dyn Error + Send + Sync>> {
+        let (seed, ports) = match self {
+            Self::Seed(seed) => (seed, seed.ports()),
+            Self::Dns(name) => (name, name.clone().or_first_port().ports()),
+            Self::Own(own) => {
+                let found = timeout(OWN_TIMEOUT, Arc::clone(own).addresses()).await??;
+                return Ok(found.into_iter().take(MAX_ADDRS).map(|addr| vec![addr]).collect());
+            }
+        };
+        let hosts = timeout(RESOLVER_TIMEOUT, resolver(seed.host().to_owned())).await??;
+        // Nodes with the same settings listen on the same port.
+        let own_port = Some(scout.addr.port())
+            .filter(|port| *port != 0 && seed.port.is_none() && !ports.contains(port));
+        let peers = hosts.into_iter().take(MAX_ADDRS).map(|host| {
+            let at = |port| {
+                let mut addr = host;
+                addr.set_port(port);
+                addr
+            };
+            ports.clone().chain(own_port.filter(|_| !host.ip().is_loopback())).map(at).collect()
+        });
+        let mut peers: Vec<Vec<_>> = peers.collect();
+        peers.sort(); // Name servers shuffle their answers.
+        Ok(if matches!(self, Self::Seed(_)) && peers.len() > 1 {
+            vec![peers.concat()]
+        } else {
+            peers
+        })
+    }
 }
 
 impl fmt::Display for Source {
@@ -137,7 +176,7 @@ impl fmt::Display for Source {
 #[derive(Debug)]
 struct Pace {
     due: Instant,
-    /// Since when there has been no peer. `None` if there is one.
+    /// Since when the node has been alone, or has missed a peer.
     alone_since: Option<Instant>,
 }
 
@@ -150,9 +189,9 @@ impl Pace {
         self.due = now + self.pause(now);
     }
 
-    /// Notes whether there is a peer now.
-    fn handle_peer(&mut self, has_peer: bool, now: Instant) {
-        match (has_peer, self.alone_since) {
+    /// Notes whether the node has all its peers now.
+    fn handle_peers(&mut self, has_all: bool, now: Instant) {
+        match (has_all, self.alone_since) {
             (true, _) => self.alone_since = None,
             (false, Some(_)) => {}
             (false, None) => {
@@ -276,7 +315,7 @@ const RESOLVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the application's own discovery may take.
 const OWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many addresses of one source are used at most.
+/// How many addresses of one source are used at most. Gossip finds the other nodes.
 const MAX_ADDRS: usize = 64;
 
 /// The length limit of a host's name.
@@ -391,13 +430,13 @@ mod tests {
     fn lookups_are_rare_until_a_node_loses_its_peers() {
         let start = clock::now();
         let mut pace = Pace::new(start);
-        pace.handle_peer(true, start);
+        pace.handle_peers(true, start);
         pace.handle_looked_up(start);
         assert_eq!(pace.due, start + WITH_PEERS);
         let lost = start + Duration::from_secs(30);
-        pace.handle_peer(false, lost);
+        pace.handle_peers(false, lost);
         assert_eq!(pace.due, lost + EAGER);
-        pace.handle_peer(false, lost + EAGER);
+        pace.handle_peers(false, lost + EAGER);
         assert_eq!(pace.due, lost + EAGER);
     }
 

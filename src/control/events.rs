@@ -129,7 +129,7 @@ impl Events {
                 event = members.next() => event.as_ref().map(member_event),
                 event = events.next() => event.map(|event| node_event(node.id(), event)),
                 entry = audit.recv() => match entry {
-                    Err(RecvError::Lagged(_)) => continue,
+                    Err(RecvError::Lagged(missed)) => Some(report("events.missed", node.id(), missed, "too many actions")),
                     entry => entry.ok().map(audit_event),
                 },
             };

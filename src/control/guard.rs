@@ -3,7 +3,7 @@
 //! Clients send a token in `Authorization`. Pages of other origins cannot set this header, so they cannot
 //! forge requests. Links, and clients that cannot set headers, may send `token` in the query instead, but
 //! only for requests that change nothing. Requests that change something and are not listed here need the
-//! highest role. A publisher's token has no role, and opens one route only.
+//! highest role. A token for publishing or for metrics has no role, and opens one route only.
 
 use axum::{
     extract::{MatchedPath, Request, State},
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     base::clock,
+    hub::Incident,
     server::{Origin, Slot},
 };
 
@@ -74,9 +75,12 @@ pub(super) async fn admit(
 
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
-    let local = request.extensions().get::<Slot>().and_then(|slot| slot.local);
+    let slot = request.extensions().get::<Slot>();
+    let local = slot.and_then(|slot| slot.local);
+    let caller = || slot.map_or_else(|| "a caller".to_owned(), |slot| slot.remote.to_string());
     let hosts = state.hosts.check(request.uri(), request.headers(), local);
     hosts.map_err(|host| {
+        state.node.incidents().note(Incident::Host, "Tower Control", &host);
         let why = format!("host {host:?} is not allowed; `Control::allow_host` adds hosts");
         Problem::new(StatusCode::MISDIRECTED_REQUEST, why)
     })?;
@@ -93,11 +97,17 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let shown = token_of(request, changes)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
     let token = Token::find(&state.tokens, &shown).ok_or_else(|| {
+        state.node.incidents().note(Incident::Token, caller(), &matched);
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
     let publishes = matched == publisher::PATH && request.method() == Method::POST;
+    request.extensions_mut().insert(token.queue.clone());
+    let Some(publisher) = &token.publisher else {
+        let why = "this token may only GET /metrics";
+        return if matched == "/metrics" && !changes { Ok(()) } else { Err(forbidden(why)) };
+    };
     if publishes {
-        request.extensions_mut().insert(token.publisher.clone());
+        request.extensions_mut().insert(publisher.clone());
     }
     let role = match token.role {
         Some(role) => role,
@@ -120,10 +130,9 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
         let what = format!("{} {matched}", request.method());
         return operator.record(&what, request.uri().path(), None, Err(refused));
     }
-    if publishes && token.publisher.take_audit_turn(clock::now()) {
+    if publishes && publisher.take_audit_turn(clock::now()) {
         operator.record("use the API for backends", publisher::PATH, None, Ok(()))?;
     }
-    request.extensions_mut().insert(token.queue.clone());
     request.extensions_mut().insert(operator);
     Ok(())
 }

@@ -14,8 +14,7 @@ use crate::{
 /// The only path that a publisher's token opens.
 pub(super) const PATH: &str = "/api/v1/publish";
 
-/// Maximum number of simultaneous calls with one token. Further calls are refused. It is half of Tower Control's
-/// connections, so that some remain for operators.
+/// Maximum number of simultaneous calls with one token. Further calls wait, with their bodies unread.
 const MAX_CALLS: usize = 128;
 
 /// How often the audit log notes that an operator's token is used to publish.
@@ -65,9 +64,9 @@ impl Publisher {
         patterns.iter().any(|(named, pattern)| *named == prefix && pattern.matches(topic))
     }
 
-    /// Counts a call until the permit is dropped. Returns `None` if too many are under way.
-    pub(super) fn begin_call(&self) -> Option<SemaphorePermit<'_>> {
-        self.calls.try_acquire().ok()
+    /// Waits until a further call may run, and counts it until the permit is dropped.
+    pub(super) async fn begin_call(&self) -> SemaphorePermit<'_> {
+        self.calls.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Returns true once in each [`AUDIT_EVERY`].

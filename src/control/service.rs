@@ -109,13 +109,14 @@ impl Base {
 }
 
 /// Returns all routes, behind the access control. The links in answers begin with `base`.
-pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
+pub(super) fn router(node: &Node, control: Control, base: &Base, connections: usize) -> Router {
     let Control { tokens, hosts, .. } = control;
     let (events, streams) = Events::new(node, hosts.clone());
     let state = Arc::new(ControlState {
         node: node.clone(),
         tokens,
         hosts,
+        backends: tokio::sync::Semaphore::new(connections / 2),
         tracker: Tracker::default(),
         broadcasters: Broadcasters::default(),
         page: page::below(base.as_str()),
@@ -131,7 +132,10 @@ pub(super) fn router(node: &Node, control: Control, base: &Base) -> Router {
         .method_not_allowed_fallback(async || {
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "the path exists, but not for this method")
         })
-        .layer(middleware::from_fn_with_state(node.client_tasks().clone(), throttle::limit))
+        .layer(middleware::from_fn_with_state(
+            (node.client_tasks().clone(), node.incidents().clone()),
+            throttle::limit,
+        ))
         .layer(middleware::from_fn(problem::explain))
         .layer(middleware::from_fn_with_state(state.clone(), guard::admit))
         .layer(middleware::from_fn(admin::name_errors))

@@ -12,6 +12,8 @@ pub(super) struct ControlState {
     pub(super) node: Node,
     pub(super) tokens: Vec<Token>,
     pub(super) hosts: Hosts,
+    /// A permit for each call of a backend that runs or waits. Operators keep the other connections.
+    pub(super) backends: tokio::sync::Semaphore,
     pub(super) tracker: Tracker,
     pub(super) broadcasters: Broadcasters,
     /// The page of the console.

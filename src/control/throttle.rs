@@ -21,27 +21,38 @@ use super::{
     request_queue::{Permits, RequestQueue},
     streams,
 };
-use crate::base::Tasks;
+use crate::{
+    base::Tasks,
+    hub::{Incident, Incidents},
+};
 
 /// Timeout of a request. It is longer than the timeout for answers of peers.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
 /// Event streams neither wait nor time out, and the route for backends has its own limits.
-pub(super) async fn limit(State(tasks): State<Tasks>, request: Request, next: Next) -> Response {
+pub(super) async fn limit(
+    State((tasks, incidents)): State<(Tasks, Incidents)>,
+    request: Request,
+    next: Next,
+) -> Response {
     if streams::is_stream(request.uri().path()) || request.uri().path() == publisher::PATH {
         return next.run(request).await;
     }
+    let refuse = |status, why| {
+        incidents.note(Incident::ControlRequests, status, why);
+        Problem::new(status, why)
+    };
     let mut permits = None;
     if let Some(queue) = request.extensions().get::<RequestQueue>() {
         permits = queue.acquire().await;
         if permits.is_none() {
             let why = "too many requests with this token are in progress; retry later";
-            let problem = Problem::new(StatusCode::TOO_MANY_REQUESTS, why);
+            let problem = refuse(StatusCode::TOO_MANY_REQUESTS, why);
             return ([(header::RETRY_AFTER, "1")], problem).into_response();
         }
     }
-    let late = || Problem::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
+    let late = || refuse(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
     let answered = timeout(TIMEOUT, answer(&tasks, permits, request, next)).await;
     answered.unwrap_or_else(|_| late().into_response())
 }
@@ -90,7 +101,7 @@ mod tests {
             go_on.notified().await;
             done.notify_one();
         };
-        let limit = middleware::from_fn_with_state(Tasks::default(), limit);
+        let limit = middleware::from_fn_with_state((Tasks::default(), Incidents::default()), limit);
         let mut served = Router::new().route("/", post(act)).layer(limit);
         let request = Request::post("/").body(Body::from("what")).unwrap();
         let mut asked = Box::pin(Service::<Request>::call(&mut served, request));

@@ -28,10 +28,10 @@ pub enum Role {
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     pub(super) name: String,
-    /// `None` for a publisher, which is no operator.
+    /// `None` for a publisher and for a scraper of metrics, which are no operators.
     pub(super) role: Option<Role>,
     /// Where the token may publish, if the guard lets it reach that route.
-    pub(super) publisher: Arc<Publisher>,
+    pub(super) publisher: Option<Arc<Publisher>>,
     hash: Digest,
     pub(super) queue: RequestQueue,
 }
@@ -42,8 +42,17 @@ impl Token {
     }
 
     pub(super) fn of_publisher(name: String, publisher: Publisher, token: &str) -> Self {
-        let publisher = Arc::new(publisher);
-        Self { name, role: None, publisher, hash: hash(token), queue: RequestQueue::default() }
+        Self { publisher: Some(Arc::new(publisher)), ..Self::of_scraper(name, token) }
+    }
+
+    pub(super) fn of_scraper(name: String, token: &str) -> Self {
+        Self {
+            name,
+            role: None,
+            publisher: None,
+            hash: hash(token),
+            queue: RequestQueue::default(),
+        }
     }
 
     /// Finds the token that a request carries. The comparison takes constant time, whichever token

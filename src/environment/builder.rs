@@ -1,6 +1,10 @@
 //! [`Builder::from_env`]: applies the variables, and names the one that keeps a node from starting.
 
-use std::{ffi::OsString, path::Path};
+use std::{
+    ffi::OsString,
+    net::{IpAddr, UdpSocket},
+    path::Path,
+};
 
 use super::variables::{Variables, invalid};
 use crate::{
@@ -9,8 +13,10 @@ use crate::{
     license::{License, Terms},
     node::{Builder, Node, StartError},
     proto::InvalidAnnouncement,
-    server::Hosts,
+    server::{AllowedOrigin, Hosts},
 };
+
+const NEEDS_BIND: &str = "it needs EXOSPHERE_BIND as well, such as 0.0.0.0:5701";
 
 impl Builder {
     /// Takes settings from the environment variables that begin with `EXOSPHERE_`, which `docs/settings.md` lists.
@@ -21,7 +27,7 @@ impl Builder {
     ///
     /// - `EXOSPHERE_URL` and `EXOSPHERE_TOKEN`, which the program `exosphere` reads
     /// - those that Kubernetes adds for a service whose name begins with `exosphere`
-    /// - `EXOSPHERE_*_SECRET`, `EXOSPHERE_TEST_*` and `EXOSPHERE_TORTURE_*`
+    /// - your own `EXOSPHERE_*_SECRET`, `EXOSPHERE_TEST_*` and `EXOSPHERE_TORTURE_*`
     ///
     /// # Examples
     ///
@@ -60,7 +66,8 @@ impl Builder {
         for host in hosts {
             self.admission.hosts.allow(host).expect("the host was checked");
         }
-        let expected = "`*` or an origin without a path, such as https://chat.example";
+        let expected = "`*` or an origin without a path, such as https://chat.example or https://*.chat.example";
+        let is_origin = |origin: &str| origin == "*" || AllowedOrigin::parse(origin).is_some();
         let origins = variables.list("ORIGINS", expected, is_origin)?;
         if !origins.is_empty() {
             self.admission.origins = origins;
@@ -83,35 +90,68 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
         mesh.socket = None;
     }
     mesh.advertise = variables.address("ADVERTISE")?.or(mesh.advertise);
-    let is_seed = |seed: &str| seed.parse::<Seed>().is_ok();
+    let is_exposed = variables.address("ADVERTISE")?.is_some_and(|addr| !addr.ip().is_loopback());
+    if is_exposed && mesh.bind.is_none() {
+        return Err(invalid("ADVERTISE", NEEDS_BIND));
+    }
+    if let Some(nodes) = variables.text("MIN_NODES") {
+        let nodes = nodes.parse::<u8>().ok().filter(|nodes| *nodes > 0);
+        mesh.min_nodes =
+            nodes.ok_or_else(|| invalid("MIN_NODES", "expected a number from 1 to 255"))?.into();
+    }
     let seeds = variables.list("SEEDS", "a host or host:port", is_seed)?;
     let names = variables.list("DNS", "a name or name:port", is_seed)?;
     for (name, peers) in [("SEEDS", &seeds), ("DNS", &names)] {
         if mesh.bind.is_none() && !peers.iter().all(|peer| is_loopback(peer)) {
-            return Err(invalid(name, "it needs EXOSPHERE_BIND as well, such as 0.0.0.0:5701"));
+            return Err(invalid(name, NEEDS_BIND));
+        }
+        let is_local =
+            mesh.bind.into_iter().chain(mesh.advertise).any(|addr| addr.ip().is_loopback());
+        if is_local && peers.iter().any(|peer| is_of_another_machine(peer)) {
+            let why = "other machines cannot reach a loopback address: write EXOSPHERE_BIND=0.0.0.0:5701, and no \
+                       loopback address in EXOSPHERE_ADVERTISE";
+            return Err(invalid(name, why));
         }
     }
     if !seeds.is_empty() || !names.is_empty() {
+        mesh.seeds_only = names.is_empty();
         mesh.seeds = seeds;
         mesh.discoveries = names.into_iter().map(Discovery::dns).collect();
     }
     if let Some(url) = variables.text("BACKPLANE") {
         mesh.backplane = Some(url.into());
     }
-    if let Some(secret) = variables.text("SECRET") {
-        mesh.security = Security::secret(secret);
-    }
-    if let Some(path) = variables.text("SECRET_FILE") {
-        // The node would create the file, and a mistyped path would give it a cluster of its own.
-        if !Path::new(path).exists() {
-            return Err(invalid("SECRET_FILE", "there is no such file"));
-        }
-        mesh.security = Security::secret_file(path);
+    if let Some(own) = secret(variables, "SECRET")? {
+        mesh.security =
+            secret(variables, "OTHER_SECRET")?.into_iter().fold(own, Security::accepting);
     }
     if let Some(url) = variables.text("PUBLIC_URL") {
+        if url.contains("//0.0.0.0") || url.contains("//[::]") {
+            return Err(invalid(
+                "PUBLIC_URL",
+                "write a name or an address at which clients reach this node",
+            ));
+        }
         mesh.announcement.url = Some(url.to_owned());
     }
     Ok(())
+}
+
+/// Returns the secret in `name`, or in its `_FILE` form.
+fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartError> {
+    let Some(given) = variables.given(name) else { return Ok(None) };
+    let value = variables.text(given).unwrap_or_default();
+    // The node would create the file, and a mistyped path would give it a cluster of its own.
+    if given != name && !Path::new(value).exists() {
+        return Err(invalid(given, "there is no such file"));
+    }
+    let security =
+        if given == name { Security::secret(value) } else { Security::secret_file(value) };
+    if name != "SECRET" {
+        // Later, an error would not say which of the two secrets is wrong.
+        security.load("any").map_err(|error| invalid(given, with_causes(&error)))?;
+    }
+    Ok(Some(security))
 }
 
 /// The keys of vendors come from the program alone. Otherwise anybody could sign a licence.
@@ -134,9 +174,17 @@ fn is_loopback(seed: &str) -> bool {
     ["127.", "localhost", "[::1]", "::1"].iter().any(|start| seed.starts_with(start))
 }
 
-fn is_origin(origin: &str) -> bool {
-    let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '@', '?', ' ']);
-    origin == "*" || origin.split_once("://").is_some_and(|(_, host)| is_host(host))
+fn is_seed(seed: &str) -> bool {
+    let is_host = |host: &str| match host.parse::<IpAddr>() {
+        Ok(ip) => !ip.is_unspecified() && !ip.is_multicast(),
+        Err(_) => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+    };
+    seed.parse::<Seed>().is_ok_and(|seed| is_host(seed.host()))
+}
+
+fn is_of_another_machine(seed: &str) -> bool {
+    let ip = seed.parse::<Seed>().ok().and_then(|seed| seed.host().parse::<IpAddr>().ok());
+    ip.is_some_and(|ip| !ip.is_loopback() && UdpSocket::bind((ip, 0)).is_err())
 }
 
 async fn start(builder: Builder, variables: Variables) -> Result<Node, StartError> {

@@ -1,11 +1,17 @@
 //! Serves Tower Control as `EXOSPHERE_CONTROL` and its companions describe it.
 
-use std::net::TcpListener;
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, TcpListener},
+};
 
 use futures_util::FutureExt;
 use tracing::Span;
 
-use super::variables::{Variables, invalid};
+use super::{
+    mistakes,
+    variables::{Variables, invalid},
+};
 use crate::{
     app::handler::with_causes,
     base::Tasks,
@@ -25,6 +31,17 @@ impl Console {
     /// Listens if the variables ask for Tower Control.
     pub(super) fn listen(variables: &Variables) -> Result<Option<Self>, StartError> {
         let Some(addr) = variables.address("CONTROL")? else { return Ok(None) };
+        let overlaps = |http: SocketAddr| {
+            let is_same_host =
+                http.ip() == addr.ip() || http.ip().is_unspecified() || addr.ip().is_unspecified();
+            is_same_host && http.port() == addr.port() && addr.port() != 0
+        };
+        if variables.address("HTTP")?.is_some_and(overlaps) {
+            return Err(invalid(
+                "CONTROL",
+                "EXOSPHERE_HTTP has this port: choose another one, such as 7080",
+            ));
+        }
         let is_behind_proxy = match variables.text("CONTROL_BEHIND_PROXY") {
             None | Some("false") => false,
             Some("true") => true,
@@ -70,37 +87,30 @@ impl Console {
 }
 
 fn with_tokens(variables: &Variables) -> Result<Control, StartError> {
-    let admin = variables.token("CONTROL_TOKEN", parse_token)?;
-    let publisher = variables.token("PUBLISH_TOKEN", parse_token)?;
-    if admin.is_none() && publisher.is_none() {
-        let why = "it needs EXOSPHERE_CONTROL_TOKEN or EXOSPHERE_PUBLISH_TOKEN as well";
+    let is_pattern = |pattern: &str| pattern.parse::<Pattern>().is_ok();
+    let patterns = variables.list("PUBLISH_TOPICS", "a pattern such as /news/*", is_pattern)?;
+    let mut control = Control::new();
+    let mut owners = BTreeMap::new();
+    for name in ["CONTROL_TOKEN", "PUBLISH_TOKEN", "METRICS_TOKEN"] {
+        for token in variables.token(name, mistakes::tokens)?.unwrap_or_default() {
+            if let Some(other) = owners.insert(token.clone(), name) {
+                return Err(invalid(name, format!("it must differ from EXOSPHERE_{other}")));
+            }
+            control = match name {
+                "CONTROL_TOKEN" => control.token("admin", Role::Admin, token),
+                "METRICS_TOKEN" => control.metrics_token("metrics", token),
+                _ if patterns.is_empty() => {
+                    return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
+                }
+                _ => control.publisher("publisher", token, &patterns),
+            };
+        }
+    }
+    if owners.is_empty() {
+        let why = "it needs EXOSPHERE_CONTROL_TOKEN, EXOSPHERE_PUBLISH_TOKEN or EXOSPHERE_METRICS_TOKEN as well";
         return Err(invalid("CONTROL", why));
     }
-    if admin == publisher {
-        return Err(invalid("PUBLISH_TOKEN", "it must differ from EXOSPHERE_CONTROL_TOKEN"));
-    }
-    let mut control = Control::new();
-    if let Some(token) = admin {
-        control = control.token("admin", Role::Admin, token);
-    }
-    if let Some(token) = publisher {
-        let is_pattern = |pattern: &str| pattern.parse::<Pattern>().is_ok();
-        let patterns = variables.list("PUBLISH_TOPICS", "a pattern such as /news/*", is_pattern)?;
-        if patterns.is_empty() {
-            return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
-        }
-        control = control.publisher("publisher", token, patterns);
-    }
     Ok(control)
-}
-
-/// Accepts a token that is long enough for [`Control::token`], and that a header can carry.
-fn parse_token(token: &str) -> Result<String, &'static str> {
-    if token.len() >= 16 && token.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
-        Ok(token.to_owned())
-    } else {
-        Err("expected one line of at least 16 ASCII characters, as from `openssl rand -hex 32`")
-    }
 }
 
 fn blame(error: &ControlError) -> StartError {

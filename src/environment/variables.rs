@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, ffi::OsString, fmt::Display, fs, net::SocketAddr};
 
+use super::mistakes;
 use crate::{
     base::saved_text::{decode, is_blank},
     node::StartError,
@@ -25,8 +26,11 @@ const NAMES: &[&str] = &[
     "SEEDS",
     "DNS",
     "BACKPLANE",
+    "MIN_NODES",
     "SECRET",
     "SECRET_FILE",
+    "OTHER_SECRET",
+    "OTHER_SECRET_FILE",
     "STORE",
     "LICENSE",
     "LICENSE_FILE",
@@ -40,7 +44,12 @@ const NAMES: &[&str] = &[
     "PUBLISH_TOKEN",
     "PUBLISH_TOKEN_FILE",
     "PUBLISH_TOPICS",
+    "METRICS_TOKEN",
+    "METRICS_TOKEN_FILE",
 ];
+
+/// What people write for `OTHER_SECRET`. Without `SECRET`, the application may read these itself.
+const LIKE_OTHER_SECRET: [&str; 4] = ["OLD_SECRET", "NEW_SECRET", "NEXT_SECRET", "PREVIOUS_SECRET"];
 
 /// Pairs of a variable and another one that it needs. Each stands for its `_FILE` form too.
 const COMPANIONS: &[(&str, &str)] = &[
@@ -53,6 +62,8 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("PUBLISH_TOKEN", "CONTROL"),
     ("PUBLISH_TOKEN", "PUBLISH_TOPICS"),
     ("PUBLISH_TOPICS", "PUBLISH_TOKEN"),
+    ("METRICS_TOKEN", "CONTROL"),
+    ("OTHER_SECRET", "SECRET"),
 ];
 
 /// Pairs of variables that exclude each other.
@@ -65,6 +76,8 @@ const CONFLICTS: &[(&str, &str)] = &[
     ("LICENSE", "LICENSE_FILE"),
     ("CONTROL_TOKEN", "CONTROL_TOKEN_FILE"),
     ("PUBLISH_TOKEN", "PUBLISH_TOKEN_FILE"),
+    ("METRICS_TOKEN", "METRICS_TOKEN_FILE"),
+    ("OTHER_SECRET", "OTHER_SECRET_FILE"),
 ];
 
 /// The variables that are set and not empty, without white space around their values.
@@ -80,20 +93,25 @@ impl Variables {
         let services: Vec<_> =
             prefixed.keys().filter_map(|name| name.strip_suffix("SERVICE_HOST")).collect();
         let mut variables = Self(BTreeMap::new());
-        for (name, value) in prefixed {
+        for (&name, value) in &prefixed {
             let value = value.to_str().map(|value| value.trim_matches(is_blank));
             if value == Some("") || is_for_others(name, &services) {
                 continue;
             }
             let name = NAMES.iter().find(|known| **known == name).ok_or_else(|| unknown(name))?;
             let value = value.ok_or_else(|| invalid(name, "it is not UTF-8"))?;
-            // `--env-file` of Docker and kubectl keeps quotes, and a shell removes them.
-            if ['"', '\''].iter().any(|&quote| value.starts_with(quote) && value.ends_with(quote)) {
-                return Err(invalid(name, "remove the quotes around its value"));
+            if let Some(why) = mistakes::find(name, value) {
+                return Err(invalid(name, why));
             }
             variables.0.insert(name, value.to_owned());
         }
         variables.check_pairs()?;
+        let is_set = |name: &&str| prefixed.get(name).is_some_and(|value| !value.is_empty());
+        if let (Some(name), Some(_)) =
+            (LIKE_OTHER_SECRET.into_iter().find(is_set), variables.given("SECRET"))
+        {
+            return Err(invalid(name, "to accept a second secret, write EXOSPHERE_OTHER_SECRET"));
+        }
         Ok(variables)
     }
 
@@ -157,7 +175,11 @@ impl Variables {
             let bytes = fs::read(value)
                 .map_err(|error| invalid(given, format!("cannot read the file: {error}")))?;
             let text = decode(&bytes).ok_or_else(|| invalid(given, "the file is not text"))?;
-            parse(text.trim_matches(is_blank))
+            let text = text.trim_matches(is_blank);
+            if let Some(why) = mistakes::find(name, text) {
+                return Err(invalid(given, why));
+            }
+            parse(text)
         };
         parsed.map(Some).map_err(|error| invalid(given, error))
     }
@@ -191,7 +213,10 @@ fn is_for_others(name: &str, services: &[&str]) -> bool {
     let is_for_terminal = matches!(name, "URL" | "TOKEN");
     let is_for_tests = name.starts_with("TEST_") || name.starts_with("TORTURE_");
     // An application may read a secret from a variable of its own choice.
-    is_injected || is_for_terminal || is_for_tests || name.ends_with("_SECRET")
+    is_injected
+        || is_for_terminal
+        || is_for_tests
+        || name.ends_with("_SECRET") && !NAMES.contains(&name)
 }
 
 fn unknown(name: &str) -> StartError {

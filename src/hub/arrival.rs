@@ -1,9 +1,14 @@
 //! Whether a node has arrived in the cluster that it was told to join. Until then it is not ready, so that a rollout
 //! with a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::{Duration, Instant},
+};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::{Links, Reach};
 
 /// How long a node that has met nobody waits for answers, before it takes itself for the first one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
@@ -16,7 +21,12 @@ const NAMED_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a node that looks for its cluster has found. Once it has arrived, that never changes.
 #[derive(Debug, Default)]
-pub(crate) struct Arrival(Mutex<Option<Search>>);
+pub(crate) struct Arrival {
+    search: Mutex<Option<Search>>,
+    /// How many peers the node must have at one time. Zero once it has had them.
+    wanted_peers: AtomicUsize,
+    reach: Mutex<Reach>,
+}
 
 #[derive(Debug)]
 struct Search {
@@ -34,8 +44,13 @@ struct Search {
 impl Arrival {
     /// Begins the search of a node that was told where to look.
     pub(crate) fn begin(&self, has_backplane: bool) {
-        *self.0.lock() =
+        *self.search.lock() =
             Some(Search { since: None, has_backplane, refused: None, named: None, is_seed: false });
+    }
+
+    pub(crate) fn set_min_nodes(&self, nodes: usize, now: Instant) {
+        self.wanted_peers.store(nodes.saturating_sub(1), Ordering::Relaxed);
+        self.reach().set_min_nodes(nodes, now);
     }
 
     /// Notes that discovery has answered, with or without addresses.
@@ -65,18 +80,36 @@ impl Arrival {
         self.update(now, |search| search.is_seed = true);
     }
 
-    pub(crate) fn handle_met(&self) {
-        *self.0.lock() = None;
+    pub(crate) fn handle_links(&self, links: Links, now: Instant) {
+        if links.count > 0 {
+            *self.search.lock() = None;
+        }
+        if links.count >= self.wanted_peers.load(Ordering::Relaxed) {
+            self.wanted_peers.store(0, Ordering::Relaxed);
+        }
+        self.reach().handle_links(links, now);
+    }
+
+    pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {
+        self.reach.lock()
+    }
+
+    /// Returns whether the cluster has never had the least size that the application has set.
+    pub(crate) fn is_too_small(&self) -> bool {
+        self.wanted_peers.load(Ordering::Relaxed) > 0
     }
 
     /// Returns why the node is not ready yet, if it is not.
     pub(crate) fn obstacle(&self, now: Instant) -> Option<&'static str> {
+        const TOO_SMALL: &str =
+            "the cluster has fewer nodes than `min_nodes` (EXOSPHERE_MIN_NODES) yet";
         self.update(now, |_| ());
-        self.0.lock().as_ref()?.obstacle(now)
+        let of_search = self.search.lock().as_ref().and_then(|search| search.obstacle(now));
+        of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
     }
 
     fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
-        let mut state = self.0.lock();
+        let mut state = self.search.lock();
         state.take_if(|search| search.obstacle(now).is_none());
         if let Some(search) = &mut *state {
             change(search);
@@ -156,7 +189,7 @@ mod tests {
             arrival.handle_own_seed(start);
             arrival.handle_refused(start);
             if is_met {
-                arrival.handle_met();
+                arrival.handle_links(Links { count: 1, ..Links::default() }, start);
             }
             assert_eq!(arrival.obstacle(start + ANSWERS_WITHIN).is_none(), is_met);
             assert_eq!(arrival.obstacle(start + FAILURE_COUNTS_FOR), None);

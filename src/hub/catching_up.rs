@@ -15,9 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Arrival, Hub};
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::timeout};
+
+use super::{Arrival, Hub, Incident, Incidents};
 use crate::{
-    base::{Tasks, clock, logging::warn},
+    base::{Tasks, clock},
     proto::{Position, hold_back, linked_peers},
 };
 
@@ -32,11 +35,36 @@ const MAX_ROUNDS: u32 = 3;
 const LONGEST_ROUND: Duration = Duration::from_secs(3_600);
 const LONGEST_STALL: Duration = Duration::from_secs(15);
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How often one task of a starting node looks how far it is.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+
+/// How far a starting node is.
+#[derive(Debug)]
+pub(super) struct Progress {
+    state: Mutex<CatchingUp>,
+    /// Wakes those who wait for another phase.
+    phase: watch::Sender<Phase>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self { state: Mutex::new(CatchingUp::new()), phase: watch::Sender::new(Phase::Ready) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    /// The node has just started, and will probably find its cluster in a moment.
+    Searching,
+    /// It has not found its cluster in that time.
+    Stranded,
+    Behind,
+    Ready,
+}
 
 /// The first catching up of a node.
 #[derive(Debug)]
-pub(super) enum CatchingUp {
+enum CatchingUp {
     /// The node has all that so many peers have.
     Starting {
         until: Option<Instant>,
@@ -48,7 +76,7 @@ pub(super) enum CatchingUp {
 
 /// The wait for what the peers had at one moment.
 #[derive(Debug)]
-pub(super) struct Round {
+struct Round {
     target: Position,
     peers: usize,
     number: u32,
@@ -70,7 +98,7 @@ struct Knowledge {
 
 /// How far a node is behind.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Behind {
+struct Behind {
     operations: u64,
     /// How much of a snapshot has arrived.
     received_bytes: usize,
@@ -91,19 +119,20 @@ impl fmt::Display for Behind {
 }
 
 impl CatchingUp {
-    pub(super) const fn new() -> Self {
+    const fn new() -> Self {
         Self::Starting { until: None, peers: 0 }
     }
 
     /// Returns how many operations the node lacks, if it is behind.
-    fn advance(&mut self, known: &Knowledge, now: Instant) -> Option<u64> {
+    fn advance(&mut self, known: &Knowledge, incidents: &Incidents, now: Instant) -> Option<u64> {
         loop {
             *self = match self {
                 Self::Ready => return None,
                 Self::Starting { peers, .. } if known.peers > *peers => {
                     Self::Behind(Round::new(1, known, now))
                 }
-                Self::Starting { until, .. } => {
+                Self::Starting { until, peers } => {
+                    *peers = known.peers; // Another node may take the place of one that is lost.
                     if now < *until.get_or_insert(now + MEETS_WITHIN) || known.is_searching {
                         return None;
                     }
@@ -111,8 +140,8 @@ impl CatchingUp {
                 }
                 Self::Behind(round) => match round.lacks(known, now) {
                     Some(lacks) if round.is_late(now) => {
-                        warn!(lacks, "catching up timed out: this node serves what it has");
-                        Self::Ready
+                        incidents.note(Incident::CatchingUp, "missing operations", lacks);
+                        Self::Starting { until: Some(now), peers: known.peers }
                     }
                     Some(lacks) => return Some(lacks),
                     None if now >= round.since + SHORT_ROUND && round.number < MAX_ROUNDS => {
@@ -159,12 +188,21 @@ impl Round {
 impl Hub {
     /// Returns why this node fails its health check, if it does. `clients` are the tasks of its clients.
     pub(crate) fn why_unready(&self, clients: &Tasks) -> Option<String> {
-        let why = if clients.is_cancelled() || self.turned_away().is_some() {
-            "this node accepts no new clients"
-        } else if let Some(obstacle) = self.arrival().obstacle(clock::now()) {
-            obstacle
-        } else if let Some(behind) = self.behind() {
-            return Some(behind.to_string());
+        if self.is_leaving(clients) {
+            return Some("this node accepts no new clients".to_owned());
+        }
+        self.why_unable()
+    }
+
+    /// Returns whether this node drains or shuts down.
+    pub(crate) fn is_leaving(&self, clients: &Tasks) -> bool {
+        clients.is_cancelled() || self.turned_away().is_some()
+    }
+
+    /// Returns why this node cannot keep its promises for a new message, if it cannot.
+    pub(crate) fn why_unable(&self) -> Option<String> {
+        let why = if let Some(why) = self.why_starting() {
+            return Some(why);
         } else if self.look(|core| core.lacks_peers()) {
             "this node has too few peers for its durability"
         } else if self.look(|core| core.is_ignored()) {
@@ -175,13 +213,19 @@ impl Hub {
         Some(why.to_owned())
     }
 
+    /// Returns what this node waits for before it is first ready.
+    pub(crate) fn why_starting(&self) -> Option<String> {
+        let obstacle = self.arrival().obstacle(clock::now());
+        obstacle.map(str::to_owned).or_else(|| Some(self.behind()?.to_string()))
+    }
+
     /// Returns whether this node has found its cluster.
     pub(crate) fn arrival(&self) -> &Arc<Arrival> {
         &self.arrival
     }
 
     /// Returns how far this node is behind, while it catches up after its start.
-    pub(crate) fn behind(&self) -> Option<Behind> {
+    fn behind(&self) -> Option<Behind> {
         if self.has_caught_up() {
             return None;
         }
@@ -196,49 +240,86 @@ impl Hub {
                 is_searching,
             };
             // Under the core's lock, so that no other caller brings older knowledge later.
-            let operations = self.catching_up.lock().advance(&known, now)?;
+            let operations =
+                self.catching_up.state.lock().advance(&known, self.incidents(), now)?;
             Some(Behind { operations, received_bytes: linked_peers(core).max().unwrap_or(0) })
         })
     }
 
-    /// Waits until this node may say that something does not exist: for a few seconds while it looks for its cluster,
-    /// and then for `timeout` while it is [behind](Self::behind). Returns how far it is behind then.
+    /// Waits until this node is first ready: for a few seconds while it looks for its cluster, and then for `patience`.
+    /// Returns why it is not ready then.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub(crate) async fn until_caught_up(&self, timeout: Duration) -> Option<Behind> {
-        let mut since = None;
-        while !self.has_caught_up() && !self.tasks().is_cancelled() {
-            if !self.expects_peers() {
-                let behind = self.behind()?;
-                if clock::now() - *since.get_or_insert_with(clock::now) >= timeout {
-                    return Some(behind);
-                }
-            }
-            Box::pin(tokio::time::sleep(LOOK_EVERY)).await; // Boxed, because each request has this future.
+    pub(crate) async fn until_ready(&self, patience: Duration) -> Option<String> {
+        if self.has_caught_up() {
+            return None;
         }
-        None
+        // Boxed, because each request has this future.
+        Box::pin(async {
+            self.until_phase(|phase| phase != Phase::Searching).await;
+            let ready = timeout(patience, self.until_phase(|phase| phase == Phase::Ready)).await;
+            ready.err().and_then(|_| self.why_starting())
+        })
+        .await
     }
 
-    /// Keeps this node from claiming leases and publishing scheduled messages until it has caught up.
+    /// Waits until the application may take "unknown" for "none". A node without its cluster has nothing to wait for.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub(crate) async fn until_caught_up(&self) {
+        if !self.has_caught_up() {
+            Box::pin(self.until_phase(|phase| matches!(phase, Phase::Stranded | Phase::Ready)))
+                .await;
+        }
+    }
+
+    /// Wakes those who wait, and keeps this node from claiming leases and publishing scheduled messages too early.
     pub(crate) async fn watch_catching_up(&self) {
-        while !self.has_caught_up() && !self.tasks().is_cancelled() {
-            if self.behind().is_some() {
-                self.with(hold_back);
+        while !self.tasks().is_cancelled() {
+            let is_last_look = self.has_caught_up();
+            let is_too_small = self.arrival().is_too_small();
+            if self.phase() == Phase::Behind || is_too_small {
+                self.with(|core, now| hold_back(core, is_too_small, now));
             }
-            self.tasks().until_cancelled(tokio::time::sleep(5 * LOOK_EVERY)).await;
+            if is_last_look {
+                return;
+            }
+            self.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await;
         }
     }
 
-    fn expects_peers(&self) -> bool {
+    async fn until_phase(&self, is_awaited: fn(Phase) -> bool) {
+        let mut changes = self.catching_up.phase.subscribe();
+        while !is_awaited(self.phase()) && !self.tasks().is_cancelled() {
+            self.tasks().until_cancelled(changes.changed()).await;
+        }
+    }
+
+    /// Returns the phase, and wakes those who wait if it has changed.
+    fn phase(&self) -> Phase {
         let now = clock::now();
-        let is_young = matches!(*self.catching_up.lock(), CatchingUp::Starting { until, .. } if until.is_none_or(|until| now < until));
-        is_young && self.arrival().obstacle(now).is_some()
+        // First, because the peer that ends the search may have more than this node.
+        let has_arrived = self.arrival().obstacle(now).is_none();
+        let phase = if self.behind().is_some() {
+            Phase::Behind
+        } else if has_arrived {
+            Phase::Ready
+        } else if matches!(*self.catching_up.state.lock(), CatchingUp::Starting { until, .. } if Some(now) < until)
+        {
+            Phase::Searching
+        } else {
+            Phase::Stranded
+        };
+        self.catching_up.phase.send_if_modified(|last| std::mem::replace(last, phase) != phase);
+        phase
     }
 
     fn has_caught_up(&self) -> bool {
-        matches!(*self.catching_up.lock(), CatchingUp::Ready)
+        matches!(*self.catching_up.state.lock(), CatchingUp::Ready)
     }
 }
 
@@ -264,8 +345,30 @@ mod tests {
                 is_restoring: false,
                 is_searching: false,
             };
-            state.advance(&known, start + Duration::from_secs(second))
+            state.advance(&known, &Incidents::default(), start + Duration::from_secs(second))
         })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_client_is_woken_only_when_the_phase_changes() {
+        let hub = Hub::new(NodeId::from_bits(1), Default::default(), Tasks::guarded());
+        let hub = Arc::new(hub);
+        hub.arrival().set_min_nodes(2, clock::now());
+        let watched = Arc::clone(&hub);
+        hub.tasks().spawn(tracing::Span::none(), async move {
+            let _ = timeout(Duration::from_secs(60), watched.watch_catching_up()).await;
+            let links = crate::hub::Links { count: 1, ..Default::default() };
+            watched.arrival().handle_links(links, clock::now());
+            watched.watch_catching_up().await;
+        });
+        let mut waiting = std::pin::pin!(hub.until_ready(Duration::MAX));
+        let mut polls = 0;
+        let counted = std::future::poll_fn(|cx| {
+            polls += 1;
+            waiting.as_mut().poll(cx)
+        });
+        assert_eq!(counted.await, None);
+        assert_eq!(polls, 3, "searching, stranded, ready");
     }
 
     #[test]

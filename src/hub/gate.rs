@@ -76,8 +76,8 @@ use crate::{
 /// How long a guard may take.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client waits for a node that is catching up, before it is sent to another one.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for a node that is not ready yet, before it is sent to another one.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the guards are asked for a person who is removed each time that they decide.
 const MAX_ASKINGS: usize = 3;
@@ -270,8 +270,8 @@ impl Gate {
         intent: Intent,
     ) -> Result<Pass, Denial> {
         hub.load().turn().await;
-        if let Some(behind) = hub.until_caught_up(CATCH_UP_TIMEOUT).await {
-            return Err(Denial::of_catching_up(behind.to_string())); // No refusal of this client.
+        if let Some(why) = hub.until_ready(CATCH_UP_TIMEOUT).await {
+            return Err(Denial::of_catching_up(why)); // No refusal of this client.
         }
         let route = routes.route_of(topic);
         let has_guard = route.as_ref().is_some_and(|route| route.has_guard);

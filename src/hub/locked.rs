@@ -44,7 +44,7 @@ use tracing::Span;
 
 use super::{
     Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe,
-    catching_up::CatchingUp,
+    catching_up::Progress,
     connection::{ClientRequest, Connection},
     gate::note_opened,
     statistics::Counters,
@@ -116,7 +116,8 @@ pub(crate) struct Hub {
     filters: Filters,
     gate: Gate,
     pub(super) arrival: Arc<Arrival>,
-    pub(super) catching_up: Mutex<CatchingUp>,
+    pub(super) catching_up: Progress,
+    incidents: super::Incidents,
     /// Each writer of a stream holds a clone.
     writers: Arc<()>,
     /// So does each run of a push.
@@ -224,7 +225,8 @@ impl Hub {
             filters: Filters::default(),
             gate: Gate::default(),
             arrival: Arc::default(),
-            catching_up: Mutex::new(CatchingUp::new()),
+            catching_up: Progress::default(),
+            incidents: Default::default(),
             writers: Arc::default(),
             runs: Arc::default(),
             #[cfg(feature = "control")]
@@ -236,6 +238,10 @@ impl Hub {
     /// Returns the id of this node.
     pub(crate) fn id(&self) -> NodeId {
         self.id
+    }
+
+    pub(crate) fn incidents(&self) -> &super::Incidents {
+        &self.incidents
     }
 
     /// Returns the tasks of this node.

@@ -37,7 +37,7 @@ use crate::{
         websocket::WebSocketHandler,
     },
     base::{Tasks, clock, logging},
-    cluster::{Discovery, Mesh, MeshConfig, NodeKey, Security},
+    cluster::{Mesh, MeshConfig, NodeKey, Security},
     hub::{Application, Gate, Hub, Named, connection::Transport},
     license::{License, PublicKey},
     proto,
@@ -152,22 +152,6 @@ impl Builder {
         }
     }
 
-    /// Adds a way to find the other nodes. May be called several times, to combine different kinds of discovery.
-    ///
-    /// Defaults to [`Discovery::loopback`] if peers reach the node at a loopback address, and otherwise to
-    /// none. Adding any way replaces the default.
-    pub fn discover(mut self, discovery: Discovery) -> Self {
-        self.mesh.discoveries.push(discovery);
-        self
-    }
-
-    /// Adds a peer from which this node learns of the others, as `host` or `host:port`, next to any other
-    /// way to [`discover`](Self::discover) them. May be called several times. See [`Discovery::seeds`].
-    pub fn seed(mut self, seed: impl Into<String>) -> Self {
-        self.mesh.seeds.push(seed.into());
-        self
-    }
-
     /// Sets how nodes prove to each other that they belong to the cluster. Defaults to [`Security::auto`].
     pub fn security(mut self, security: Security) -> Self {
         self.mesh.security = security;
@@ -206,8 +190,8 @@ impl Builder {
     /// Adds an origin, such as `https://chat.example`, whose pages may connect, in addition to the pages
     /// that this node's own host serves. May be called several times. Defaults to none.
     ///
-    /// `http://localhost:*` allows every port of a host, as during development. `*` allows all origins, but ignores
-    /// their cookies.
+    /// `https://*.chat.example` allows all subdomains, and `http://localhost:*` every port of a host. `*` allows all
+    /// origins, but ignores their cookies.
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
         self.admission.origins.push(origin.into());
         self
@@ -516,13 +500,13 @@ impl Builder {
         let server =
             Server::new(hub.clone(), app, clients.clone(), admission, reception, span.clone());
         let inner = Inner {
+            slots: Slots::new(self.limits.connections, hub.incidents().clone()),
             hub,
             mesh,
             server: Arc::new(server),
             routes,
             #[cfg(feature = "grpc")]
             grpc: Arc::new(grpc),
-            slots: Slots::new(self.limits.connections),
             audit: super::AuditLog::default(),
             inspections: super::InspectionThrottle::default(),
             hooks: self.hooks,

@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::{
-    base::logging::{debug, info},
+    base::logging::{info, warn},
     hub::HEARTBEAT,
     proto,
     proto::LogLimits,
@@ -191,7 +191,9 @@ impl Limits {
         }
         match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
             Ok(()) => info!(from = ?current, to = ?maximum, "raised the limit of open files"),
-            Err(error) => debug!(%error, ?current, "cannot raise the limit of open files"),
+            Err(error) => {
+                warn!(%error, ?current, "cannot raise the limit of open files: set it with `ulimit -n`")
+            }
         }
     }
 

@@ -20,6 +20,13 @@ impl Node {
         write_links(&mut page, &report.links);
         write_refusals(&mut page, &report.refusals);
         write_load(&mut page, self.inner.hub.load().figures());
+        page.counter(
+            "incidents_total",
+            "What the node has given up, dropped or refused, by the kind of its warning.",
+        )
+        .by("kind", self.inner.hub.incidents().totals());
+        let is_ready = self.inner.hub.why_unready(&self.inner.clients).is_none();
+        page.gauge("ready", "Whether the node passes its health check.").value(u8::from(is_ready));
         self.write_members(&mut page);
         self.write_messages(&mut page);
         self.write_sessions(&mut page);

@@ -139,18 +139,14 @@ async fn catch_up(hub: &Hub) {
 /// Lets gRPC's check of health say `NOT_SERVING` until the node has found its cluster and has caught up.
 #[cfg(feature = "grpc")]
 async fn hold_grpc_health(node: &Node) {
-    let is_ready =
-        |hub: &Hub| hub.arrival().obstacle(clock::now()).is_none() && hub.behind().is_none();
-    if is_ready(&node.inner.hub) {
+    if node.inner.hub.why_starting().is_none() {
         return;
     }
     let hub = Arc::clone(&node.inner.hub);
     let grpc = Arc::clone(&node.inner.grpc);
     grpc.set_serving(false).await;
     node.inner.hub.tasks().spawn(Span::current(), async move {
-        while !is_ready(&hub) && !hub.tasks().is_cancelled() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        hub.until_ready(Duration::MAX).await;
         grpc.set_serving(hub.turned_away().is_none()).await;
     });
 }

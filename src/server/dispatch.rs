@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Applicant, Application, Denial, Hub, Intent, Pass, connection::Transport},
+    hub::{Applicant, Application, Denial, Hub, Incident, Intent, Pass, connection::Transport},
     id::{SessionId, TopicName, path, path::InvalidPath},
     proto::Parting,
     server::{Greeting, http::is_kept},
@@ -165,7 +165,7 @@ impl Server {
         if self.tasks.is_cancelled() && parts.method != Method::POST {
             return Err(responses::elsewhere("this node is shutting down; try another node"));
         }
-        self.admission.check(parts)?;
+        self.admission.check(parts, self.hub.incidents())?;
         #[cfg(feature = "socketio")]
         if let Some(endpoint) = self.admission.socket_io.serving(parts) {
             return self.answer_socket_io(endpoint, parts, upgrade, body, added).await;
@@ -446,6 +446,7 @@ impl Server {
     async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
         let place = self.admission.parking.take(1);
         if place.is_none() {
+            self.hub.incidents().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
         }
         let (answer, token) = match (poll.answer(true).await, &negotiation.position) {

@@ -20,6 +20,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::{Pin, pin},
+    sync::Arc,
     time::Duration,
 };
 
@@ -41,9 +42,9 @@ pub(crate) use responder::{BoxBody, BoxError, Responder, boxed};
 pub(super) use watched::Watched;
 
 use super::{Slots, Tls};
-use crate::base::{
-    Tasks,
-    logging::{debug, warn},
+use crate::{
+    base::{Tasks, logging::debug},
+    hub::Incident,
 };
 
 /// Limits on what any client may ask of the server, before the node knows who it is.
@@ -134,7 +135,7 @@ pub(crate) async fn serve(
             Err(error) => {
                 refused += 1;
                 let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
-                warn!(%error, ?pause, "cannot accept connections, retrying after a pause");
+                slots.incidents.note(Incident::Accept, "the system", error);
                 tasks.until_cancelled(tokio::time::sleep(pause)).await;
             }
         }
@@ -155,7 +156,8 @@ pub(crate) async fn serve(
 #[cfg(feature = "sim")]
 pub(crate) fn serve_in_memory(stream: tokio::io::DuplexStream, service: Responder, tasks: &Tasks) {
     let (limits, leaving) = Default::default();
-    let context = Context { tasks: tasks.clone(), limits, idle: slots::IDLE_CONNECTION, leaving };
+    let context =
+        Context { tasks: tasks.clone(), limits, idle: slots::IDLE_CONNECTION, leaving, kept: None };
     tasks
         .spawn(Span::none(), async move { drop(version1::serve(stream, service, &context).await) });
 }
@@ -195,7 +197,7 @@ fn admit(
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
     let leaving = slots.leaving().clone();
-    let context = Context { tasks: tasks.clone(), limits, idle, leaving };
+    let context = Context { tasks: tasks.clone(), limits, idle, leaving, kept: slots.kept.clone() };
     if let Some(slot) = slots.take(&stream, peer, tls.is_some()) {
         tasks.spawn(span, serve_stream(acceptor, stream, service.for_connection(slot), context));
     } else if let Some(refusal) = slots.refusal() {
@@ -224,6 +226,7 @@ struct Context {
     idle: Duration,
     /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
+    kept: Option<Arc<slots::Kept>>,
 }
 
 impl Context {
@@ -233,10 +236,17 @@ impl Context {
     /// has just sent would be lost.
     async fn wait<F: Future>(&self, timeout: Duration, coming: F) -> Option<F::Output> {
         let mut coming = pin!(coming);
+        let giving_way = async {
+            match &self.kept {
+                Some(kept) => Box::pin(kept.give_way()).await, // Boxed, because each client has this future.
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             came = coming.as_mut() => return Some(came),
             () = tokio::time::sleep(timeout) => return None,
+            () = giving_way => return None,
             () = self.tasks.cancelled() => {}
         }
         tokio::time::timeout(LATE, coming).await.ok()

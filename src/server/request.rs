@@ -1,5 +1,6 @@
 //! Reads a request: who asks, from where, for what, and with which body.
 
+pub(super) mod allowed_origin;
 pub(super) mod callback;
 pub(super) mod client_version;
 pub(super) mod content;

@@ -180,7 +180,7 @@ impl Broadcast {
 
     /// Waits until a node that has just started knows who is in which room.
     async fn catch_up(&self) {
-        self.namespace.hub.until_caught_up(Duration::MAX).await;
+        self.namespace.hub.until_caught_up().await;
     }
 
     fn publish_fleeting(&self, message: Message) -> Result<(), EmitError> {

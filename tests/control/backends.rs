@@ -8,10 +8,14 @@ use std::{
 
 use axum::body::Body;
 use exosphere::{Builder, Control, ControlError, Durability, History, Message, Node, Role, Topic};
-use futures_util::{FutureExt, stream};
+use futures_util::{FutureExt, future::join_all, stream};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::{io::AsyncReadExt, process::Command};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    process::Command,
+};
 use tower_service::Service;
 
 use crate::support::{
@@ -272,15 +276,86 @@ async fn a_node_that_is_busy_or_has_left_asks_for_a_retry() {
     let endless = || Body::from_stream(stream::pending::<Result<String, Infallible>>());
     let mut calls: Vec<_> = (0..128).map(|_| post(ADMIN, endless())).collect();
     assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+    let mut waiting = post(ADMIN, paid());
+    assert!((&mut waiting).now_or_never().is_none());
+    calls.pop();
+    assert_eq!(waiting.await.unwrap().status(), 200);
+    calls.push(post(ADMIN, endless()));
+    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
     let refused = post(ADMIN, paid()).await.unwrap();
     assert_eq!(refused.status(), 503);
     assert_eq!(refused.headers()["retry-after"], "1");
+    assert!(node.report().warnings.iter().any(|warning| warning.kind == "publish"));
     assert_eq!(post(SHOP, paid()).await.unwrap().status(), 200, "each token has its own limit");
     calls.pop();
     assert_eq!(post(ADMIN, paid()).await.unwrap().status(), 200);
 
     node.drain(exosphere::Pace::default()).await;
     assert_eq!(post(SHOP, paid()).await.unwrap().status(), 503);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_draining_node_publishes_for_as_long_as_it_has_a_peer() {
+    let place = Place::new("draining");
+    let (node, addr) = start(place.node(), control()).await;
+    let (peer, _) = start(place.node(), control()).await;
+    crate::support::meet([&node, &peer]).await;
+    call(addr, SHOP, order("placed"), 200).await;
+    let _writer = node.cluster().stream("holds-the-drain").unwrap().start().await.unwrap();
+    let draining = node.clone();
+    spawn(async move { draining.drain(exosphere::Pace::Grace(10 * TIMEOUT)).await });
+    let unready = async {
+        while !ask(addr, ADMIN, "GET", "/metrics", "").await.body.contains("exosphere_ready 0") {}
+    };
+    within(TIMEOUT, "the node drains", unready).await;
+    assert_eq!(ask(addr, SHOP, "POST", PATH, &order("paid").to_string()).await.status, 200);
+    assert_eq!(orders(&peer), ["placed", "paid"]);
+    peer.shutdown().await;
+    until("the link is gone", || node.report().links.is_empty()).await;
+    assert_unavailable(addr, "cannot hand messages on").await;
+}
+
+/// Publishes on a kept connection.
+async fn publish_on(connection: &mut TcpStream) {
+    let body = r#"{"topic":"/orders/1","message":1}"#;
+    let head = format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {SHOP}");
+    let call = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    connection.write_all(call.as_bytes()).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"}") {
+        assert!(connection.read_buf(&mut answer).await.unwrap() > 0, "the connection is closed");
+    }
+    assert!(answer.starts_with(b"HTTP/1.1 200"), "{}", answer.escape_ascii());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: 10,000 open files"]
+async fn thousands_of_backends_keep_connections_and_leave_room_for_operators_in_time() {
+    let place = Place::new("pools");
+    let (node, addr) = start(place.node(), control()).await;
+    let operate = async || {
+        for path in ["/", "/metrics", "/api/v1/cluster"] {
+            assert_eq!(ask(addr, ADMIN, "GET", path, "").await.status, 200);
+        }
+    };
+    let mut pool = Vec::new();
+    for _ in 0..2_000 {
+        pool.push(TcpStream::connect(addr).await.unwrap());
+    }
+    for _ in 0..2 {
+        tokio::join!(join_all(pool.iter_mut().map(publish_on)), operate());
+    }
+    let is_crowded =
+        || node.report().warnings.iter().any(|warning| warning.kind == "control_connections");
+    assert!(!is_crowded());
+
+    for _ in 0..2_200 {
+        pool.push(TcpStream::connect(addr).await.unwrap());
+    }
+    operate().await;
+    assert!(is_crowded());
+    let is_closed = |connection: &TcpStream| matches!(connection.try_read(&mut [0]), Ok(0));
+    until("an idle connection gives way", || pool.iter().any(is_closed)).await;
 }
 
 #[tokio::test]

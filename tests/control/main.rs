@@ -14,6 +14,7 @@ mod mounted;
 mod openapi;
 mod operations;
 mod people;
+mod rotation;
 mod schedules;
 mod settings;
 #[cfg(feature = "cli")]

@@ -59,6 +59,21 @@ SECRET=$secret SECRET_FILE=secret | either this or EXOSPHERE_SECRET_FILE
 SECRET_FILE=src | not a regular file
 SECRET_FILE=mistyped | no such file
 SECRET='$secret' | remove the quotes
+SECRET=${EXOSPHERE_SECRET} | placeholder
+SECRET=$secret,$secret | EXOSPHERE_OTHER_SECRET
+OLD_SECRET=$secret SECRET=$secret | EXOSPHERE_OTHER_SECRET
+OTHER_SECRET=$secret | needs EXOSPHERE_SECRET
+OTHER_SECRET=hush SECRET=$secret | at least 16
+SECRET=/proc/self/cmdline | _FILE
+STORE=~/data | whole path
+MIN_NODES=two | a number
+SEEDS=0.0.0.0:5701 | item 1
+SEEDS=192.0.2.1 BIND=127.0.0.1:0 | loopback
+ADVERTISE=192.0.2.1:5701 | EXOSPHERE_BIND
+ORIGINS=wss://chat.example | https://*.chat.example
+PUBLIC_URL=http://0.0.0.0:8080 | clients reach
+CONTROL=127.0.0.1:1 HTTP=0.0.0.0:1 | EXOSPHERE_HTTP
+METRICS_TOKEN=$secret,hush CONTROL=127.0.0.1:0 | at least 16
 PUBLISH_TOPICS=/a/*;/b/* PUBLISH_TOKEN=$secret CONTROL=127.0.0.1:0 | commas
 STORE=Cargo.toml/store SECRET=$secret | cannot be used
 LICENSE=$secret | max_unlicensed_nodes
@@ -114,6 +129,7 @@ async fn variables_replace_what_the_program_has_set() {
     let node = with(builder.allow_origin("*"), &variables).start().await.unwrap();
     sees(&node, 2).await;
     assert!(node.store_state().is_some());
+    assert_eq!(values(&node, "discover"), ["the seeds"]);
     assert_eq!(values(&node, "seed"), [peer.addr().to_string()]);
     assert_eq!(values(&node, "allow_origin"), ["http://localhost:*"]);
     assert_eq!(values(&node, "public_url"), ["https://a.example"]);
@@ -234,6 +250,7 @@ fn with_everything(place: &Place) -> Builder {
         .discover(Discovery::loopback())
         .max_unlicensed_nodes(2, [])
         .standby(true)
+        .min_nodes(2)
         .role("edge")
         .tag("zone", "a")
         .store(place.dir().join("store"))

@@ -37,6 +37,7 @@ mod pushes;
 mod reader;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod record;
+mod silence;
 mod story;
 mod timings;
 

@@ -124,7 +124,7 @@ impl TextStream {
     /// Returns the latest run, once this node knows one that is as expected.
     pub(super) async fn find(&self, is_expected: impl Fn(&Run) -> bool) -> Option<Run> {
         let hub = &self.topic.hub;
-        hub.until_caught_up(Duration::MAX).await; // A node that has just started may know no run, or an earlier one.
+        hub.until_caught_up().await; // A node that has just started may know no run, or an earlier one.
         if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
             return Some(run);
         }

@@ -102,6 +102,9 @@ impl Sockets {
         let Some(system) = &self.system else {
             return self.send_to(datagram, to_group());
         };
+        if system.joined.is_empty() {
+            return Err(io::Error::other("no chosen interface is up and has multicast over IPv4"));
+        }
         let mut result = Ok(());
         for addr in &system.joined {
             let from_there = SockRef::from(&*system.own).set_multicast_if_v4(addr);

@@ -20,8 +20,8 @@ use crate::{
         address::Interfaces,
         credentials::keys::{Keys, random_below, random_bytes},
         discovery::Scout,
-        warnings::Offence,
     },
+    hub::Incident,
     id::NodeId,
     proto::wire::ProtocolRange,
 };
@@ -141,7 +141,7 @@ impl Beacons {
                 trace!(%from, %reason, "ignored a beacon of another cluster or version");
                 return;
             }
-            Err(reason) => return self.scout.warnings.note(Offence::Beacon, from, reason),
+            Err(reason) => return self.scout.incidents.note(Incident::Beacon, from, reason),
         };
         if beacon.node == self.node {
             return;
@@ -163,7 +163,7 @@ impl Beacons {
         let is_lonely = !self.schedule.is_young() && self.is_alone();
         if is_lonely && from.ip().is_loopback() && !self.has_warned {
             self.has_warned = true;
-            self.scout.warnings.note(Offence::Neighbor, from, reason);
+            self.scout.incidents.note(Incident::Neighbor, from, reason);
         }
     }
 
@@ -184,7 +184,7 @@ impl Beacons {
         if self.rescan_at <= now {
             self.rescan_at = now + RESCAN_EVERY;
             if let Err(error) = self.sockets.rescan() {
-                debug!(%error, "cannot list interfaces");
+                self.scout.incidents.note(Incident::Multicast, "interfaces", error);
             }
         }
         while let Some(to) = self.answers.poll_transmit(now) {
@@ -203,7 +203,7 @@ impl Beacons {
 
     fn broadcast(&self, kind: Kind) {
         if let Err(error) = self.sockets.broadcast(&self.sealed(kind)) {
-            debug!(%error, ?kind, "beacon not sent");
+            self.scout.incidents.note(Incident::Multicast, "beacon", error);
         }
     }
 

@@ -1,6 +1,9 @@
 //! The peers that this node has connections to.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+};
 
 use crate::{id::NodeId, proto::Position};
 
@@ -23,6 +26,8 @@ pub(super) struct Peer<C> {
     pub(super) addr: SocketAddr,
     /// Its connections. The first one is for sending.
     connections: Vec<Established<C>>,
+    /// The remote addresses of its connections, also of closed ones. The latest is first.
+    answered: VecDeque<SocketAddr>,
 }
 
 /// The peers that this node has connections to.
@@ -43,6 +48,9 @@ pub(super) enum Next {
 /// How many connections there may be to one peer. At the limit, the least preferred one is dropped.
 const MAX_CONNECTIONS: usize = 4;
 
+/// How many remote addresses of one peer are remembered. Behind NAT, each connection may have another one.
+const MAX_ANSWERED: usize = 16;
+
 impl<C> Default for Peers<C> {
     fn default() -> Self {
         Self(BTreeMap::new())
@@ -59,7 +67,11 @@ impl<C> Peers<C> {
         own: NodeId,
     ) -> Next {
         let new = established.stable_id;
-        let peer = self.0.entry(node).or_insert_with(|| Peer { addr, connections: Vec::new() });
+        let peer = self.0.entry(node).or_insert_with(|| Peer {
+            addr,
+            connections: Vec::new(),
+            answered: VecDeque::new(),
+        });
         peer.addr = addr;
         // Prefer the newest connection that the lower node id opened, since an older one may be dead.
         let is_preferred = established.initiator == own.min(node);
@@ -72,6 +84,20 @@ impl<C> Peers<C> {
         }
         peer.connections.truncate(MAX_CONNECTIONS);
         if peer.connections[0].stable_id == new { Next::SendOn(new) } else { Next::Same }
+    }
+
+    /// Notes the remote address of a connection to `node`.
+    pub(super) fn note_answer(&mut self, node: NodeId, mut from: SocketAddr) {
+        from.set_ip(from.ip().to_canonical());
+        if let Some(peer) = self.0.get_mut(&node).filter(|peer| !peer.answered.contains(&from)) {
+            peer.answered.push_front(from);
+            peer.answered.truncate(MAX_ANSWERED);
+        }
+    }
+
+    /// Returns the addresses from which peers have answered.
+    pub(super) fn answered(&self) -> impl Iterator<Item = (SocketAddr, NodeId)> {
+        self.0.iter().flat_map(|(&node, peer)| peer.answered.iter().map(move |&addr| (addr, node)))
     }
 
     /// Removes a connection that is gone.

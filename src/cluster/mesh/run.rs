@@ -17,6 +17,7 @@ use tracing::{Span, debug, info, info_span, warn};
 
 use super::{
     MAX_WAITING,
+    connect::{dial, establish},
     dials::Dials,
     peers::{Established, Next, Peers},
 };
@@ -24,14 +25,13 @@ use crate::{
     base::clock,
     cluster::{
         Sighting,
-        credentials::identity::SERVER_NAME,
-        endpoint::{Admission, is_unacceptable},
+        endpoint::Admission,
         gossip::News,
         lanes, link,
         link::{Greeted, LocalNode},
         warden::Warden,
-        warnings::Offence,
     },
+    hub::{Incident, Links},
     id::NodeId,
     proto::{Announcement, Core, Departure, Member, MemberEvent, Roster, note_gone},
 };
@@ -41,10 +41,6 @@ const YIELD_TO_LOWER: Duration = Duration::from_millis(300);
 
 /// How long a superseded connection stays open for frames in flight.
 const LINGER: Duration = Duration::from_secs(5);
-
-/// The timeout of a dial. QUIC retransmits handshake packets with a backoff that reaches a second, so a new
-/// dial is faster by then.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the node dials members without a link, as far as their backoff allows.
 const REDIAL_EVERY: Duration = Duration::from_millis(200);
@@ -206,6 +202,7 @@ impl MeshTask {
             return;
         }
         let next = self.peers.add(peer, addr, established, own);
+        self.peers.note_answer(peer, connection.remote_address());
         let sending = self.sending.entry(peer).or_insert_with(|| watch::channel(0).0);
         let local = Arc::clone(&self.local);
         let events = self.events.clone();
@@ -222,7 +219,6 @@ impl MeshTask {
         for spare in self.peers.spare(peer).iter().filter(|spare| spare.initiator == own) {
             self.close_later(spare.connection.clone());
         }
-        self.local.hub.arrival().handle_met();
         self.local.gossip.meet(addr);
         self.show();
     }
@@ -355,7 +351,11 @@ impl MeshTask {
                 self.depart(other, Departure::Replaced).await;
             }
         } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
-            self.local.warnings.note(Offence::Greeting, from, "it claims another node's address");
+            self.local.hub.incidents().note(
+                Incident::Greeting,
+                from,
+                "it claims another node's address",
+            );
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
         }
@@ -377,7 +377,14 @@ impl MeshTask {
     fn handle_incoming(&mut self, incoming: Incoming) {
         match Admission::of(&incoming, self.handshakes) {
             Admission::Accept => {}
-            Admission::Ignore => return incoming.ignore(),
+            Admission::Ignore => {
+                self.local.hub.incidents().note(
+                    Incident::Handshakes,
+                    incoming.remote_address(),
+                    "ignored",
+                );
+                return incoming.ignore();
+            }
             Admission::Retry => {
                 let _ = incoming.retry(); // It fails only if it was retried already.
                 return;
@@ -388,18 +395,27 @@ impl MeshTask {
         let events = self.events.clone();
         let accept = async move {
             let addr = incoming.remote_address();
-            establish(&local, addr, incoming.into_future(), false, &events).await;
+            report(establish(&local, addr, incoming.into_future(), false).await, &events).await;
             let _ = events.send(MeshEvent::HandshakeEnded).await; // The mesh may be gone.
         };
         self.local.tasks.spawn(Span::current(), accept);
     }
 
-    fn handle_sighting(&mut self, Sighting { node, addr, is_announced }: Sighting) {
+    fn handle_sighting(&mut self, sighting: Sighting) {
+        let is_linked = sighting.node.is_some_and(|node| self.peers.has(node))
+            || self.peers.at(sighting.addr).is_some()
+            || sighting.node.is_none()
+                && self.peers.answered().any(|(addr, _)| addr == sighting.addr);
+        if !is_linked {
+            self.dial(sighting);
+        }
+    }
+
+    /// Dials an address, as far as its backoff allows.
+    fn dial(&mut self, Sighting { node, addr, is_announced }: Sighting) {
         let own = self.local.hub.id();
-        let is_linked =
-            node.is_some_and(|node| self.peers.has(node)) || self.peers.at(addr).is_some();
         let is_refused = self.warden.as_ref().is_some_and(|warden| warden.refuses_at(addr));
-        if is_linked || is_refused || node == Some(own) || addr == self.local.addr {
+        if is_refused || node == Some(own) || addr == self.local.addr {
             return;
         }
         if let (Some(warden), Some(node)) = (&mut self.warden, node) {
@@ -422,19 +438,21 @@ impl MeshTask {
             tokio::time::sleep(wait).await;
             let is_linked = |core: &mut Core, _| node.is_some_and(|node| core.is_linked(node));
             let is_linked = local.hub.with_when_free(is_linked).await;
-            let succeeded = is_linked || dial(&local, addr, &events).await;
+            let succeeded = is_linked || report(dial(&local, addr).await, &events).await;
             let _ = events.send(MeshEvent::Dialed { addr, succeeded }).await; // The mesh may be gone.
         };
         self.local.tasks.spawn(Span::current(), dial);
     }
 
-    /// Returns whether all members have a link, and there is no licensed node limit to enforce.
+    /// Returns whether there is nobody to dial, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
-        self.warden.is_none() && self.live.keys().all(|&node| node == own || self.peers.has(node))
+        self.warden.is_none()
+            && self.local.hub.arrival().reach().to_dial().is_empty()
+            && self.live.keys().all(|&node| node == own || self.peers.has(node))
     }
 
-    /// Dials the members without a link.
+    /// Dials the members without a link, and the other addresses that should answer.
     fn handle_tick(&mut self) {
         let now = clock::now();
         let is_refused = |node| self.warden.as_ref().is_some_and(|warden| warden.refuses(node));
@@ -443,6 +461,10 @@ impl MeshTask {
         });
         for (node, addr) in self.live.clone() {
             self.handle_sighting(Sighting { node: Some(node), addr, is_announced: false });
+        }
+        let silent = self.local.hub.arrival().reach().to_dial();
+        for addr in silent {
+            self.dial(Sighting { node: None, addr, is_announced: false });
         }
     }
 
@@ -481,6 +503,7 @@ impl MeshTask {
         // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
         let linked = self.peers.iter().filter(|(node, _)| !self.departed.contains_key(node));
         let nodes: BTreeMap<_, _> = linked.chain(live).collect();
+        self.report_links(nodes.clone());
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
         let this = self.describe(self.local.hub.id(), self.local.addr);
         let roster = Roster::new(this, members.collect::<Vec<_>>());
@@ -497,6 +520,13 @@ impl MeshTask {
         for event in events {
             let _ = self.member_events.send(event); // There may be no receiver.
         }
+    }
+
+    fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
+        members.remove(&self.local.hub.id());
+        let count = members.keys().filter(|&&node| self.peers.has(node)).count();
+        let links = Links { count, members, answered: self.peers.answered().collect() };
+        self.local.hub.arrival().handle_links(links, clock::now());
     }
 
     fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
@@ -522,38 +552,8 @@ fn log_event(event: &MemberEvent, members: usize) {
     }
 }
 
-async fn dial(local: &LocalNode, addr: SocketAddr, events: &mpsc::Sender<MeshEvent>) -> bool {
-    let config = local.binder.lock().dialing();
-    match local.endpoint.connect_with(config, addr, SERVER_NAME) {
-        Ok(connecting) => establish(local, addr, connecting, true, events).await,
-        Err(error) => {
-            debug!(%addr, %error, "cannot dial peer");
-            false
-        }
-    }
-}
-
-/// Completes a handshake, and exchanges greetings. Returns whether the node accepts the peer.
-async fn establish(
-    local: &LocalNode,
-    addr: SocketAddr,
-    handshake: impl Future<Output = Result<Connection, ConnectionError>>,
-    dialed: bool,
-    events: &mpsc::Sender<MeshEvent>,
-) -> bool {
-    let connected = tokio::time::timeout(DIAL_TIMEOUT, handshake).await;
-    match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
-        Ok(connection) => match link::greet(local, connection, dialed).await {
-            // Sending fails only if the mesh is gone.
-            Ok(greeted) => return events.send(MeshEvent::Greeted(Box::new(greeted))).await.is_ok(),
-            Err(error) if error.is_offence() => local.warnings.note(Offence::Greeting, addr, error),
-            Err(error) => debug!(%error, "greeting failed"),
-        },
-        Err(error) if is_unacceptable(&error) => {
-            local.hub.arrival().handle_refused(clock::now());
-            local.warnings.note(Offence::Handshake, addr, error)
-        }
-        Err(error) => debug!(%addr, %error, "cannot connect to peer"),
-    }
-    false
+/// Gives a new connection to the mesh. Returns whether there is one.
+async fn report(greeted: Option<Greeted>, events: &mpsc::Sender<MeshEvent>) -> bool {
+    let Some(greeted) = greeted else { return false };
+    events.send(MeshEvent::Greeted(Box::new(greeted))).await.is_ok() // It fails only if the mesh is gone.
 }

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     app::{handler::Handler, session::Session, topic::Topic},
     control::{operator::EMPTY_TOPIC, streams},
+    hub::Incident,
     message::Message,
     node::{Node, now_ms},
     proto::{Close, CloseCode, CloseReason, NodeEvent},
@@ -73,7 +74,10 @@ impl Feed {
             let new = tokio::select! {
                 event = events.next() => event.map(|event| of_node(broadcasters, &event)),
                 entry = audit.recv() => match entry {
-                    Err(RecvError::Lagged(_)) => continue,
+                    Err(RecvError::Lagged(missed)) => {
+                        self.node.incidents().note(Incident::Events, "actions", missed);
+                        continue;
+                    }
                     entry => entry.ok().as_ref().map(of_operator),
                 },
                 () = self.joined.notified() => Some(Vec::new()),
@@ -89,7 +93,16 @@ impl Feed {
                 ticks.reset();
             }
             waiting.extend(new);
-            waiting.truncate(MAX_WAITING);
+            if waiting.len() > MAX_WAITING {
+                waiting.truncate(MAX_WAITING);
+                if self.counted.lock().await.is_some() {
+                    self.node.incidents().note(
+                        Incident::Events,
+                        "Atmosphere's feed",
+                        "its queue is full",
+                    );
+                }
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //!
 //! 1. All its messages are checked. If one is invalid or forbidden, none is published.
 //! 2. The node must be ready. One that is catching up does not know all keys, and would publish a retry again.
+//!    One that leaves needs a peer, to which it hands the messages on.
 //! 3. The messages are published in order, up to the first that the node refuses.
 //! 4. The answer waits until those that were published have the node's durability.
 
@@ -28,11 +29,11 @@ use crate::{
     },
     base::clock,
     control::{problem::Problem, publisher::Publisher, state::SharedState},
-    hub::Hub,
+    hub::{Hub, Incident},
     id::{MessageId, Principal, PushKey, Seq},
     message::Message,
     node::Node,
-    proto::{Durability, Level, wire::MAX_MESSAGE_BYTES},
+    proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
 };
 
 /// Maximum number of messages in a call. A longer batch is refused as a whole.
@@ -40,6 +41,9 @@ const MAX_BATCH: usize = 1_000;
 
 /// How long a backend may take to send its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a call waits for earlier calls with its token.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a call waits for its turn on an overloaded node.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,18 +65,23 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
 /// Concurrent calls with the same key can get different ids from different nodes. When a node resumes after a freeze,
 /// such as a VM pause, it delays calls with keys for up to 5 s to learn which keys its peers have seen.
 ///
-/// Each node accepts 256 API connections. If a token with the role `operate` publishes, the audit log records that
-/// once per hour.
+/// If a token with the role `operate` publishes, the audit log records that once per hour.
 #[utoipa::path(post, path = "/api/v1/publish", tag = "backends", request_body = BackendCall,
     responses((status = 200, body = BackendReceipt)))]
 async fn publish(
-    State(node): State<Node>,
+    State(state): State<SharedState>,
     Extension(publisher): Extension<Arc<Publisher>>,
     request: Request,
 ) -> Result<Json<BackendReceipt>, Problem> {
-    let busy = || unavailable("too many calls with this token are in progress");
-    let _call = publisher.begin_call().ok_or_else(busy)?;
-    let batch = check_all(&read_body(request).await?, &node, &publisher)?;
+    let node = &state.node;
+    let give_up = |why| {
+        node.incidents().note(Incident::Publish, StatusCode::SERVICE_UNAVAILABLE, why);
+        unavailable(why)
+    };
+    let _place = state.backends.try_acquire().map_err(|_| give_up("too many calls are waiting"))?;
+    let call = timeout(QUEUE_TIMEOUT, publisher.begin_call()).await;
+    let _call = call.map_err(|_| give_up("too many calls with this token are in progress"))?;
+    let batch = check_all(&read_body(request).await?, node, &publisher)?;
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 
     // While this node stood still, the backend may have repeated its call at another one.
@@ -81,9 +90,14 @@ async fn publish(
         sleep_until(until.into()).await;
     }
     let turn = timeout(TURN_TIMEOUT, hub.load().turn()).await;
-    turn.map_err(|_| unavailable("this node is overloaded"))?;
-    if let Some(why) = hub.why_unready(node.client_tasks()) {
+    turn.map_err(|_| give_up("this node is overloaded"))?;
+    if let Some(why) = hub.why_unable() {
         return Err(unavailable(&why));
+    }
+    let has_peer =
+        || !hub.tasks().is_cancelled() && hub.look(|core| linked_peers(core).next().is_some());
+    if hub.is_leaving(node.client_tasks()) && !has_peer() {
+        return Err(unavailable("this node is stopping, and cannot hand messages on"));
     }
 
     let mut ids = Vec::new();
@@ -98,9 +112,9 @@ async fn publish(
         }
     }
 
-    let Ok(Some(level)) = timeout(STORE_TIMEOUT, stored(&node, &hub)).await else {
+    let Ok(Some(level)) = timeout(STORE_TIMEOUT, stored(node, &hub)).await else {
         let why = "the messages may be delivered, but are not stored safely";
-        return Err(unavailable(why).after_publishing(ids.len()));
+        return Err(give_up(why).after_publishing(ids.len()));
     };
     match refusal {
         Some(problem) => Err(problem.after_publishing(ids.len())),
@@ -269,7 +283,7 @@ async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
     );
     let is_short = stored.short || (durability == Durability::Disk && !on_disk);
     // A node that ends stops waiting, and takes its copy with it.
-    let is_ending = node.client_tasks().is_cancelled() || hub.tasks().is_cancelled();
+    let is_ending = hub.is_leaving(node.client_tasks()) || hub.tasks().is_cancelled();
     if is_short && (is_ending || matches!(durability, Durability::Strict(_))) {
         return None;
     }

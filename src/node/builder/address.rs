@@ -1,4 +1,4 @@
-//! The settings for how peers reach a node, and the ways to write an address.
+//! The settings for how a node and its peers find each other, and the ways to write an address.
 
 use std::{
     io,
@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{Builder, StartError};
-use crate::cluster::{Backplane, DatagramSocket, network::OwnSocket};
+use crate::cluster::{Backplane, DatagramSocket, Discovery, network::OwnSocket};
 
 /// An IP address and a port: as text such as `0.0.0.0:5701`, or as anything that converts into a
 /// [`SocketAddr`], such as `([0, 0, 0, 0], 5701)`.
@@ -41,6 +41,34 @@ impl IntoAddress<Self> for String {
 }
 
 impl Builder {
+    /// Adds a way to find the other nodes. May be called several times, to combine different kinds of discovery.
+    ///
+    /// Defaults to [`Discovery::loopback`] if peers reach the node at a loopback address, and otherwise to
+    /// none. Adding any way replaces the default.
+    pub fn discover(mut self, discovery: Discovery) -> Self {
+        self.mesh.discoveries.push(discovery);
+        self
+    }
+
+    /// Adds a peer from which this node learns of the others, as `host` or `host:port`, next to any other
+    /// way to [`discover`](Self::discover) them. May be called several times. See [`Discovery::seeds`].
+    pub fn seed(mut self, seed: impl Into<String>) -> Self {
+        self.mesh.seeds.push(seed.into());
+        self
+    }
+
+    /// Sets how many nodes the cluster must have, with this one, before this node is first ready. Choose more than
+    /// half of your nodes, so that a blocked network cannot give you two clusters. Defaults to 1.
+    ///
+    /// [`start`](Self::start) does not wait for that. Until then, `/healthz`, clients and backends get 503, and jobs
+    /// wait. What your own code publishes stays on this node until it has peers. If the cluster shrinks later, the
+    /// node stays ready, and has the warning `alone`.
+    #[doc(alias = "quorum", alias = "min_cluster_size")]
+    pub fn min_nodes(mut self, nodes: usize) -> Self {
+        self.mesh.min_nodes = nodes;
+        self
+    }
+
     /// Sets the address on which this node listens for its peers, such as `0.0.0.0:5701`: one UDP port. Port 0
     /// means any free port.
     ///

@@ -43,6 +43,7 @@ const SETTINGS: &[[&str; 4]] = &[
     ["cluster", "socket", "Socket for peers", "automatic"],
     ["cluster", "seed", "Seeds", "none"],
     ["cluster", "discover", "Discovery", "on this machine, if the address is loopback"],
+    ["cluster", "min_nodes", "Nodes before it is ready", "1"],
     ["cluster", "backplane", "Backplane", "none"],
     ["cluster", "security", "Security", "a secret of this user on this machine"],
     ["cluster", "max_unlicensed_nodes", "Nodes without a licence", "any number"],
@@ -79,6 +80,10 @@ impl ShownSettings {
         self.set("socket", mesh.socket.is_some().then_some("the application's own"));
         self.set("seed", &mesh.seeds);
         self.set("discover", mesh.discoveries.iter().map(Discovery::describe));
+        if mesh.seeds_only {
+            self.add("discover", "the seeds");
+        }
+        self.set("min_nodes", Some(mesh.min_nodes).filter(|nodes| *nodes > 1));
         self.set("backplane", &mesh.backplane);
         self.set("security", mesh.security.describe());
         self.set("max_unlicensed_nodes", mesh.licensing.unlicensed);

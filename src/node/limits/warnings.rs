@@ -1,13 +1,13 @@
-//! Warnings, in the log and for operators, about limits that are reached or nearly so, about overload, and
-//! about a store that has failed.
+//! Warnings, in the log and for operators, about limits that are reached or nearly so, about overload, about
+//! missing peers, and about a store that has failed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::{
     base::clock,
@@ -32,17 +32,31 @@ const OVERLOAD: &str = "overload";
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
 pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
-    LimitKind::ALL.iter().map(|kind| kind.name()).chain([OVERLOAD, STORE])
+    use crate::hub::{Incident, Reach};
+    let incidents = Incident::ALL.iter().map(|incident| incident.texts().0);
+    LimitKind::ALL
+        .iter()
+        .map(|kind| kind.name())
+        .chain([OVERLOAD, STORE])
+        .chain(Reach::KINDS)
+        .chain(incidents)
 }
 
-/// Logs each limit that is near, at most once a minute, until the node ends.
+/// Logs each standing warning once a minute, and its end, until the node ends.
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut logged = Logged::default();
+    let mut announced = BTreeSet::new();
     let mut evictions = Evictions::default();
     let mut key_evictions = Evictions::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        for (kind, message) in of_limits(&hub) {
+        let standing: Vec<_> = standing(&hub).collect();
+        for kind in announced.extract_if(.., |kind| standing.iter().all(|(other, _)| kind != other))
+        {
+            info!(kind, "warning is over");
+        }
+        for (kind, message) in standing {
             if logged.is_due(kind, clock::now()) {
+                announced.insert(kind);
                 warn!(kind, "{message}");
             }
         }
@@ -63,15 +77,17 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     }
 }
 
-/// Returns the current warnings of a node. The store logs its own failures.
+/// Returns the current warnings of a node. The store and the incidents log their own.
 pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
     let report = |kind: &str, message| WarningReport {
         kind: kind.to_owned(),
         node: hub.id().to_string(),
         message,
     };
-    let mut warnings: Vec<_> =
-        of_limits(hub).map(|(kind, message)| report(kind, message)).collect();
+    let mut warnings: Vec<_> = standing(hub)
+        .chain(hub.incidents().warnings(clock::now()))
+        .map(|(kind, message)| report(kind, message))
+        .collect();
     if let Some(StoreState::Failed { reason }) = hub.scribe().map(|scribe| scribe.state()) {
         let message = format!("the store has failed, and the node tries to use it again: {reason}");
         warnings.push(report(STORE, message));
@@ -79,11 +95,12 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
     warnings
 }
 
-/// Returns the kind and the text of each warning about a limit, that of the machine included.
-fn of_limits(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
+/// Returns the kind and the text of each warning about a limit, the machine's load, or peers.
+fn standing(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
-    near.chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
+    let of_peers = hub.arrival().reach().warnings(clock::now());
+    near.chain(of_peers).chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
 }
 
 /// Returns the text of the warning about overload, if there is any.

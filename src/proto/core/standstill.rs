@@ -18,7 +18,7 @@ impl Core {
                     && self.peers.have_answered(id, self.replica.applied())
             }
             Some(Awaited::Peers) => !self.peers.liveness.is_alone() && self.is_caught_up(),
-            None => false,
+            Some(Awaited::Size) | None => false,
         };
         if self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now) || stood_still {
             self.check_exclusives(now);
@@ -48,10 +48,10 @@ fn ask_peers(core: &mut Core, now: Instant) {
     }
 }
 
-/// Keeps a node that is catching up from acting for the cluster, for a moment.
+/// Keeps a node that is catching up, or whose cluster `is_too_small`, from acting for the cluster, for a moment.
 #[cfg(feature = "node")]
-pub(crate) fn hold_back(core: &mut Core, now: Instant) {
-    core.standstill.wait_for(Awaited::Peers, now);
+pub(crate) fn hold_back(core: &mut Core, is_too_small: bool, now: Instant) {
+    core.standstill.wait_for(if is_too_small { Awaited::Size } else { Awaited::Peers }, now);
 }
 
 /// Returns, for each linked peer, how many bytes of a snapshot have arrived from it.

@@ -172,6 +172,9 @@ pub(crate) enum Awaited {
     Answers(MessageId),
     /// Its first peers, and what they did while it was not running. There may be none.
     Peers,
+    /// Its cluster's least size. The hub renews this wait until there are enough nodes.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has that setting"))]
+    Size,
 }
 
 impl Standstill {
@@ -199,7 +202,7 @@ impl Standstill {
     pub(crate) fn wait_for(&mut self, awaited: Awaited, now: Instant) {
         let timeout = match awaited {
             Awaited::Answers(_) => CATCH_UP_TIMEOUT,
-            Awaited::Peers => ANSWER_TIMEOUT,
+            Awaited::Peers | Awaited::Size => ANSWER_TIMEOUT,
         };
         self.awaited = Some((awaited, now + timeout));
     }

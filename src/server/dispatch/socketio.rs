@@ -114,6 +114,11 @@ impl Server {
         if !self.admission.offers(transport) {
             return Err(Fault::UnknownTransport.into());
         }
+        if sid.is_none()
+            && let Some(why) = self.hub.until_ready(crate::hub::CATCH_UP_TIMEOUT).await
+        {
+            return Err(responses::elsewhere(&why));
+        }
         if sid.is_none() && self.hub.turned_away().is_some() {
             return Err(responses::elsewhere("this node accepts no new clients"));
         }

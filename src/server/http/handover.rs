@@ -41,9 +41,11 @@ impl Handover {
         Self { long_body: Mutex::new(None), activity: Arc::default(), context }
     }
 
-    /// Returns true if the next response is the last on the connection, because the node leaves.
+    /// Returns true if the next response is the last on the connection, because the node leaves or has too many.
     pub(super) fn is_closing(&self) -> bool {
-        self.context.leaving.is_cancelled() || self.context.tasks.is_cancelled()
+        self.context.leaving.is_cancelled()
+            || self.context.tasks.is_cancelled()
+            || self.context.kept.as_ref().is_some_and(|kept| kept.is_exceeded())
     }
 
     /// Takes the body that was handed over, once hyper has written everything before it.

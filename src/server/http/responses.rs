@@ -253,14 +253,10 @@ pub(crate) fn is_listed(headers: &HeaderMap, origins: &[String]) -> bool {
     origin.is_some_and(|origin| origins.iter().any(|allowed| is_named(origin.as_bytes(), allowed)))
 }
 
-/// Returns true if `allowed` is this origin, or is this origin with `*` as its port.
+/// Returns true if `allowed` is this origin, or a pattern that matches it.
 fn is_named(origin: &[u8], allowed: &str) -> bool {
-    let Some(host) = allowed.strip_suffix(":*") else { return origin == allowed.as_bytes() };
-    match origin.strip_prefix(host.as_bytes()) {
-        Some([]) => true,
-        Some([b':', port @ ..]) => !port.is_empty() && port.iter().all(u8::is_ascii_digit),
-        _ => false,
-    }
+    let both = crate::server::AllowedOrigin::parse(allowed).zip(str::from_utf8(origin).ok());
+    origin == allowed.as_bytes() || both.is_some_and(|(allowed, origin)| allowed.allows(origin))
 }
 
 /// Adds the id of the client's session.

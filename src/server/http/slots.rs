@@ -12,11 +12,17 @@ use std::{
 
 use tokio::{
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::server::poll::poller::Connection;
+use crate::{
+    hub::{Incident, Incidents},
+    server::poll::poller::Connection,
+};
+
+/// How long a connection is idle before it gives way. A new one is about to send its request.
+const GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
 
 /// How many clients may be refused with an answer at the same time. Further ones are closed without
 /// an answer.
@@ -34,6 +40,30 @@ pub(crate) struct Slots {
     refusals: Arc<Semaphore>,
     idle_millis: Arc<AtomicU64>,
     leaving: CancellationToken,
+    pub(super) incidents: Incidents,
+    pub(super) kept: Option<Arc<Kept>>,
+}
+
+/// Limits how many connections stay open between requests, so that pools of connections leave room for others.
+#[derive(Debug)]
+pub(super) struct Kept {
+    connections: Room,
+    most: usize,
+    /// Wakes the connection that has been idle for longest.
+    crowded: Notify,
+}
+
+impl Kept {
+    /// Returns whether each connection must close after its response.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.connections.taken() > self.most
+    }
+
+    /// Waits until an idle connection must close.
+    pub(super) async fn give_way(&self) {
+        tokio::time::sleep(GIVES_WAY_AFTER).await;
+        self.crowded.notified().await;
+    }
 }
 
 /// A connection's permit within the connection limit, and its addresses. The permit is released
@@ -59,8 +89,10 @@ impl Slot {
 
 impl Slots {
     /// Creates a limit of `connections` connections.
-    pub(crate) fn new(connections: usize) -> Self {
+    pub(crate) fn new(connections: usize, incidents: Incidents) -> Self {
         let slots = Self {
+            incidents,
+            kept: None,
             connections: Room::new(connections),
             refusals: Arc::new(Semaphore::new(MAX_REFUSALS)),
             idle_millis: Arc::default(),
@@ -70,12 +102,18 @@ impl Slots {
         slots
     }
 
-    /// Returns a clone that keeps this connection limit, but shares the idle timeout and the
-    /// `leave` signal of `others`.
+    /// Returns the limit of Tower Control, where half of the `connections` may stay open between requests. It shares
+    /// the idle timeout and the `leave` signal.
     #[cfg(feature = "control")]
-    pub(crate) fn kept_like(&self, others: &Self) -> Self {
-        let Self { idle_millis, leaving, .. } = others.clone();
-        Self { idle_millis, leaving, ..self.clone() }
+    pub(crate) fn for_control(&self, connections: usize) -> Self {
+        let Self { idle_millis, leaving, incidents, .. } = self.clone();
+        let own = Self::new(connections, incidents);
+        let kept = Kept {
+            connections: own.connections.clone(),
+            most: connections / 2,
+            crowded: Notify::new(),
+        };
+        Self { idle_millis, leaving, kept: Some(Arc::new(kept)), ..own }
     }
 
     /// Changes the limit. Connections beyond a lower limit stay open.
@@ -116,7 +154,19 @@ impl Slots {
         remote: SocketAddr,
         is_secure: bool,
     ) -> Option<Slot> {
-        let permit = self.connections.take(1)?;
+        let permit = self.connections.take(1);
+        match &self.kept {
+            Some(kept) if kept.is_exceeded() => {
+                kept.crowded.notify_one();
+                let what = if permit.is_some() { "an idle one gives way" } else { "refused" };
+                self.incidents.note(Incident::ControlConnections, remote, what);
+            }
+            None if permit.is_none() => {
+                self.incidents.note(Incident::Connections, remote, "the node is full")
+            }
+            _ => {}
+        }
+        let permit = permit?;
         let local = stream.local_addr().ok().map(|addr| addr.ip());
         Some(Slot { local, remote, is_secure, permit: Arc::new(permit) })
     }
@@ -167,10 +217,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_from_kept_like_share_the_idle_timeout_but_not_the_connection_limit() {
-        let (clients, operators) = (Slots::new(2), Slots::new(1));
+    fn the_slots_of_control_share_the_idle_timeout_but_not_the_connection_limit() {
+        let clients = Slots::new(2, Incidents::default());
         assert!(clients.idle() > Duration::from_secs(60), "proxies keep connections for less");
-        let operators = operators.kept_like(&clients);
+        let operators = clients.for_control(1);
         clients.keep_idle(Duration::from_secs(620));
         assert_eq!(operators.idle(), Duration::from_secs(620));
         clients.leave();

@@ -82,7 +82,7 @@ fn start(limits: HttpLimits) -> (SocketAddr, Tasks) {
 
 /// Starts a server with an idle timeout.
 fn start_with(limits: HttpLimits, idle: Duration) -> (SocketAddr, Tasks) {
-    let slots = Slots::new(16);
+    let slots = Slots::new(16, Default::default());
     slots.keep_idle(idle);
     let tasks = Tasks::default();
     let listener = TcpListener::from_std(listen("127.0.0.1:0".parse().unwrap()).unwrap()).unwrap();
@@ -280,7 +280,7 @@ async fn open_requests_are_answered_at_shutdown() {
 /// Returns the context for connections in memory, which follow the paused time of a test.
 fn context() -> Context {
     let (tasks, leaving) = (Tasks::default(), CancellationToken::new());
-    Context { tasks, limits: HttpLimits::default(), idle: IDLE_CONNECTION, leaving }
+    Context { tasks, limits: HttpLimits::default(), idle: IDLE_CONNECTION, leaving, kept: None }
 }
 
 fn connect(http2: bool, context: &Context) -> DuplexStream {

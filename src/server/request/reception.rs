@@ -8,7 +8,7 @@ use http::{Response, header, request::Parts};
 use super::parameters::check_head;
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
-    hub::{Applicant, connection::Transport},
+    hub::{Applicant, Incident, Incidents, connection::Transport},
     proto::Holder,
     server::{Body, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, http::responses},
 };
@@ -147,10 +147,17 @@ impl Admission {
 
     /// Checks that a request is unambiguous, and that the node serves the host that it names.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
-    pub(in crate::server) fn check(&self, request: &Parts) -> Result<(), Response<Body>> {
+    pub(in crate::server) fn check(
+        &self,
+        request: &Parts,
+        incidents: &Incidents,
+    ) -> Result<(), Response<Body>> {
         check_head(request)?;
         let local = request.extensions.get::<Slot>().and_then(|slot| slot.local);
         let checked = self.hosts.check(&request.uri, &request.headers, local);
-        checked.map_err(|host| responses::unknown_host(&host))
+        checked.map_err(|host| {
+            incidents.note(Incident::Host, "a client", &host);
+            responses::unknown_host(&host)
+        })
     }
 }

@@ -1,0 +1,57 @@
+//! Opens a connection to a peer, and reports why that fails.
+
+use std::{net::SocketAddr, time::Duration};
+
+use quinn::{Connection, ConnectionError};
+use tracing::debug;
+
+use crate::{
+    base::clock,
+    cluster::{
+        credentials::identity::SERVER_NAME,
+        endpoint::is_unacceptable,
+        link::{Greeted, LocalNode, greet},
+    },
+    hub::Incident,
+};
+
+/// The timeout of a dial. QUIC retransmits handshake packets with a backoff that reaches a second, so a new
+/// dial is faster by then.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<Greeted> {
+    let config = local.binder.lock().dialing();
+    let connecting = local.endpoint.connect_with(config, addr, SERVER_NAME);
+    let connecting =
+        connecting.inspect_err(|error| debug!(%addr, %error, "cannot dial peer")).ok()?;
+    establish(local, addr, connecting, true).await
+}
+
+/// Completes a handshake, and exchanges greetings. Returns the connection if the node accepts the peer.
+pub(super) async fn establish(
+    local: &LocalNode,
+    addr: SocketAddr,
+    handshake: impl Future<Output = Result<Connection, ConnectionError>>,
+    dialed: bool,
+) -> Option<Greeted> {
+    let hub = &local.hub;
+    let connected = tokio::time::timeout(DIAL_TIMEOUT, handshake).await;
+    match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
+        Ok(connection) => match greet(local, connection.clone(), dialed).await {
+            Ok(greeted) => return Some(greeted),
+            Err(error) if error.is_oneself(&connection) => {
+                hub.arrival().reach().handle_own(addr, clock::now())
+            }
+            Err(error) if error.is_offence() => {
+                hub.incidents().note(Incident::Greeting, addr, error)
+            }
+            Err(error) => debug!(%error, "greeting failed"),
+        },
+        Err(error) if is_unacceptable(&error) => {
+            hub.arrival().handle_refused(clock::now());
+            hub.incidents().note(Incident::Handshake, addr, error);
+        }
+        Err(error) => debug!(%addr, %error, "cannot connect to peer"),
+    }
+    None
+}

@@ -1,0 +1,161 @@
+//! What a node gives up, drops or refuses. Each kind is counted, logged at most once a minute, and shown as a warning
+//! until a minute has passed without one.
+//!
+//! Others can cause most of these as often as they like. That must not fill the log, but an operator must see it.
+//! The gate has its own record, of clients that it refuses for a route.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use crate::base::{
+    clock,
+    logging::{debug, warn},
+};
+
+/// The least time between two log lines of one kind, and how long a warning outlasts its last incident.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// How much of an incident's subject and cause is kept.
+const MAX_DETAIL_CHARS: usize = 256;
+
+/// How often each incident has happened. Cheap to clone: clones share the counts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Incidents(Arc<Mutex<BTreeMap<Incident, Count>>>);
+
+#[derive(Debug, Default)]
+struct Count {
+    total: u64,
+    /// When the last line was logged, and the total at that time.
+    warned: Option<(Instant, u64)>,
+    last: Option<(Instant, String)>,
+}
+
+impl Incidents {
+    /// Counts an incident, and logs a warning unless there was one within the last minute.
+    pub(crate) fn note(&self, incident: Incident, who: impl Display, why: impl Display) {
+        let (kind, sentence) = incident.texts();
+        let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();
+        match self.count(incident, detail, clock::now()) {
+            Some(times) => warn!(kind, %who, %why, times, "{sentence}"),
+            None => debug!(kind, %who, %why, "{sentence}"),
+        }
+    }
+
+    /// Returns the kind and the text of each current warning.
+    pub(crate) fn warnings(&self, now: Instant) -> Vec<(&'static str, String)> {
+        let counts = self.0.lock();
+        let current = counts.iter().filter_map(|(incident, count)| {
+            let (kind, sentence) = incident.texts();
+            let (at, detail) = count.last.as_ref()?;
+            // Other clusters may share a machine or a network.
+            let is_harmless = matches!(incident, Incident::Beacon | Incident::Neighbor);
+            (now < *at + WARN_EVERY && !is_harmless)
+                .then(|| (kind, format!("{sentence} ({detail})")))
+        });
+        current.collect()
+    }
+
+    /// Returns each kind with its count.
+    #[cfg(feature = "control")]
+    pub(crate) fn totals(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let total = |incident| self.0.lock().get(incident).map_or(0, |count| count.total);
+        Incident::ALL.iter().map(move |incident| (incident.texts().0, total(incident)))
+    }
+
+    /// Counts an incident. If a warning is due, returns the number of such incidents since the last warning.
+    fn count(&self, incident: Incident, detail: String, now: Instant) -> Option<u64> {
+        let mut counts = self.0.lock();
+        let count = counts.entry(incident).or_default();
+        count.total += 1;
+        count.last = Some((now, detail));
+        if count.warned.is_some_and(|(at, _)| now < at + WARN_EVERY) {
+            return None;
+        }
+        let before = count.warned.replace((now, count.total)).map_or(0, |(_, total)| total);
+        Some(count.total - before)
+    }
+}
+
+macro_rules! incidents {
+    ($($variant:ident, $kind:literal: $sentence:literal;)*) => {
+        /// Something that a node has given up, dropped or refused.
+        #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+        #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "some are Tower Control's"))]
+        pub(crate) enum Incident {
+            $($variant,)*
+        }
+
+        impl Incident {
+            #[cfg(feature = "control")]
+            pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// Returns the name in metrics, and the sentence with cause and remedy.
+            pub(crate) fn texts(self) -> (&'static str, &'static str) {
+                match self {
+                    $(Self::$variant => ($kind, $sentence),)*
+                }
+            }
+        }
+    };
+}
+
+incidents! {
+    Beacon, "beacon": "ignored a forged or damaged beacon";
+    Neighbor, "neighbor": "this node is alone, and another node on this machine has a different cluster name or \
+        secret. If they belong together, give both the same `Builder::secret_file`";
+    Multicast, "multicast": "cannot send beacons, so other nodes may not find this one: check the interfaces, or use seeds";
+    Lookup, "lookup": "cannot look up other nodes: check the name and the name servers";
+    Handshake, "handshake": "rejected a peer: its secret, cluster name or certificate authority differs from this \
+        node's. Check `Builder::security` on both";
+    Handshakes, "handshakes": "too many handshakes at once, so peers may not get through: open the UDP port only to nodes";
+    Greeting, "greeting": "rejected a peer";
+    Frame, "frame": "closed the link to a peer that sent an invalid frame";
+    Gossip, "gossip": "ignored an invalid gossip message";
+    CatchingUp, "catching_up": "catching up timed out: this node serves what it has. Replace one node at a time";
+    Accept, "accept": "cannot accept connections, retrying after a pause: raise the limit of open files";
+    Connections, "connections": "refused a connection: raise `Limits::connections`, or add a node";
+    Polls, "polls": "a poll could not wait for a message: raise `Limits::parked_polls`";
+    Host, "host": "refused a request for an unknown host: if it is yours, add it to `EXOSPHERE_HOSTS` or \
+        `EXOSPHERE_CONTROL_HOSTS`, or call `allow_host`";
+    ControlConnections, "control_connections": "Tower Control has too many connections: let backends keep fewer, \
+        or raise the limit of open files";
+    ControlRequests, "control_requests": "Tower Control did not answer a request: ask less often, or for less";
+    Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
+    Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
+    Events, "events": "dropped events for operators, because too many came at once: use the metrics for counts";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_incident_is_logged_at_once_and_then_once_a_minute_with_its_count() {
+        let incidents = Incidents::default();
+        let start = clock::now();
+        let count = |incident, at| incidents.count(incident, String::new(), at);
+        assert_eq!(count(Incident::Beacon, start), Some(1));
+        assert_eq!(count(Incident::Gossip, start), Some(1));
+        for _ in 0..1000 {
+            assert_eq!(count(Incident::Beacon, start + WARN_EVERY / 2), None);
+        }
+        assert_eq!(count(Incident::Beacon, start + WARN_EVERY), Some(1001));
+        assert_eq!(count(Incident::Beacon, start + WARN_EVERY), None);
+    }
+
+    #[test]
+    fn a_warning_stands_for_a_minute_after_its_last_incident() {
+        let incidents = Incidents::default();
+        let start = clock::now();
+        incidents.count(Incident::Lookup, "node1".to_owned(), start);
+        incidents.count(Incident::Lookup, "node2".to_owned(), start + WARN_EVERY / 2);
+        assert!(incidents.warnings(start + WARN_EVERY)[0].1.ends_with("(node2)"));
+        assert_eq!(incidents.warnings(start + 2 * WARN_EVERY), []);
+    }
+}
