@@ -36,7 +36,31 @@ async fn the_page_of_hello_shows_its_node_and_fits_a_phone() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_python_job_notifies_a_user_once_through_the_shipped_nginx_and_a_kill() {
-    drive("notifications-deployment", "notifications").await;
+    let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
+    let has_all = support::has_stock_clients() && has_namespaces().await;
+    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    let mut command = isolated(&["node", "pages/examples/notifications-deployment.mjs"]);
+    command.arg(support::example("notifications")).arg(nginx).args(["--chromium", &chromium]);
+    assert!(command.status().await.unwrap().success());
+}
+
+/// Returns a command that runs in `tests/clients`, with its own network.
+fn isolated(args: &[&str]) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new("bash");
+    command.current_dir(support::repository().join("tests/clients"));
+    command.arg("support/isolated.sh").args(args).kill_on_drop(true);
+    command
+}
+
+/// Returns whether `isolated` works here. If not, prints the reason, or fails if `CI` is set.
+async fn has_namespaces() -> bool {
+    let works = isolated(&["true"]).status().await.is_ok_and(|status| status.success());
+    if !works {
+        let why = "a test network needs Linux with user namespaces, `unshare` and `ip`";
+        assert!(!support::is_ci(), "{why}");
+        eprintln!("*** SKIPPED: {why}");
+    }
+    works
 }
 
 fn deploy_folder() -> PathBuf {

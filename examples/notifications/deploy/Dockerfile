@@ -3,6 +3,7 @@
 #     docker build --file examples/notifications/deploy/Dockerfile --tag notifications .
 #
 # For your own application, leave out `--example notifications`, and copy `target/release/NAME`.
+# The build sees only your project's folder. So depend on exosphere by `git`, or by a `path` inside that folder.
 
 FROM rust:1.95-trixie AS build
 WORKDIR /source

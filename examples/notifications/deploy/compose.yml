@@ -1,22 +1,32 @@
 # Three nodes behind nginx. The secrets come from the file `.env`: see `docs/deployment.md`.
+# A plain `docker compose up --build` replaces all nodes at once. That page has the command for a rolling deploy.
 
 name: notifications
 
 x-node: &node
   build:
-    context: ../../..
+    context: ../../.. # The top of your project.
     dockerfile: examples/notifications/deploy/Dockerfile
   restart: unless-stopped
   stop_grace_period: 30s # A drain takes up to 20 s.
+  # `up --wait` waits for this check. The image has no curl.
+  healthcheck:
+    test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/8080 && printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200' <&3"]
+    interval: 2s
+    timeout: 5s
+    start_period: 5m # A rolling deploy stops at a node that takes longer to become ready.
   environment:
     EXOSPHERE_HTTP: 0.0.0.0:8080
     EXOSPHERE_BIND: 0.0.0.0:5701
     EXOSPHERE_SEEDS: node1:5701,node2:5701,node3:5701
+    EXOSPHERE_MIN_NODES: "2" # A majority: a node that reaches no peer does not become ready.
     EXOSPHERE_SECRET: ${EXOSPHERE_SECRET:?set it in .env}
+    EXOSPHERE_OTHER_SECRET: ${EXOSPHERE_OTHER_SECRET:-}
     EXOSPHERE_STORE: /data
     EXOSPHERE_CONTROL: 0.0.0.0:7080
     EXOSPHERE_CONTROL_BEHIND_PROXY: "true"
     EXOSPHERE_CONTROL_TOKEN: ${EXOSPHERE_CONTROL_TOKEN:?set it in .env}
+    EXOSPHERE_METRICS_TOKEN: ${EXOSPHERE_METRICS_TOKEN:-}
     EXOSPHERE_PUBLISH_TOKEN: ${EXOSPHERE_PUBLISH_TOKEN:?set it in .env}
     EXOSPHERE_PUBLISH_TOPICS: "@user/*,/project/*"
 
@@ -31,16 +41,11 @@ services:
     <<: *node
     volumes: ["node3:/data"]
   nginx:
-    image: nginx:1.28
+    image: nginx:1.31
     restart: unless-stopped
     volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
     # Add TLS and a real sign-in before you open these to other machines.
     ports: ["127.0.0.1:8080:8080", "127.0.0.1:7080:7080"]
-    # nginx looks the nodes up when it starts, and a new container may have a new address.
-    depends_on:
-      node1: { condition: service_started, restart: true }
-      node2: { condition: service_started, restart: true }
-      node3: { condition: service_started, restart: true }
 
 volumes:
   node1:

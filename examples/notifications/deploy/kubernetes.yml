@@ -30,6 +30,23 @@ spec:
   selector: { app: notifications }
   ports: [{ name: nodes, port: 5701, protocol: UDP }]
 ---
+# If another policy restricts egress, it must allow DNS, and UDP to port 5701 of these pods.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: notifications }
+spec:
+  podSelector: { matchLabels: { app: notifications } }
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{ port: 8080 }]
+    - ports: [{ port: 5701, protocol: UDP }]
+      from: [{ podSelector: { matchLabels: { app: notifications } } }]
+    # Backends and Prometheus: label their pods in this namespace, or their whole namespace.
+    - ports: [{ port: 7080 }]
+      from:
+        - podSelector: { matchLabels: { notifications-control: allowed } }
+        - namespaceSelector: { matchLabels: { notifications-control: allowed } }
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: { name: notifications }
@@ -42,7 +59,9 @@ kind: Deployment
 metadata: { name: notifications }
 spec:
   replicas: 3
-  strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } } # One node at a time.
+  strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
+  # One node at a time. A rollout does not wait for a pod that drains, so this must exceed the grace period.
+  minReadySeconds: 35
   selector: { matchLabels: { app: notifications } }
   template:
     metadata: { labels: { app: notifications } }
@@ -61,12 +80,13 @@ spec:
             - { name: http, containerPort: 8080 }
             - { name: control, containerPort: 7080 }
             - { name: nodes, containerPort: 5701, protocol: UDP }
-          # EXOSPHERE_SECRET, EXOSPHERE_CONTROL_TOKEN and EXOSPHERE_PUBLISH_TOKEN
+          # EXOSPHERE_SECRET, EXOSPHERE_CONTROL_TOKEN, EXOSPHERE_METRICS_TOKEN and EXOSPHERE_PUBLISH_TOKEN
           envFrom: [{ secretRef: { name: notifications } }]
           env:
             - { name: EXOSPHERE_HTTP, value: "0.0.0.0:8080" }
             - { name: EXOSPHERE_BIND, value: "0.0.0.0:5701" }
             - { name: EXOSPHERE_DNS, value: "notifications-nodes:5701" }
+            - { name: EXOSPHERE_MIN_NODES, value: "2" } # A majority of `replicas`.
             - { name: EXOSPHERE_CONTROL, value: "0.0.0.0:7080" }
             - { name: EXOSPHERE_CONTROL_BEHIND_PROXY, value: "true" }
             - { name: EXOSPHERE_PUBLISH_TOPICS, value: "@user/*,/project/*" }
@@ -80,3 +100,4 @@ spec:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
+            seccompProfile: { type: RuntimeDefault }

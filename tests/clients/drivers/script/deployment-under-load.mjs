@@ -1,0 +1,204 @@
+// Runs the shipped `nginx.conf` through a rolling restart, a frozen node and a node whose name is gone, with 2,000 clients.
+// Meanwhile pages load, and the manual's recipes publish. None may fail, and each message arrives once.
+// A node that is frozen or gone may delay a call by 15 s. A restart has no such limit: its speed depends on the machine.
+//
+//   bash support/isolated.sh node drivers/script/deployment-under-load.mjs PROGRAM NGINX [--clients N] [--readers N]
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import fs from "node:fs";
+import { WebSocket } from "ws";
+import { readArguments, run, sleep, TIMEOUT, until } from "../../support/clients.mjs";
+import { CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startNginx, startNode, tokenOf } from "../../support/deployment.mjs";
+import { eventually } from "../../support/processes.mjs";
+
+const { connect } = await import("../../../../src/server/script/exosphere.mjs");
+const { alone: [program, nginxProgram], named } = readArguments("PROGRAM NGINX", 2);
+
+const CLIENTS = Number(named.clients ?? 2000);
+/** So many clients follow `TOPIC`. The others follow their own inbox, and get one message after each fault. */
+const READERS = Number(named.readers ?? 100);
+const TOPIC = "/project/apollo";
+const MAX_DELAY_MS = 15_000;
+/** The time between two calls of one kind. A slow call does not hold up the next. */
+const PACE_MS = 1000;
+/** @type {Record<string, (text: string) => Promise<void>>} */
+const CALLS = { page: loadPage, curl: (text) => publishByCurl(TOPIC, text), python: notifyByPython };
+/** @type {Record<string, string[]>} The texts of the calls that have succeeded. */
+const done = { page: [], curl: [], python: [] };
+/** @type {string[]} The faults that have delayed a call for too long. */
+const tooSlow = [];
+
+/** Signs in as the user that its URL names. */
+class SignedInWebSocket extends WebSocket {
+  /** @param {string} url */
+  constructor(url) {
+    super(url, { headers: { Cookie: `user=${new URL(url).searchParams.get("user")}` } });
+  }
+}
+Object.assign(globalThis, { WebSocket: SignedInWebSocket });
+
+await run(900_000, async () => {
+  await serveNames();
+  const nodes = await Promise.all(["node1", "node2", "node3"].map((name) => startNode(program, name)));
+  let nginx = await startNginx(nginxProgram);
+  for (const node of nodes) await inService(node);
+  const inbox = await follow("ana", "@me");
+  /** @type {string[][]} */
+  const clients = [];
+  const users = Array.from({ length: CLIENTS }, (_, number) => nameOf(number));
+  for (const [number, user] of users.entries()) clients.push(await follow(user, number < READERS ? TOPIC : "@me"));
+  const notices = [];
+  const allHaveAll = async () => {
+    notices.push(`notice-${notices.length}`);
+    await notifyAll(users.slice(READERS), notices.at(-1));
+    await haveExactly(clients.slice(READERS), notices);
+    await haveExactly([inbox], done.python);
+    await haveExactly(clients.slice(0, READERS), done.curl);
+  };
+
+  await underLoad("rolling restart", Infinity, async () => {
+    for (const [index, { name, stop }] of nodes.entries()) {
+      await stop("SIGTERM");
+      nodes[index] = await startNode(program, name);
+      await inService(nodes[index]);
+    }
+  });
+  await allHaveAll();
+
+  await underLoad("frozen node", MAX_DELAY_MS, async () => {
+    nodes[0].child.kill("SIGSTOP");
+    await moreCalls(10);
+    await reload(nginx);
+    await moreCalls(20);
+    // The node now reads calls that their backends have repeated elsewhere.
+    nodes[0].child.kill("SIGCONT");
+    await moreCalls(10);
+  });
+  await allHaveAll();
+
+  await underLoad("name gone", MAX_DELAY_MS, async () => {
+    await nodes[1].stop("SIGKILL");
+    await moreCalls(10);
+    await reload(nginx);
+    await moreCalls(10);
+  });
+  await allHaveAll();
+
+  nginx.kill("SIGTERM");
+  await once(nginx, "exit");
+  nginx = await startNginx(nginxProgram);
+  await underLoad("nginx started without the name", MAX_DELAY_MS, () => moreCalls(10));
+  await allHaveAll();
+
+  await underLoad("name back", Infinity, async () => {
+    await inService(await startNode(program, nodes[1].name));
+    await moreCalls(5);
+  });
+  await allHaveAll();
+  assert.deepEqual(tooSlow, [], `calls took too long: ${tooSlow.join(", ")}`);
+  return { clients: clients.length, deliveries: clients.flat().length + inbox.length };
+});
+
+/**
+ * Returns a user's name, which may have only letters.
+ *
+ * @param {number} number
+ */
+function nameOf(number) {
+  return String(number).replace(/\d/g, (digit) => "abcdefghij"[digit]);
+}
+
+/**
+ * Connects a client, and returns the growing list of the texts that it receives.
+ *
+ * @param {string} user
+ * @param {string} topic
+ */
+async function follow(user, topic) {
+  /** @type {string[]} */
+  const texts = [];
+  const client = connect(`${SITE}/live`, { json: true, transports: ["websocket"], parameters: () => ({ user }), onError: () => {} });
+  await client.subscribe(topic, { onMessage: (/** @type {any} */ { text }) => void texts.push(text) }).ready;
+  return texts;
+}
+
+/**
+ * Sends a text to each user, in batches.
+ *
+ * @param {string[]} users
+ * @param {string} text
+ */
+async function notifyAll(users, text) {
+  const messages = users.map((user) => ({ user, message: { text }, key: text }));
+  const headers = { Authorization: `Bearer ${tokenOf("PUBLISH")}` };
+  while (messages.length > 0) {
+    const call = { method: "POST", headers, body: JSON.stringify(messages.splice(0, 100)) };
+    await eventually("a batch is published", async () => (await fetch(`${CONTROL}/api/v1/publish`, call)).ok);
+  }
+}
+
+/**
+ * Waits until each list has the wanted texts, and checks that it has them once.
+ *
+ * @param {string[][]} lists
+ * @param {string[]} wanted
+ */
+async function haveExactly(lists, wanted) {
+  const behind = () => lists.filter((texts) => texts.length < wanted.length).length;
+  // A client takes 65 s to give up a silent connection.
+  await until(() => behind() === 0, 2 * TIMEOUT, () => `${behind()} clients lack messages`);
+  for (const texts of lists) assert.deepEqual(texts.toSorted(), wanted.toSorted());
+}
+
+/**
+ * Makes calls of each kind while `fault` runs, and prints how long the slowest took.
+ *
+ * @param {string} name
+ * @param {number} maxDelayMs
+ * @param {() => Promise<unknown>} fault
+ */
+async function underLoad(name, maxDelayMs, fault) {
+  const slowestMs = { page: 0, curl: 0, python: 0 };
+  const logged = logOf("nginx").length;
+  /** @type {(kind: string, text: string) => Promise<void>} */
+  const call = async (kind, text) => {
+    const began = performance.now();
+    await CALLS[kind](text);
+    slowestMs[kind] = Math.max(slowestMs[kind], Math.round(performance.now() - began));
+    done[kind].push(text);
+  };
+  const calls = [];
+  const ended = fault().then(() => true);
+  do {
+    for (const kind of Object.keys(CALLS)) calls.push(call(kind, `${name.replaceAll(" ", "-")}-${calls.length}`));
+  } while (!(await Promise.race([ended, sleep(PACE_MS)])));
+  await Promise.all(calls);
+  const retried = logOf("nginx").slice(logged).match(/POST \/api\/v1\/publish (?!200)/g) ?? [];
+  console.log(JSON.stringify({ name, calls: calls.length, retries: retried.length, slowestMs }));
+  if (Math.max(...Object.values(slowestMs)) > maxDelayMs) tooSlow.push(name);
+}
+
+/**
+ * Waits until `count` more calls of each kind have succeeded.
+ *
+ * @param {number} count
+ */
+function moreCalls(count) {
+  return Promise.all(Object.entries(done).map(([kind, texts]) => {
+    const goal = texts.length + count;
+    return until(() => texts.length >= goal, TIMEOUT, `${count} calls succeed: ${kind}`);
+  }));
+}
+
+/**
+ * Reloads nginx, and waits for a new worker, which shows that nginx has accepted the file.
+ *
+ * @param {import("node:child_process").ChildProcess} nginx
+ */
+async function reload(nginx) {
+  const workers = () => fs.readFileSync(`/proc/${nginx.pid}/task/${nginx.pid}/children`, "utf8").split(" ");
+  const old = workers();
+  nginx.kill("SIGHUP");
+  await eventually("nginx has a new worker", () => workers().some((pid) => !old.includes(pid)));
+}

@@ -1,0 +1,201 @@
+// Stands in for Docker, to run the deployment of the example `notifications`. Its driver must run in `isolated.sh`.
+//
+// nginx reads the shipped `nginx.conf` itself. Each node has a network namespace, and the variables and the health check
+// of `compose.yml`. As in Docker, only a running node has a name. Each start gives it a new address.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import dgram from "node:dgram";
+import { once } from "node:events";
+import fs from "node:fs";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { sleep } from "./clients.mjs";
+import { eventually, home, start } from "./processes.mjs";
+
+export const SITE = "http://127.0.0.1:8080";
+export const CONTROL = "http://127.0.0.1:7080";
+/** The cluster's secret and all tokens begin with this text. */
+export const SECRET = "not-for-any-log";
+/** The driver's address, as the nodes see it. */
+const BRIDGE = "10.0.0.1";
+/** How long `compose.yml` gives a node to become healthy. */
+const START_PERIOD_MS = 300_000;
+
+assert.equal(process.pid, 1, "run this driver in support/isolated.sh");
+// No signal ends process 1 by default.
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+
+const execute = promisify(execFile);
+/** @type {(path: string) => string} */
+const shipped = (path) => fileURLToPath(new URL(`../../../${path}`, import.meta.url));
+const compose = fs.readFileSync(shipped("examples/notifications/deploy/compose.yml"), "utf8");
+const manual = fs.readFileSync(shipped("docs/backends.md"), "utf8");
+
+/** @type {(name: string) => string} */
+export const logOf = (name) => fs.readFileSync(join(home, `${name}.log`), "utf8");
+/** @type {(role: "CONTROL" | "METRICS" | "PUBLISH") => string} */
+export const tokenOf = (role) => `${SECRET}-EXOSPHERE_${role}_TOKEN`;
+
+// This runs before `home` is removed.
+process.prependListener("exit", (code) => {
+  if (code === 0) return;
+  for (const file of fs.readdirSync(home).filter((name) => name.endsWith(".log"))) {
+    const troubles = fs.readFileSync(join(home, file), "utf8").split("\n").filter((line) => /WARN|ERROR|emerg| 50\d /.test(line));
+    console.error([`--- ${file}`, ...troubles.slice(-15)].join("\n"));
+  }
+});
+
+/** @type {Map<string, string>} The address of each name that resolves. */
+const addresses = new Map();
+let lastHost = 1;
+
+/** Answers DNS queries: those of nginx at Docker's address, and those of the nodes on the bridge. */
+export async function serveNames() {
+  for (const address of ["127.0.0.11", BRIDGE]) {
+    const socket = dgram.createSocket("udp4", (query, from) => socket.send(answerTo(query), from.port, from.address));
+    await once(socket.bind(53, address), "listening");
+  }
+  fs.writeFileSync(join(home, "resolv.conf"), `nameserver ${BRIDGE}\nsearch .\n`);
+  await execute("mount", ["--bind", join(home, "resolv.conf"), "/etc/resolv.conf"]);
+}
+
+/**
+ * Returns the answer to a DNS query for a name of one label (RFC 1035, 4.1).
+ *
+ * @param {Buffer} query
+ */
+function answerTo(query) {
+  const [HEADER_BYTES, TYPE_A, FOUND, NO_SUCH_NAME] = [12, 1, 0x8180, 0x8183];
+  const nameEnd = query.indexOf(0, HEADER_BYTES);
+  const address = addresses.get(query.toString("ascii", HEADER_BYTES + 1, nameEnd));
+  const head = Buffer.from(query.subarray(0, nameEnd + 5)).fill(0, 6, HEADER_BYTES);
+  head.writeUInt16BE(address === undefined ? NO_SUCH_NAME : FOUND, 2);
+  if (address === undefined || query.readUInt16BE(nameEnd + 1) !== TYPE_A) return head;
+  head.writeUInt16BE(1, 6);
+  // The one record: the question's name, type A, class IN, a lifetime of 600 s, and four bytes.
+  const record = Buffer.from(["c00c", "0001", "0001", "00000258", "0004"].join(""), "hex");
+  return Buffer.concat([head, record, Buffer.from(address.split(".").map(Number))]);
+}
+
+/** Adds a network namespace to the bridge. With the arguments `enter`, `nsenter` runs a program there. */
+async function addHost() {
+  lastHost += 1;
+  const [link, address] = [`host${lastHost}`, `10.0.0.${lastHost}`];
+  const holder = start("unshare", ["--net", "sh", "-c", "echo; exec sleep infinity"]);
+  await once(holder.stdout, "data");
+  const enter = ["--net", `--target=${holder.pid}`];
+  await execute("sh", ["-ec", `
+    ip link add ${link} type veth peer name eth0 netns ${holder.pid}
+    ip link set ${link} addrgenmode none
+    ip link set ${link} master hosts up`]);
+  await execute("nsenter", [...enter, "sh", "-ec", `ip link set lo up; ip address add ${address}/24 dev eth0; ip link set eth0 up`]);
+  return { address, enter, remove: () => execute("ip", ["link", "delete", link]) };
+}
+
+/**
+ * Returns the variables of `compose.yml`, with those of the manual's `.env` filled in, and a store in `home`.
+ *
+ * @param {string} name
+ */
+function variablesOf(name) {
+  const variables = { RUST_LOG: "info" };
+  for (const [, variable, value] of compose.matchAll(/^ +(EXOSPHERE_\w+): "?(.*?)"?(?: #.*)?$/gm)) {
+    const secret = variable === "EXOSPHERE_OTHER_SECRET" ? "" : `${SECRET}-${variable}`;
+    variables[variable] = value.replace(/^\$\{.*/, secret).replace(/^\/data/, join(home, name));
+  }
+  return variables;
+}
+
+/** @typedef {Awaited<ReturnType<typeof startNode>>} Node */
+
+/**
+ * Starts the service `name` of `compose.yml`.
+ *
+ * @param {string} program
+ * @param {string} name
+ */
+export async function startNode(program, name) {
+  const { address, enter, remove } = await addHost();
+  addresses.set(name, address);
+  const child = start("nsenter", [...enter, program], { variables: variablesOf(name), log: `${name}.log` });
+  const exit = once(child, "exit");
+  /** @type {(...command: string[]) => Promise<string>} Runs a command in the node's network, and returns its output. */
+  const inside = async (...command) => (await execute("nsenter", [...enter, ...command])).stdout;
+  const isHealthy = () => {
+    assert.equal(child.exitCode, null, logOf(name));
+    const [_kind, ...check] = JSON.parse(/^ +test: (.*)/m.exec(compose)[1]);
+    return inside(...check).then(() => true, () => false);
+  };
+  /** @type {(signal: "SIGTERM" | "SIGKILL") => Promise<void>} Ends the node, and removes its name and its address. */
+  const stop = async (signal) => {
+    child.kill(signal);
+    assert.deepEqual(await exit, signal === "SIGTERM" ? [0, null] : [null, signal], logOf(name));
+    addresses.delete(name);
+    await remove();
+  };
+  return { name, address, child, inside, isHealthy, stop };
+}
+
+/**
+ * Starts nginx, and waits until it serves the page.
+ *
+ * @param {string} program
+ */
+export async function startNginx(program) {
+  // conda-forge's build keeps its temporary files here.
+  fs.mkdirSync(join(home, "var/tmp/nginx"), { recursive: true });
+  const config = shipped("examples/notifications/deploy/nginx.conf");
+  const child = start(program, ["-p", home, "-e", "stderr", "-c", config, "-g", "daemon off; user root; pid pid;"], { log: "nginx.log" });
+  await eventually("nginx serves the page", () => {
+    assert.equal(child.exitCode, null, logOf("nginx"));
+    return loadPage().then(() => true, () => false);
+  });
+  return child;
+}
+
+/** Loads the page and its files through nginx, one after the other. Throws at the first failure. */
+export async function loadPage() {
+  const files = ["/", "/theme.css", "/page.js", "/exosphere.mjs"].map((path) => SITE + path);
+  await execute("curl", ["--fail", "--fail-early", "--no-progress-meter", "--noproxy", "*", ...files]);
+}
+
+/**
+ * Waits until a node is healthy, and nginx sends it both clients and backends.
+ *
+ * @param {Node} node
+ */
+export async function inService({ name, address, isHealthy }) {
+  const end = performance.now() + START_PERIOD_MS;
+  while (!(await isHealthy())) {
+    assert.ok(performance.now() < end, `${name} does not become healthy`);
+    await sleep(250);
+  }
+  await eventually(`nginx finds ${name}`, async () => {
+    for (const url of [`${SITE}/healthz`, `${CONTROL}/api/v1/publish`]) await (await fetch(url)).text();
+    return [8080, 7080].every((port) => logOf("nginx").includes(`node="${address}:${port}"`));
+  });
+}
+
+/**
+ * Runs a recipe of the manual through nginx, with other values in its message. Throws if the recipe fails.
+ *
+ * @param {"sh" | "python"} language
+ * @param {Record<string, string>} replacements
+ */
+async function runRecipe(language, replacements) {
+  let recipe = manual.split(`\`\`\`${language}\n`)[1].split("```")[0];
+  for (const [old, replacement] of Object.entries(replacements)) {
+    assert.ok(recipe.includes(old), `the manual's recipe no longer has ${old}`);
+    recipe = recipe.replace(old, replacement);
+  }
+  const env = { ...process.env, NODES: CONTROL, TOKEN: tokenOf("PUBLISH"), no_proxy: "*" };
+  await execute(language === "sh" ? "sh" : "python3", ["-c", recipe], { env });
+}
+
+/** @type {(text: string) => Promise<void>} Notifies the user `ana`. */
+export const notifyByPython = (text) => runRecipe("python", { "Your export is ready": text });
+
+/** @type {(topic: string, text: string) => Promise<void>} */
+export const publishByCurl = (topic, text) => runRecipe("sh", { "/orders/17": topic, '"state": "paid"': `"text": "${text}"`, "paid-17": text });
