@@ -52,8 +52,8 @@ pub use self::{
     socket_queue::WebSocketEnd,
     statistics::{Browser, Connections, Statistics, Times},
 };
-pub use crate::proto::InvalidPattern;
 pub(crate) use crate::proto::Pattern;
+pub use crate::proto::{InvalidPattern, wire::rows::Rows};
 #[cfg(feature = "socketio")]
 pub(crate) use event::{Acknowledge, Emitted, Outline, Payload, Rejection, is_reserved, split};
 #[cfg(feature = "socketio")]

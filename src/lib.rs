@@ -212,7 +212,7 @@ pub use hub::connection::{ClientRequest, Connection, Evidence, Transport};
 #[cfg(feature = "node")]
 pub use hub::{
     Access, Browser, Connections, Filter, FilterError, FilterInfo, InvalidPattern, OnlineChange,
-    PresenceChange, Rate, Rates, Refusal, Statistics, Times,
+    PresenceChange, Rate, Rates, Refusal, Rows, Statistics, Times,
 };
 pub use id::{
     InvalidPrincipal, InvalidPushKey, InvalidTopicName, MessageId, NodeId, Principal, PushKey,

@@ -309,8 +309,10 @@ script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
 script outcome 'a push is not sent on the next connection' outbox.js \
   's/push\.connection !== connection &&/push.connection == null &&/'
-script state 'a change is applied across a hole' state.js \
-  's/copy\.ahead\.set\(message\.version, /copy.ahead.set(copy.version + 1, /'
+script state 'a change is applied across a hole' copy.js \
+  's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
+script state 'an older page joins at another version' copy.js \
+  's/this\.#page\?\.version === this\.version/this.#page/'
 script owner 'the next user sends the pushes of the one before' postman.js \
   's/this\.#disown\(owns\);//'
 script recovery 'Retry-After is ignored' dialing.js \

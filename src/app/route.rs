@@ -76,15 +76,8 @@ impl Routes {
         let has_guards = hub.gate().has_guards() || table.has_guards();
         let applicants = Applicants::default();
         let bare_sockets = BareSockets::default();
-        let directory = Arc::new(Directory {
-            table,
-            hub,
-            members,
-            clients,
-            applicants,
-            bare_sockets,
-            watched: Mutex::default(),
-        });
+        let directory =
+            Arc::new(Directory { table, hub, members, clients, applicants, bare_sockets });
         let routes = Arc::new(Self { directory, mailboxes: Mutex::default(), has_guards });
         let callees: Weak<Self> = Arc::downgrade(&routes);
         routes.directory.hub.set_handlers(callees, span);
@@ -136,7 +129,6 @@ pub(crate) struct Directory {
     clients: Tasks,
     applicants: Applicants,
     bare_sockets: BareSockets,
-    watched: versions::Watched,
 }
 
 impl Directory {

@@ -1,6 +1,8 @@
 //! Shared state: clients load a topic's state from the application, and follow its numbered changes.
 
-use std::fmt;
+mod list;
+
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,7 +14,7 @@ use super::{
 };
 use crate::{
     hub::{
-        Access, current_question,
+        Access, Rows, current_question,
         states::{Loaded, Loader},
     },
     message::{JsonError, Message},
@@ -28,15 +30,46 @@ pub(crate) const MAX_VERSION: u64 = (1 << 53) - 1;
 /// The state of a topic, with the number of its last change: see [`Builder::state`](crate::Builder::state).
 #[must_use]
 pub struct Versioned {
-    version: u64,
+    version: Option<u64>,
     json: Result<String, serde_json::Error>,
+    /// The field that orders the rows, if the state is a list.
+    cursor: Option<&'static str>,
     is_shared: bool,
 }
 
 impl Versioned {
     /// Creates a state, which clients get as JSON of at most 8 MiB. Read both values in one statement or transaction.
     pub fn new(version: u64, state: impl Serialize) -> Self {
-        Self { version, json: serde_json::to_string(&state), is_shared: false }
+        Self { version: Some(version), ..Self::unversioned(state) }
+    }
+
+    /// Creates a state without versions and changes, such as a count. Clients load it again after
+    /// [`Topic::invalidate`], or if they may have missed that. The node makes no periodic checks.
+    pub fn unversioned(state: impl Serialize) -> Self {
+        Self { version: None, json: serde_json::to_string(&state), cursor: None, is_shared: false }
+    }
+
+    /// Says that the state is a part of a long list: an array with the rows that [`Access::rows`] names, in any order.
+    /// `null` counts as an empty array.
+    ///
+    /// `cursor` is the name of a field that each row has. Its value is a unique integer that never changes, and is
+    /// higher in newer rows. Clients get the rows oldest first, and can load older pages.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::{Access, HandlerError, Rows, Versioned};
+    ///
+    /// async fn load(access: Access) -> Result<Versioned, HandlerError> {
+    ///     let Rows { first, last, limit, .. } = access.rows();
+    ///     let newest = (first.max(1)..=last.min(900)).rev().take(limit.try_into()?);
+    ///     let rows: Vec<_> = newest.map(|n| serde_json::json!({ "n": n })).collect();
+    ///     Ok(Versioned::new(900, rows).list("n"))
+    /// }
+    /// ```
+    #[doc(alias = "window", alias = "pagination")]
+    pub fn list(self, cursor: &'static str) -> Self {
+        Self { cursor: Some(cursor), ..self }
     }
 
     /// Says that every client that passes the topic's guards may have this state. Clients that ask together then
@@ -45,9 +78,14 @@ impl Versioned {
         Self { is_shared: true, ..self }
     }
 
-    fn encode(self) -> Result<Loaded, HandlerError> {
-        let version = checked(self.version)?;
-        let json = format!(r#"{{"version":{version},"state":{}}}"#, self.json?);
+    fn encode(self, rows: Rows) -> Result<Loaded, HandlerError> {
+        let version = checked(self.version.unwrap_or(0))?;
+        let json = match self.cursor {
+            Some(cursor) => {
+                format!(r#"{{"version":{version},{}}}"#, list::window(&self.json?, cursor, rows)?)
+            }
+            None => format!(r#"{{"version":{version},"state":{}}}"#, self.json?),
+        };
         if json.len() > MAX_BYTES {
             return Err(format!(
                 "the state has {} bytes, and the limit is 8 MiB: split the topic",
@@ -55,7 +93,12 @@ impl Versioned {
             )
             .into());
         }
-        Ok(Loaded { version, json: Some(Bytes::from(json)), is_private: !self.is_shared })
+        Ok(Loaded {
+            version: self.version,
+            rows: self.cursor.and(Some(rows)),
+            json: Some(Bytes::from(json)),
+            is_private: !self.is_shared,
+        })
     }
 }
 
@@ -79,9 +122,10 @@ pub(crate) fn state_loader<Fut>(load: impl Fn(Access) -> Fut + Send + Sync + 'st
 where
     Fut: Future<Output = Result<Versioned, HandlerError>> + Send + 'static,
 {
-    Box::new(move |access| {
+    Arc::new(move |access| {
+        let rows = access.rows();
         let loading = load(access);
-        Box::pin(async { Ok(loading.await?.encode()?) })
+        Box::pin(async move { Ok(loading.await?.encode(rows)?) })
     })
 }
 
@@ -89,10 +133,15 @@ pub(crate) fn version_loader<Fut>(load: impl Fn(Access) -> Fut + Send + Sync + '
 where
     Fut: Future<Output = Result<u64, HandlerError>> + Send + 'static,
 {
-    Box::new(move |access| {
+    Arc::new(move |access| {
         let loading = load(access);
         Box::pin(async {
-            Ok(Loaded { version: checked(loading.await?)?, json: None, is_private: false })
+            Ok(Loaded {
+                version: Some(checked(loading.await?)?),
+                rows: None,
+                json: None,
+                is_private: false,
+            })
         })
     })
 }
@@ -127,6 +176,27 @@ impl Topic {
     /// As for [`publish`](Self::publish).
     pub async fn publish_version(&self, version: u64) -> Result<Receipt, PublishError> {
         self.publish(version_message(version)).await
+    }
+
+    /// Makes the clients of a [shared state](crate::Builder::state) load it again, whatever version they have. Call it
+    /// after the commit. A client runs one load at a time, and its last one begins after the last call.
+    ///
+    /// A backend does the same by publishing `{"version":0,"reset":true}`.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was published.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`publish`](Self::publish).
+    #[doc(alias = "reload", alias = "refresh")]
+    pub async fn invalidate(&self) -> Result<Receipt, PublishError> {
+        self.publish_reset(0).await
+    }
+
+    pub(super) async fn publish_reset(&self, version: u64) -> Result<Receipt, PublishError> {
+        self.publish(format!(r#"{{"version":{version},"reset":true}}"#)).await
     }
 }
 

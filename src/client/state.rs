@@ -1,8 +1,16 @@
 //! [`SharedState`]: a topic's state, which a task loads by HTTP requests and keeps up to date.
 
 mod follower;
+mod lineage;
+mod window;
 
-use std::{fmt, pin::pin, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::Fuse};
 use parking_lot::Mutex;
@@ -15,7 +23,10 @@ use tokio::{
 };
 use tracing::debug;
 
-use self::follower::{Arrival, Follower};
+use self::{
+    follower::{Apply, Arrival, Follower, Loaded, Request},
+    window::Window,
+};
 use super::{
     connector::TRACKING_ID, errors::SubscribeError, handle::Client, inbox::Event,
     requests::Requests, subscribing::Channel,
@@ -23,7 +34,10 @@ use super::{
 use crate::{
     base::{OnDrop, clock},
     message::{AnswerError, Message},
-    proto::wire::channels::{HEADER, STATE_HEADER},
+    proto::wire::{
+        channels::{HEADER, STATE_HEADER},
+        rows::{ROWS_HEADER, Rows, WINDOW_ROWS},
+    },
 };
 
 /// How long a node may take to answer a change or a load.
@@ -32,6 +46,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// How long a client waits for a missing change or after a failed load, before that is spread and doubled.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long a client tries to load an older page. Changes wait meanwhile.
+const PAGE_WITHIN: Duration = Duration::from_secs(25);
 
 /// How many changes may wait for the task. A later load brings further ones.
 const MAX_WAITING: usize = 4_096;
@@ -49,6 +66,8 @@ struct Inner<S, C> {
     user: u64,
     follower: Mutex<Follower<S, C>>,
     touched: Notify,
+    /// Why the last older page was not loaded.
+    page_error: Mutex<Option<SubscribeError>>,
 }
 
 impl Client {
@@ -78,10 +97,6 @@ impl Client {
     /// }
     /// # }
     /// ```
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a client is no node: the task ends with its state"
-    )]
     pub fn follow<S, C, F>(
         &self,
         topic: &str,
@@ -92,23 +107,77 @@ impl Client {
         C: DeserializeOwned + Send + 'static,
         F: Fn(&mut S, &C) + Send + 'static,
     {
+        self.follow_window(
+            topic,
+            Window::whole(),
+            Box::new(move |state, change, _| apply(state, change)),
+        )
+    }
+
+    /// Follows the newest `rows` of a long list, as [`follow`](Self::follow) does a whole state. The window grows with
+    /// new rows and with [`older`](SharedState::older), up to 5,000 rows. Beyond that, the oldest ones leave it.
+    ///
+    /// `cursor` returns the field that the server has named in `Versioned::list`. `apply` must keep the rows in that
+    /// order. Its last argument is true for a change of this client that is not confirmed yet.
+    ///
+    /// # Errors
+    ///
+    /// As for [`follow`](Self::follow).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future gives the list up.
+    pub fn follow_list<R, C, F>(
+        &self,
+        topic: &str,
+        rows: usize,
+        cursor: fn(&R) -> i64,
+        apply: F,
+    ) -> impl Future<Output = Result<SharedState<Vec<R>, C>, SubscribeError>> + Send + use<R, C, F>
+    where
+        R: Clone + DeserializeOwned + Send + 'static,
+        C: DeserializeOwned + Send + 'static,
+        F: Fn(&mut Vec<R>, &C, bool) + Send + 'static,
+    {
+        self.follow_window(topic, Window::of_list(rows, cursor), Box::new(apply))
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a client is no node: the task ends with its state"
+    )]
+    fn follow_window<S, C>(
+        &self,
+        topic: &str,
+        mut window: Window<S>,
+        apply: Apply<S, C>,
+    ) -> impl Future<Output = Result<SharedState<S, C>, SubscribeError>> + Send + use<S, C>
+    where
+        S: Clone + DeserializeOwned + Send + 'static,
+        C: DeserializeOwned + Send + 'static,
+    {
         let subscribe = self.subscribe(topic);
         let channel = Channel { shared: Arc::clone(&self.shared), name: topic.to_owned() };
         async move {
             let mut events = Tap::new(channel.clone());
             let user = channel.shared.look(|machine| machine.owner.changes());
             subscribe.await?;
-            let loaded = timeout(2 * ANSWER_WITHIN, load(&channel, None)).await;
-            let (version, Some(state)) = loaded.or(Err(SubscribeError::TimedOut))?? else {
+            let first = Request { known: None, rows: Rows::newest(window.first_rows) };
+            let loaded = timeout(2 * ANSWER_WITHIN, load(&channel, first)).await;
+            let Loaded { version, state: Some(state), start } =
+                loaded.or(Err(SubscribeError::TimedOut))??
+            else {
                 return Err(SubscribeError::TimedOut);
             };
-            let follower = Follower::new(version, state, Box::new(apply), spread(FIRST_PAUSE));
+            window.start = start;
+            let follower = Follower::new(version, state, window, apply, spread(FIRST_PAUSE));
             let (teller, news) = watch::channel(Ok(follower.revision()));
             let inner = Arc::new(Inner {
                 channel,
                 user,
                 follower: Mutex::new(follower),
                 touched: Notify::new(),
+                page_error: Mutex::default(),
             });
             let state = SharedState { inner: Arc::clone(&inner), news };
             tokio::spawn(async move {
@@ -144,17 +213,19 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
         changed.or(Err(SubscribeError::Ended))
     }
 
-    /// Shows a change at once, sends it to the topic's handler, and returns the answer.
+    /// Shows a change at once, sends it to the topic's handler, and returns the answer. While the client is offline, the
+    /// change waits.
     ///
     /// # Errors
     ///
-    /// As for [`Client::ask`], with a limit of 30 s. The change is taken back, unless it was committed after all.
+    /// As for [`Client::ask`], with a limit of 30 s on one connection. The change is taken back, unless it was
+    /// committed after all.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future is as a timeout.
     pub async fn change(&self, change: C) -> Result<Option<Message>, AnswerError> {
-        let Inner { channel, user, follower, touched } = &*self.inner;
+        let Inner { channel, user, follower, touched, .. } = &*self.inner;
         if channel.shared.look(|machine| machine.owner.changes()) != *user {
             return Err(AnswerError::SessionOver);
         }
@@ -169,7 +240,11 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
             touched.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = channel.shared.ask(envelope, ANSWER_WITHIN, true).await?;
+        let answer = tokio::select! {
+            biased;
+            answer = channel.shared.ask(envelope, Duration::MAX, true) => answer?,
+            () = connected_for(channel, ANSWER_WITHIN) => return Err(AnswerError::TimedOut { within: ANSWER_WITHIN }),
+        };
         settle(
             answer
                 .as_ref()
@@ -187,6 +262,51 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     pub fn confirmed(&self) -> (u64, S) {
         let follower = self.inner.follower.lock();
         (follower.version, follower.confirmed.clone())
+    }
+}
+
+impl<R: Clone, C> SharedState<Vec<R>, C> {
+    /// Adds up to `rows` older rows to the window of a [list](Client::follow_list), and waits until the state has them.
+    ///
+    /// # Errors
+    ///
+    /// The window is full, the page was refused or did not come in time, or the list is no longer followed.
+    ///
+    /// # Cancel safety
+    ///
+    /// The rows still come if the future is dropped.
+    pub async fn older(&self, rows: usize) -> Result<(), SubscribeError> {
+        let Inner { follower, touched, page_error, .. } = &*self.inner;
+        let mut news = self.news.clone();
+        *page_error.lock() = None;
+        {
+            let mut follower = follower.lock();
+            let room = follower.window.room(&follower.confirmed);
+            if room == 0 && follower.window.start.is_some() {
+                let reason =
+                    format!("only `follow_list` has older rows, up to {WINDOW_ROWS} in all");
+                return Err(SubscribeError::Refused { reason });
+            }
+            follower.wanted = follower.wanted.max(rows).min(room);
+        }
+        touched.notify_one();
+        while follower.lock().wanted > 0 {
+            let changed = news.changed().await;
+            news.borrow().clone()?;
+            changed.or(Err(SubscribeError::Ended))?;
+        }
+        page_error.lock().clone().map_or(Ok(()), Err)
+    }
+
+    /// Keeps only so many of the newest rows of a [list](Client::follow_list), and at least one.
+    pub fn shrink(&self, rows: usize) {
+        self.inner.follower.lock().shrink(rows);
+        self.inner.touched.notify_one();
+    }
+
+    /// Returns whether a [list](Client::follow_list) may have rows before its window.
+    pub fn has_older(&self) -> bool {
+        self.inner.follower.lock().window.start.is_some()
     }
 }
 
@@ -210,8 +330,8 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
             let due = {
                 let mut follower = self.follower.lock();
                 follower.handle_timeout(clock::now());
-                if let Some(version) = follower.poll_load(clock::now()) {
-                    loading.set(load(&self.channel, Some(version)).fuse());
+                if let Some(request) = follower.poll_load(clock::now()) {
+                    loading.set(self.fetch(request).fuse());
                 }
                 tell(follower.revision());
                 follower.poll_timeout().unwrap_or_else(clock::far_off)
@@ -225,7 +345,7 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
                     None => return SubscribeError::Ended,
                 },
                 loaded = &mut loading => match loaded {
-                    Ok((version, state)) => Arrival::Loaded(version, state),
+                    Ok(arrival) => arrival,
                     Err(why) => return why,
                 },
                 () = self.touched.notified() => continue,
@@ -233,6 +353,28 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
             };
             self.follower.lock().handle_arrival(arrival, clock::now());
         }
+    }
+
+    /// Loads the state or an older page. The error ends the state.
+    async fn fetch(&self, request: Request) -> Result<Arrival<S, C>, SubscribeError> {
+        let loading = load(&self.channel, request);
+        if !request.rows.is_page() {
+            return loading.await.map(Arrival::Loaded);
+        }
+        let page = timeout(PAGE_WITHIN, loading).await.unwrap_or(Err(SubscribeError::TimedOut));
+        *self.page_error.lock() = page.as_ref().err().cloned();
+        Ok(page.map_or(Arrival::NoPage, Arrival::Loaded))
+    }
+}
+
+/// Waits until the client has been connected for so long, as far as a look each second shows.
+async fn connected_for(channel: &Channel, time: Duration) {
+    let mut seconds = 0;
+    while seconds < time.as_secs() {
+        sleep(Duration::from_secs(1)).await;
+        let is_connected =
+            channel.shared.look(|machine| machine.session().is_some() && machine.is_connected());
+        seconds = if is_connected { seconds + 1 } else { 0 };
     }
 }
 
@@ -242,7 +384,9 @@ fn read_change<S, C: DeserializeOwned>(message: &Message) -> Arrival<S, C> {
     if json["reset"] == true {
         return Arrival::Reset;
     }
-    let change = json.get("change").and_then(|change| C::deserialize(change).ok());
+    let hash = |change: &Value| BuildHasherDefault::<DefaultHasher>::new().hash_one(change);
+    let change =
+        json.get("change").and_then(|change| Some((C::deserialize(change).ok()?, hash(change))));
     Arrival::Change(json["version"].as_u64().unwrap_or(0), change)
 }
 
@@ -281,12 +425,13 @@ impl Drop for Tap {
 /// Asks for the version, and for the state unless it has the version `known`. Tries until a node answers or refuses.
 async fn load<S: DeserializeOwned>(
     channel: &Channel,
-    known: Option<u64>,
-) -> Result<(u64, Option<S>), SubscribeError> {
+    Request { known, rows }: Request,
+) -> Result<Loaded<S>, SubscribeError> {
     let mut pause = FIRST_PAUSE / 4;
     while !channel.shared.look(|machine| machine.is_ended()) {
         let Some((connector, address)) = channel.shared.last_node.lock().clone() else { break };
         let own = [
+            (ROWS_HEADER, Some(rows.header())),
             (
                 TRACKING_ID,
                 channel
@@ -309,10 +454,13 @@ async fn load<S: DeserializeOwned>(
                 let invalid = |error| SubscribeError::Refused {
                     reason: format!("the state has another type: {error}"),
                 };
-                return Ok((
-                    version,
-                    json.get("state").map(S::deserialize).transpose().map_err(invalid)?,
-                ));
+                if rows.is_page() && !json["cursor"].is_string() {
+                    return Err(SubscribeError::Refused {
+                        reason: "on this node, the state is no list".to_owned(),
+                    });
+                }
+                let state = json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
+                return Ok(Loaded { version, state, start: json["start"].as_i64() });
             }
             if answer.status == 403 && answer.is_from_node {
                 return Err(SubscribeError::Refused { reason: answer.reason().to_owned() });

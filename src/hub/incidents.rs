@@ -128,6 +128,11 @@ incidents! {
     ControlRequests, "control_requests": "Tower Control did not answer a request: ask less often, or for less";
     Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
+    State, "state": "loading a state failed";
+    StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
+        with `Versioned::same_for_all`";
+    StateChecks, "state_checks": "the checks of states fall behind, so unpublished changes show late: give them a cheap \
+        query and a longer interval with `Builder::state_version`, or raise `Builder::state_loads`";
     Events, "events": "dropped events for operators, because too many came at once: use the metrics for counts";
 }
 

@@ -13,4 +13,5 @@ pub(super) mod published_keys;
 pub(super) mod recipients;
 pub(super) mod topic_log;
 pub(super) mod topics;
+pub(super) mod version;
 pub(super) mod withdrawals;

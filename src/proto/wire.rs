@@ -31,6 +31,16 @@ mod later;
     allow(dead_code, reason = "a client and a node each use their half of the frames")
 )]
 pub(crate) mod postman;
+#[cfg(any(feature = "client", feature = "node"))]
+#[cfg_attr(
+    not(all(feature = "client", feature = "node")),
+    allow(
+        dead_code,
+        unreachable_pub,
+        reason = "a client and a node each use their half of what is said"
+    )
+)]
+pub(crate) mod rows;
 
 use bytes::Bytes;
 use serde::Deserialize;

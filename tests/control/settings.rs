@@ -243,6 +243,7 @@ fn with_everything(place: &Place) -> Builder {
         .share_presence("/chat/{room}", &["status"])
         .state("/chat/{room}", async |_| Ok(Versioned::new(1, "state")))
         .state_version("/chat/{room}", Duration::from_secs(5), async |_| Ok(1))
+        .state_loads(4)
         .streams_kept_for(Duration::from_secs(60))
         .socket(socket)
         .advertise(own)

@@ -1,15 +1,15 @@
 //! Finds the changes of shared states that were committed and never published. While a topic has clients here, the node
-//! asks the application for its version now and then, and publishes that if it is new.
+//! asks the application for its version now and then, and publishes that if it is new. A version below one that clients
+//! already had means that the state was restored or made again.
 
-use std::{cmp::Ordering, collections::HashMap, sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tracing::Span;
 
 use super::Directory;
 use crate::{
     app::session::ClusterHandle,
-    hub::states::Need,
+    hub::states::Loading,
     id::{SessionId, TopicName},
     proto::{Core, Memberships},
 };
@@ -17,14 +17,15 @@ use crate::{
 /// For how many readers one check asks, if the application refuses them.
 const MAX_REFUSED: usize = 32;
 
-/// The topics whose versions are checked, and whether a client has come since the last check.
-pub(super) type Watched = Mutex<HashMap<TopicName, bool>>;
-
 impl Directory {
     /// Notes that the gate has admitted a client to a channel.
     pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName) {
         let Some(every) = self.hub.gate().states.interval(topic) else { return };
-        if self.watched.lock().insert(topic.clone(), true).is_none() {
+        let mut watched = self.hub.gate().states.watched.lock();
+        let is_new = !watched.contains_key(topic);
+        watched.entry(topic.clone()).or_default().has_new_client = true;
+        drop(watched);
+        if is_new {
             let (directory, topic) = (Arc::clone(self), topic.clone());
             self.clients.spawn(Span::none(), async move {
                 directory.clients.until_cancelled(directory.check_versions(&topic, every)).await;
@@ -34,28 +35,39 @@ impl Directory {
 
     async fn check_versions(self: &Arc<Self>, name: &TopicName, every: Duration) {
         let Ok(topic) = ClusterHandle::new(Arc::clone(self)).topic(name) else { return };
-        let mut published = None;
+        let mut announced = None;
+        let mut served = 0;
         let mut failed_for = None;
         loop {
             tokio::time::sleep(every).await;
             let is_read = self.hub.look(|core| next_reader(core, name, None)).is_some();
             {
-                let mut watched = self.watched.lock();
-                if watched.insert(name.clone(), false) == Some(false) && !is_read {
+                let mut watched = self.hub.gate().states.watched.lock();
+                let watch = watched.entry(name.clone()).or_default();
+                if !take(&mut watch.has_new_client) && !is_read {
                     watched.remove(name);
                     return;
                 }
-            }
-            let Some(version) = self.version_of(name, &mut failed_for).await else { continue };
-            let told = match Some(version).cmp(&published) {
-                Ordering::Equal => continue,
-                Ordering::Greater => topic.publish_version(version).await,
-                Ordering::Less => {
-                    topic.publish(format!(r#"{{"version":{version},"reset":true}}"#)).await
+                if watch.is_unversioned {
+                    continue;
                 }
+                served = take(&mut watch.served).max(served);
+            }
+            let published = || self.hub.look(|core| published_version(core, name));
+            let had = served.max(published());
+            let Some(version) = self.version_of(name, every, &mut failed_for).await else {
+                continue;
+            };
+            let told = if version < had {
+                topic.publish_reset(version).await
+            } else if Some(version) != announced && version >= published() {
+                topic.publish_version(version).await
+            } else {
+                continue; // A later change shows clients what they lack.
             };
             if told.is_ok() {
-                published = Some(version);
+                announced = Some(version);
+                served = 0;
             }
         }
     }
@@ -64,6 +76,7 @@ impl Directory {
     async fn version_of(
         &self,
         topic: &TopicName,
+        every: Duration,
         failed_for: &mut Option<SessionId>,
     ) -> Option<u64> {
         let mut tried = Vec::new();
@@ -75,10 +88,11 @@ impl Directory {
             tried.push(reader);
             let before = failed_for.replace(reader);
             let Some((applicant, _)) = self.applicants.latest(reader) else { continue };
-            match self.hub.load_state(&applicant, topic, Need::Version).await {
-                Ok(loaded) => {
+            let loading = Loading { hub: &self.hub, applicant: &applicant, topic };
+            match loading.version(every).await {
+                Ok(version) => {
                     *failed_for = before;
-                    return Some(loaded.version);
+                    return version;
                 }
                 Err(denial) if denial.is_final() => {}
                 Err(_) => break,
@@ -86,6 +100,11 @@ impl Directory {
         }
         None
     }
+}
+
+fn published_version(core: &Core, topic: &TopicName) -> u64 {
+    let topics = core.replica().topics();
+    topics.find(topic).map_or(0, |key| topics.get(key).log.version.0)
 }
 
 /// Returns a session that reads a topic here, if possible the next one after `skipped`.

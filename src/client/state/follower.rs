@@ -1,4 +1,5 @@
 //! [`Follower`]: applies the changes of a state in the order of their versions, and decides when to load it again.
+//! The script's `copy.js` has the same rules.
 //!
 //! A change or a load may contain one of the client's own changes, which is shown already. Only the handler's answer
 //! says so. So whatever arrives waits briefly for the answers to the changes that were made before.
@@ -8,20 +9,29 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::{lineage::Lineage, window::Window};
+use crate::proto::wire::rows::{Rows, WINDOW_ROWS};
+
 /// How long a change waits for answers. A load waits as long as they may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// How many changes wait for a missing one. Beyond that, a load brings them.
 const MAX_AHEAD: usize = 10_000;
 
-/// The version of a state that must be replaced by the next load.
-const VOID: u64 = u64::MAX;
-
-pub(super) type Apply<S, C> = Box<dyn Fn(&mut S, &C) + Send>;
+/// Applies a change. The last argument says whether it is pending.
+pub(super) type Apply<S, C> = Box<dyn Fn(&mut S, &C, bool) + Send>;
 
 pub(super) struct Follower<S, C> {
     pub(super) version: u64,
     pub(super) confirmed: S,
+    pub(super) window: Window<S>,
+    /// How many older rows are wanted.
+    pub(super) wanted: usize,
+    /// An older page, until the state has reached its version.
+    page: Option<Loaded<S>>,
+    lineage: Lineage,
+    /// How often the state has changed by other means than a change.
+    edits: u64,
     apply: Apply<S, C>,
     /// What has arrived, until when it waits, and how many changes the client had made by then.
     arrivals: VecDeque<(Arrival<S, C>, Instant, u64)>,
@@ -32,21 +42,42 @@ pub(super) struct Follower<S, C> {
     own: BTreeMap<u64, (C, Option<u64>)>,
     made: u64,
     load: Load,
-    /// True after a gap, until the next load begins.
-    is_doubtful: bool,
-    /// True after a reset, until the next load begins.
-    is_void: bool,
+    /// Holds until the next load begins.
+    doubt: Doubt,
     /// How long this client waits for a missing change.
     patience: Duration,
 }
 
 pub(super) enum Arrival<S, C> {
-    /// Without a change, it only says that this version exists.
-    Change(u64, Option<C>),
-    /// Without a state, the client had this version when it asked.
-    Loaded(u64, Option<S>),
+    /// A version, with its change and the hash of that. Without them, it only says that this version exists.
+    Change(u64, Option<(C, u64)>),
+    Loaded(Loaded<S>),
+    /// An older page could not be loaded.
+    NoPage,
     Gap,
-    /// The database has gone back, so its versions may mean other states now.
+    /// The state must be loaded again, whatever its version is.
+    Reset,
+}
+
+pub(super) struct Loaded<S> {
+    pub(super) version: u64,
+    /// Without a state, the client had this version when it asked.
+    pub(super) state: Option<S>,
+    pub(super) start: Option<i64>,
+}
+
+/// What to ask a node for. It may leave the state out if that has the `known` version.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Request {
+    pub(super) known: Option<u64>,
+    pub(super) rows: Rows,
+}
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Doubt {
+    None,
+    Gap,
+    /// No change fits the state.
     Reset,
 }
 
@@ -54,18 +85,36 @@ pub(super) enum Arrival<S, C> {
 enum Load {
     Needless,
     Due(Instant),
-    /// It began at this version, when the client had heard of that one.
-    Running {
-        version: u64,
-        heard: u64,
-    },
+    Running(Begun),
+}
+
+/// A load, with what the follower had when it began.
+#[derive(Clone, Copy)]
+struct Begun {
+    request: Request,
+    version: u64,
+    heard: u64,
+    start: Option<i64>,
 }
 
 impl<S: Clone, C> Follower<S, C> {
-    pub(super) fn new(version: u64, confirmed: S, apply: Apply<S, C>, patience: Duration) -> Self {
+    pub(super) fn new(
+        version: u64,
+        confirmed: S,
+        window: Window<S>,
+        apply: Apply<S, C>,
+        patience: Duration,
+    ) -> Self {
+        let mut lineage = Lineage::default();
+        lineage.handle_loaded(version);
         Self {
             version,
             confirmed,
+            window,
+            wanted: 0,
+            page: None,
+            lineage,
+            edits: 0,
             apply,
             arrivals: VecDeque::new(),
             ahead: BTreeMap::new(),
@@ -73,10 +122,17 @@ impl<S: Clone, C> Follower<S, C> {
             own: BTreeMap::new(),
             made: 0,
             load: Load::Needless,
-            is_doubtful: false,
-            is_void: false,
+            doubt: Doubt::None,
             patience,
         }
+    }
+
+    /// Keeps only so many of the newest rows, and gives up on older ones.
+    pub(super) fn shrink(&mut self, rows: usize) {
+        self.window.trim(&mut self.confirmed, rows);
+        self.page = None;
+        self.wanted = 0;
+        self.edits += 1;
     }
 
     /// Shows an own change, and returns its number.
@@ -117,27 +173,42 @@ impl<S: Clone, C> Follower<S, C> {
             self.arrivals.pop_front_if(|(_, at, made)| *made < unanswered || *at <= now)
         {
             self.accept(arrival);
+            self.apply_ahead();
         }
         self.own.retain(|_, (_, version)| {
             version.is_none_or(|version| self.version < version && version <= self.heard)
         });
+        self.wanted = self.wanted.min(self.window.room(&self.confirmed));
         self.load = match self.load {
-            Load::Running { .. } => self.load,
-            _ if !self.is_doubtful && self.heard <= self.version => Load::Needless,
-            Load::Due(_) if self.is_doubtful || self.version == before => self.load,
+            Load::Running(_) => self.load,
+            _ if !self.is_stale() && self.wanted == 0 => Load::Needless,
+            _ if !self.is_stale() => Load::Due(now),
+            Load::Due(_) if self.doubt != Doubt::None || self.version == before => self.load,
+            _ if self.doubt == Doubt::Reset => Load::Due(now + self.patience / 10),
             _ => Load::Due(now + self.patience),
         };
     }
 
-    /// Returns the client's version if a load must begin now. Its result must follow as an arrival.
-    pub(super) fn poll_load(&mut self, now: Instant) -> Option<u64> {
+    /// Returns the load that must begin now. Its result must follow as an arrival.
+    pub(super) fn poll_load(&mut self, now: Instant) -> Option<Request> {
         if !matches!(self.load, Load::Due(at) if at <= now) {
             return None;
         }
-        self.is_doubtful = false;
-        let version = if std::mem::take(&mut self.is_void) { VOID } else { self.version };
-        self.load = Load::Running { version, heard: self.heard };
-        Some(version)
+        let start = self.window.start;
+        let first = start.unwrap_or(i64::MIN);
+        let request = if self.is_stale() {
+            let known = Some(self.version).filter(|_| self.doubt != Doubt::Reset);
+            Request { known, rows: Rows { first, ..Rows::newest(WINDOW_ROWS) } }
+        } else {
+            Request {
+                known: None,
+                rows: Rows { last: first.saturating_sub(1), ..Rows::newest(self.wanted) },
+            }
+        };
+        self.doubt = Doubt::None;
+        self.load =
+            Load::Running(Begun { request, version: self.version, heard: self.heard, start });
+        Some(request)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -149,60 +220,122 @@ impl<S: Clone, C> Follower<S, C> {
     pub(super) fn shown(&self) -> S {
         let mut state = self.confirmed.clone();
         for (change, _) in self.own.values() {
-            (self.apply)(&mut state, change);
+            (self.apply)(&mut state, change, true);
         }
         state
     }
 
     /// Returns a value that changes whenever the shown state may have.
     pub(super) fn revision(&self) -> (u64, u64, usize) {
-        (self.version, self.made, self.own.len())
+        (self.version, self.made + self.edits, self.own.len())
+    }
+
+    fn is_stale(&self) -> bool {
+        self.doubt != Doubt::None || self.heard > self.version
     }
 
     fn accept(&mut self, arrival: Arrival<S, C>) {
         match (arrival, self.load) {
-            (Arrival::Gap, _) => self.is_doubtful = true,
+            (Arrival::Gap, _) => {
+                self.lineage = Lineage::default();
+                self.doubt = self.doubt.max(Doubt::Gap);
+            }
             (Arrival::Reset, _) => {
-                self.is_doubtful = true;
-                self.is_void = true;
-                self.heard = 0;
-                self.ahead.clear();
+                self.lineage = Lineage::default();
+                self.reset();
             }
-            (Arrival::Change(version, change), _) => {
+            (Arrival::Change(version, None), _) => {
                 self.heard = self.heard.max(version);
-                if let Some(change) = change.filter(|_| self.ahead.len() < MAX_AHEAD) {
-                    self.ahead.entry(version).or_insert(change);
+                self.lineage.pass(version);
+                if version < self.version {
+                    self.doubt = self.doubt.max(Doubt::Gap);
                 }
-                self.apply_ahead();
             }
-            (Arrival::Loaded(loaded, state), Load::Running { version, heard }) => {
-                // A version below that of the request means that the database has gone back.
-                if let Some(state) = state.filter(|_| loaded > self.version || loaded < version) {
-                    self.confirmed = state;
-                    self.version = loaded;
+            (Arrival::Change(version, Some((change, hash))), _) => {
+                self.heard = self.heard.max(version);
+                if self.lineage.contradicts(version, hash, self.version) {
+                    self.reset();
                 }
+                if self.ahead.len() < MAX_AHEAD {
+                    self.ahead.insert(version, change);
+                }
+            }
+            (Arrival::Loaded(loaded), Load::Running(begun)) => {
                 self.load = Load::Needless;
-                self.apply_ahead();
-                // The load has all that was committed before it, so a higher version from then was wrong.
-                if self.heard == heard {
-                    self.heard = self.version;
-                    self.ahead.clear();
+                if !begun.request.rows.is_page() {
+                    self.accept_state(loaded, begun);
+                } else if loaded.version < self.version {
+                    self.reset();
+                } else if begun.start == self.window.start {
+                    self.heard = self.heard.max(loaded.version);
+                    self.page = Some(loaded);
                 }
             }
-            (Arrival::Loaded(..), _) => {}
+            (Arrival::NoPage, _) => {
+                self.load = Load::Needless;
+                self.shrink(WINDOW_ROWS);
+            }
+            (Arrival::Loaded(_), _) => {}
+        }
+    }
+
+    fn reset(&mut self) {
+        self.doubt = Doubt::Reset;
+        self.ahead.clear();
+    }
+
+    fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, begun: Begun) {
+        let has_gone_back = version < begun.version;
+        if has_gone_back {
+            self.lineage = Lineage::default();
+        }
+        if let Some(state) = state
+            .filter(|_| begun.request.known.is_none() || has_gone_back || version > self.version)
+        {
+            let had = self.window.count(&self.confirmed).min(self.window.first_rows);
+            let has_shrunk = begun.start != self.window.start;
+            self.window.start = if has_shrunk { start.max(self.window.start) } else { start };
+            self.confirmed = state;
+            self.window.trim(&mut self.confirmed, WINDOW_ROWS);
+            self.version = version;
+            self.page = None;
+            self.edits += 1;
+            // The rows of the window may be gone.
+            self.wanted = self.wanted.max(had.saturating_sub(self.window.count(&self.confirmed)));
+        }
+        self.lineage.handle_loaded(self.version);
+        self.apply_ahead();
+        // The load has all that was committed before it, so a higher version from then was wrong.
+        if self.heard == begun.heard {
+            self.heard = self.version;
+            self.ahead.clear();
         }
     }
 
     fn apply_ahead(&mut self) {
-        if self.is_void || matches!(self.load, Load::Running { version: VOID, .. }) {
+        // Changes wait for a state that they fit. They also wait for an older page, which must join at its own version.
+        if self.doubt == Doubt::Reset
+            || matches!(self.load, Load::Running(begun) if begun.request.known.is_none())
+        {
             return;
         }
-        while let Some(next) =
-            self.ahead.first_entry().filter(|next| *next.key() <= self.version.saturating_add(1))
-        {
-            let (version, change) = next.remove_entry();
+        loop {
+            if let Some(Loaded { state: Some(page), start, .. }) =
+                self.page.take_if(|page| page.version == self.version)
+            {
+                self.window.prepend(&mut self.confirmed, page, start);
+                self.shrink(WINDOW_ROWS);
+            }
+            let next = self
+                .ahead
+                .first_entry()
+                .filter(|next| *next.key() <= self.version.saturating_add(1));
+            let Some((version, change)) = next.map(|next| next.remove_entry()) else { return };
             if version > self.version {
-                (self.apply)(&mut self.confirmed, &change);
+                let start = self.window.start;
+                (self.apply)(&mut self.confirmed, &change, false);
+                self.window.trim(&mut self.confirmed, WINDOW_ROWS);
+                self.page.take_if(|_| start != self.window.start);
                 self.version = version;
             }
         }
@@ -215,23 +348,41 @@ mod tests {
     use crate::base::clock;
 
     fn text() -> (Follower<String, char>, Instant) {
-        let append: Apply<String, char> = Box::new(|text, letter| text.push(*letter));
-        (Follower::new(0, String::new(), append, ANSWER_WITHIN), clock::now())
+        let append: Apply<String, char> = Box::new(|text, letter, _| text.push(*letter));
+        (Follower::new(0, String::new(), Window::whole(), append, ANSWER_WITHIN), clock::now())
+    }
+
+    fn change(version: u64, letter: char) -> Arrival<String, char> {
+        Arrival::Change(version, Some((letter, letter.into())))
+    }
+
+    fn loaded(version: u64, state: Option<&str>) -> Arrival<String, char> {
+        Arrival::Loaded(Loaded { version, state: state.map(str::to_owned), start: None })
+    }
+
+    #[test]
+    fn a_list_that_is_made_again_is_not_mixed_with_the_old_one() {
+        let (mut text, now) = text();
+        for arrival in [change(1, 'o'), change(1, 'a'), change(2, 'b')] {
+            text.handle_arrival(arrival, now);
+        }
+        assert_eq!(
+            (&*text.shown(), text.poll_load(now + ANSWER_WITHIN).unwrap().known),
+            ("o", None)
+        );
     }
 
     #[test]
     fn after_a_reset_no_change_is_applied_to_the_old_state() {
         let (mut text, now) = text();
-        for arrival in
-            [Arrival::Change(1, Some('o')), Arrival::Reset, Arrival::Change(2, Some('b'))]
-        {
+        for arrival in [change(1, 'o'), Arrival::Reset, change(2, 'b')] {
             text.handle_arrival(arrival, now);
         }
         assert_eq!(
-            (text.shown(), text.poll_load(now + ANSWER_WITHIN)),
-            ("o".to_owned(), Some(VOID))
+            (text.shown(), text.poll_load(now + ANSWER_WITHIN).unwrap().known),
+            ("o".to_owned(), None)
         );
-        text.handle_arrival(Arrival::Loaded(1, Some("a".to_owned())), now + ANSWER_WITHIN);
+        text.handle_arrival(loaded(1, Some("a")), now + ANSWER_WITHIN);
         assert_eq!(text.shown(), "ab");
     }
 
@@ -240,21 +391,22 @@ mod tests {
         let (mut text, now) = text();
         let [first, second, refused] = ['a', 'b', 'x'].map(|letter| text.make(letter));
         text.handle_answer(refused, None, now);
-        text.handle_arrival(Arrival::Change(1, Some('a')), now);
+        text.handle_arrival(change(1, 'a'), now);
         assert_eq!(text.shown(), "ab");
         text.handle_answer(first, Some(1), now);
         text.handle_answer(second, Some(2), now);
         assert_eq!((&*text.shown(), text.version), ("ab", 1));
-        text.handle_arrival(Arrival::Change(2, Some('b')), now);
+        text.handle_arrival(change(2, 'b'), now);
         assert_eq!((&*text.shown(), text.version, text.poll_timeout()), ("ab", 2, None));
     }
 
     #[test]
     fn a_version_that_the_database_never_had_causes_one_load() {
         let (mut text, now) = text();
-        text.handle_arrival(Arrival::Change(9, Some('x')), now);
-        assert_eq!([text.poll_load(now), text.poll_load(now + ANSWER_WITHIN)], [None, Some(0)]);
-        text.handle_arrival(Arrival::Loaded(0, None), now + ANSWER_WITHIN);
+        text.handle_arrival(change(9, 'x'), now);
+        assert!(text.poll_load(now).is_none());
+        assert_eq!(text.poll_load(now + ANSWER_WITHIN).unwrap().known, Some(0));
+        text.handle_arrival(loaded(0, None), now + ANSWER_WITHIN);
         assert_eq!((&*text.shown(), text.poll_timeout()), ("", None));
     }
 }

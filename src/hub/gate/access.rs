@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Applicant;
 use crate::{
-    hub::Refusal,
+    hub::{Refusal, Rows},
     id::{Principal, TopicName},
 };
 
@@ -18,6 +18,7 @@ pub struct Access {
     topic: TopicName,
     params: Vec<(String, String)>,
     is_write: bool,
+    rows: Rows,
 }
 
 impl Access {
@@ -27,7 +28,16 @@ impl Access {
         params: Vec<(String, String)>,
         is_write: bool,
     ) -> Self {
-        Self { applicant, topic, params, is_write }
+        Self { applicant, topic, params, is_write, rows: Rows::FIRST_PAGE }
+    }
+
+    pub(in crate::hub) fn for_rows(self, rows: Rows) -> Self {
+        Self { rows, ..self }
+    }
+
+    /// Returns which rows the load of a [list](crate::Versioned::list) must return. It means nothing in a guard.
+    pub fn rows(&self) -> Rows {
+        self.rows
     }
 
     /// Returns the topic. Its name is decoded, and the same on every transport.

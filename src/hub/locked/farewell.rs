@@ -12,7 +12,7 @@ use crate::{
 
 impl Hub {
     /// Returns a number that changes each time that a person is removed from a topic or signed out.
-    pub(in crate::hub) fn removals_of(&self, principal: &crate::id::Principal) -> u32 {
+    pub(crate) fn removals_of(&self, principal: &crate::id::Principal) -> u32 {
         self.locked(|state| state.removals.of(principal))
     }
 

@@ -36,6 +36,7 @@ const SETTINGS: &[[&str; 4]] = &[
     ["topics", "share_presence", "Shared presence", "none"],
     ["topics", "state", "Shared state", "none"],
     ["topics", "state_version", "Separate version loaders", "none"],
+    ["topics", "state_loads", "Loads of states at once", "16"],
     ["topics", "streams_kept_for", "Streams kept for", "none"],
     ["topics", "bridge", "Bridges", "none"],
     ["cluster", "bind", "Address for peers", "automatic"],

@@ -24,8 +24,8 @@ impl Builder {
     /// clients, to find changes that nobody has published: [`state_version`](Self::state_version) makes that cheaper.
     /// A [`Refusal`](crate::Refusal) reaches the client. After any other error, or after 10 s, the client tries again.
     ///
-    /// Clients notice that the database was restored from a backup only if the version decreases. Clients that use a
-    /// plain `subscribe` on such a topic also receive version announcements, such as `{"version":7}`.
+    /// Clients load again if the version decreases, or if one is published a second time with another change. Clients that
+    /// use a plain `subscribe` on such a topic also receive version announcements, such as `{"version":7}`.
     ///
     /// # Examples
     ///
@@ -58,6 +58,17 @@ impl Builder {
         self.shown.add("state_version", format!("{pattern}: every {every:?}"));
         let added = self.gate.states.add_version(pattern, every, version_loader(version));
         self.check_state(pattern, added)
+    }
+
+    /// Sets how many calls for [states](Self::state) and their versions this node runs at once. Defaults to 16. Keep it
+    /// below the size of your pool of connections, so that handlers get some.
+    ///
+    /// One topic takes three quarters of them at most, and the periodic checks half. A call counts until it returns, even
+    /// if its client has given up. After a minute it is dropped, so give your queries a shorter timeout.
+    pub fn state_loads(mut self, at_once: usize) -> Self {
+        self.shown.set("state_loads", [at_once]);
+        let set = self.gate.states.set_loads(at_once);
+        self.check_state("*", set)
     }
 
     fn check_state(mut self, pattern: &str, added: Result<(), String>) -> Self {

@@ -91,6 +91,7 @@ pub struct TopicLog {
     order: Order,
     /// The time after the latest message that has moved to the past.
     past_end: Seq,
+    pub(crate) version: super::version::HighestVersion,
 }
 
 impl TopicLog {
@@ -109,6 +110,7 @@ impl TopicLog {
             history,
             order: Order::default(),
             past_end: Seq::FIRST,
+            version: Default::default(),
         }
     }
 
@@ -119,6 +121,7 @@ impl TopicLog {
         now: Instant,
         ledger: &mut Ledger,
     ) {
+        self.version.note(entry.message().as_bytes());
         self.place(Arc::make_mut(&mut entry), now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());

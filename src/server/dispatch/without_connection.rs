@@ -58,11 +58,20 @@ impl Server {
                 .find_session(negotiation, path)
                 .await
                 .ok_or_else(history::state::no_session)?;
+            let removals = || pass.principal().map(|user| self.hub.removals_of(user));
+            let before = removals();
             let (topic, applicant) = self.application.admit_reader(&pass, &name).await?;
-            return Ok(Box::pin(history::state::answer(
-                &self.hub, session, path, &topic, &applicant, need,
-            ))
-            .await?);
+            let loading =
+                history::state::answer(&self.hub, session, path, &topic, &applicant, need?);
+            let response = Box::pin(loading).await?;
+            // The state may contain what was written after the user's removal.
+            if removals() != before {
+                self.find_session(negotiation, path)
+                    .await
+                    .ok_or_else(history::state::no_session)?;
+                self.application.admit_reader(&pass, &name).await?;
+            }
+            return Ok(response);
         }
         let refuse = |error: ReceiveError| error.answer(&*self.application, applicant, Some(path));
         let posted = receive(body, MAX_MESSAGE_BYTES, BODY_TIMEOUT, &self.admission.bodies).await;

@@ -7,16 +7,34 @@ use http::{Response, StatusCode, request::Parts};
 
 use super::{EncodedPage, JSON, Reader};
 use crate::{
-    hub::{Applicant, Denial, Hub, states::Need},
+    hub::{
+        Applicant, Denial, Hub,
+        states::{Loading, Need},
+    },
     id::{SessionId, TopicName},
-    proto::wire::channels::STATE_HEADER,
+    proto::wire::{
+        channels::STATE_HEADER,
+        rows::{ROWS_HEADER, Rows},
+    },
     server::{Body, Parameters, http::responses},
 };
 
-/// Returns what a request needs, if it asks for a state.
-pub(in crate::server) fn asked(parts: &Parts) -> Option<Need> {
-    let version = Parameters::new(&parts.uri, &parts.headers).get(STATE_HEADER, 20)?.parse();
-    Some(version.map_or(Need::State, Need::OtherThan))
+/// Returns what a request needs, if it asks for a state. The error is for invalid rows.
+pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<Need, Response<Body>>> {
+    let parameters = Parameters::new(&parts.uri, &parts.headers);
+    let known = parameters.get(STATE_HEADER, 20)?.parse().ok();
+    let rows = if parameters.has(ROWS_HEADER) {
+        parameters.get(ROWS_HEADER, 64).and_then(|text| Rows::parse(&text))
+    } else {
+        Some(Rows::FIRST_PAGE)
+    };
+    let invalid = || {
+        responses::error(
+            StatusCode::BAD_REQUEST,
+            "X-Exosphere-Rows must be FIRST,LAST,LIMIT, with a limit from 1 to 5000",
+        )
+    };
+    Some(rows.map(|rows| Need { known, rows }).ok_or_else(invalid))
 }
 
 pub(in crate::server) fn no_session() -> Response<Body> {
@@ -38,8 +56,15 @@ pub(in crate::server) async fn answer(
     let reader = Reader { session, path, topic, user: applicant.holder().principal.as_ref() };
     reader.check(hub)?;
     drop(reader.charge(hub, 0)); // Also a load that fails, or that the client does not wait for, counts.
-    let loaded = hub.load_state(applicant, topic, need).await?;
-    let text = loaded.json.unwrap_or_else(|| format!(r#"{{"version":{}}}"#, loaded.version).into());
+    let Some(loaded) = Loading { hub, applicant, topic }.state(need).await.transpose()? else {
+        // Without `Retry-After`, a client asks again soon, and shows no error yet.
+        return Ok(responses::error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many clients wait for states",
+        ));
+    };
+    let version = loaded.version.unwrap_or(0);
+    let text = loaded.json.unwrap_or_else(|| format!(r#"{{"version":{version}}}"#).into());
     if !hub.gate().reads().has_room(reader.user) {
         reader.check(hub)?;
     }

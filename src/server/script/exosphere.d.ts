@@ -304,9 +304,16 @@ export interface StateView<Value> {
   readonly status: "loading" | "ready" | "refused" | "closed";
   /** Why the state was refused or closed, or why loading it fails for now. */
   readonly error: Error | null;
+  /** True if the state is the window of a list that may have older rows. */
+  readonly hasOlder?: boolean;
 }
 
+/** Returns the state after a change, and leaves its argument as it is. A change is `pending` until the server has confirmed it. */
+export type Reducer<Value, Change> = (state: Value, change: Change, info: { pending: boolean }) => Value;
+
 export interface StateOptions<Value> {
+  /** How many rows of a list the first load brings, and the default of `older` and `shrink`. Defaults to 50. */
+  rows?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
   /** Called for the state's errors, in place of the client's `onError`. */
@@ -321,11 +328,18 @@ export interface SharedState<Value, Change> {
   /** Resolves once the state is first loaded, or `close` is called. Rejects if it is refused. */
   readonly ready: Promise<void>;
   /**
-   * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer. If it is
-   * refused, or not answered within `timeout` ms (30,000), it is taken back and this rejects. It is also taken back
-   * if the handler fails or the session ends.
+   * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer. While the
+   * client is offline, the change waits, with `persist` also across a reload. It is taken back, and this rejects, if it is
+   * refused, if the handler fails or takes 30 s, if the session ends after it was sent, or after `timeout` ms.
    */
   change<Answer = { version: number }>(change: Change, options?: { timeout?: number }): Promise<Answer>;
+  /**
+   * Adds older rows to the window of a list, and resolves once the state has them. Calls meanwhile share that page. Rejects
+   * if the page cannot be loaded, or if the window has its limit of 5,000 rows.
+   */
+  older(rows?: number): Promise<void>;
+  /** Keeps only so many of the newest rows of a list. */
+  shrink(rows?: number): void;
   /** Stops following the state. */
   close(): void;
 }
@@ -359,7 +373,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * Loads the state of a topic that has a `Builder::state`, and follows it. `reduce` gets each change in the order of the
    * versions. It returns a new state, and must leave the old one unchanged. If a change is missing, the client loads again.
    */
-  follow<Value, Change>(topic: string, reduce: (state: Value, change: Change) => Value, options?: StateOptions<Value>): SharedState<Value, Change>;
+  follow<Value, Change = unknown>(topic: string, reduce?: Reducer<Value, Change> | null, options?: StateOptions<Value>): SharedState<Value, Change>;
   /** Adds a callback for what happens from now on, beside that of the option. Returns a function that removes it. */
   on<Event extends keyof Events>(event: Event, listener: NonNullable<Events<In, Fleeting>[Event]>): () => void;
   /**

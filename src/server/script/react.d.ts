@@ -1,7 +1,7 @@
 // Type declarations for `exosphere/react`.
 
 import type { ReactElement, ReactNode } from "react";
-import type { Channel, ChannelOptions, ChannelState, Client, Incoming, Info, Options, Outgoing, Presence, SharedState, State, StateView } from "./exosphere.js";
+import type { Channel, ChannelOptions, ChannelState, Client, Incoming, Info, Options, Outgoing, Presence, Reducer, SharedState, State, StateView } from "./exosphere.js";
 
 /**
  * Gives the components below it one client. With `url`, it connects once it is mounted, and closes the client when it
@@ -52,9 +52,11 @@ export function usePresence(topic: string | null | undefined): Presence | null;
 
 /**
  * Loads a topic's state and follows it while the component is mounted, unless `topic` is null or undefined. `reduce`
- * returns a new state, and may be another function in each render. `change` belongs to the topic and the user of its render.
+ * returns a new state, and may be another function in each render. Hooks of one topic share one copy if their reducers
+ * have the same code. The functions belong to the topic and the user of their render.
  */
-export function useSharedState<Value, Change>(
+export function useSharedState<Value, Change = unknown>(
   topic: string | null | undefined,
-  reduce: (state: Value, change: Change) => Value,
-): StateView<Value> & Pick<SharedState<Value, Change>, "change">;
+  reduce?: Reducer<Value, Change> | null,
+  options?: { rows?: number },
+): StateView<Value> & Pick<SharedState<Value, Change>, "change" | "older" | "shrink">;

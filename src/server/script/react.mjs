@@ -20,7 +20,7 @@ const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "on
 
 const FIRST_VIEW = { state: "subscribing", error: null, messages: [] };
 /** @type {import("./exosphere.js").StateView<any>} */
-const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null };
+const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
 /** @type {typeof import("./react.js").ExosphereProvider} */
 export function ExosphereProvider({ url, options = {}, client: given, children }) {
@@ -112,26 +112,30 @@ export function usePresence(topic) {
 }
 
 /** @type {typeof import("./react.js").useSharedState} */
-export function useSharedState(topic, reduce) {
+export function useSharedState(topic, reduce, { rows } = {}) {
   const { client, tenure } = useProvided();
   const binding = useMemo(() => new Binding(tenure, topic ?? null, follow), [tenure, topic]);
-  const latest = useLatest({ reduce, binding });
+  const latest = useLatest(binding);
+  // A render for another topic may have a function for another type, and other hooks may share this one's copy.
+  const own = useMemo(() => ({ binding, reduce, rows }), [binding]);
+  useInsertionEffect(() => void (own.reduce = reduce));
   const [shown, setShown] = useState({ binding, view: LOADING });
   useEffect(() => {
     if (client === null || binding.topic === null) return undefined;
     return binding.subscribe(client, {
-      // A render for another topic may have a function for another type.
-      reduce: (/** @type {any} */ state, /** @type {any} */ change) => (latest.current.binding === binding ? latest.current.reduce(state, change) : state),
-      onChange: (/** @type {any} */ view) => latest.current.binding === binding && setShown({ binding, view }),
+      reduce: own.reduce && ((/** @type {any} */ state, /** @type {any} */ change, /** @type {any} */ info) => own.reduce(state, change, info)),
+      kind: String(own.reduce),
+      rows: own.rows,
+      onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
-  }, [client, binding, latest]);
-  return { ...(shown.binding === binding ? shown.view : LOADING), change: binding.actions.ask };
+  }, [client, binding, own, latest]);
+  return { ...(shown.binding === binding ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
 }
 
 /** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
-function follow(client, topic, { reduce = (/** @type {any} */ state) => state, onChange }) {
-  const shared = client.follow(topic, reduce, { onChange });
-  return { ask: shared.change.bind(shared), unsubscribe: () => shared.close() };
+function follow(client, topic, { reduce, ...options }) {
+  const shared = client.follow(topic, reduce, options);
+  return { shared, ask: shared.change.bind(shared), unsubscribe: () => shared.close() };
 }
 
 /** The functions of a hook for one topic and one user. They outlast the component, and may come before its effect. */
@@ -150,6 +154,10 @@ class Binding {
     this.open = open;
     this.tenure = tenure;
     this.topic = topic;
+    this.paging = {
+      older: (/** @type {number} */ rows) => this.#channel?.shared.older(rows) ?? Promise.resolve(),
+      shrink: (/** @type {number} */ rows) => this.#channel?.shared.shrink(rows),
+    };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
       ask: (/** @type {any} */ message, /** @type {any} */ how) => this.#write((channel) => channel.ask(message, how)),

@@ -4,6 +4,7 @@
 
 import assert from "node:assert/strict";
 import { readArguments, run } from "../support/clients.mjs";
+import { BOARD, reduce } from "./board.mjs";
 import { Browser, compile } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
@@ -12,6 +13,67 @@ import { Line } from "./line.mjs";
 const { named } = readArguments("seeded/cases.mjs [--script FOLDER]", 0);
 
 const CASES = {
+  async "a change that is written offline waits, also across a reload, and is stored once"(world) {
+    const page = await world.open({ persist: "chat" });
+    const list = page.client.follow(BOARD, reduce);
+    await world.clock.pass(1000);
+    world.line.set("down");
+    await world.clock.pass(1000);
+    list.change("offline");
+    await world.clock.pass(200_000);
+    assert.equal(JSON.stringify(list.state), '[{"text":"offline"}]');
+    page.unload();
+    const again = (await world.open({ persist: "chat" }, page.tab)).client.follow(BOARD, reduce);
+    await world.clock.pass(200_000);
+    world.line.set(null);
+    await world.clock.pass(60_000);
+    assert.deepEqual([[...world.cluster.board.stored], again.state.length], [[["offline", 1]], 1]);
+  },
+
+  async "a reload keeps the window and its rows, and a window can shrink"(world) {
+    const { board } = world.cluster;
+    for (const text of "abcdefg") board.change(text);
+    const list = (await world.open()).client.follow(BOARD, reduce, { rows: 2 });
+    const shows = async (texts) => (await world.clock.pass(20_000), assert.equal(list.state.map(({ text }) => text).join(""), texts));
+    await shows("fg");
+    list.older();
+    await shows("defg");
+    const [first] = list.state;
+    board.change("", 5);
+    board.change("A", 1);
+    world.cluster.publish(BOARD, '{"version":0,"reset":true}');
+    await shows("dfg");
+    assert.equal(list.state[0], first);
+    list.shrink();
+    await shows("fg");
+    list.older(100);
+    await shows("Abcdfg");
+    assert.equal(list.view.hasOlder, false);
+  },
+
+  async "a list without epochs is right after it was made again with any number of rows"(world) {
+    const { board } = world.cluster;
+    const list = (await world.open()).client.follow(BOARD, reduce);
+    for (const [turn, rows] of [3, 0, 3, 3, 5, 2].entries()) {
+      board.restore(0, false);
+      for (let row = 0; row < rows; row += 1) board.change(`${turn}.${row}`);
+      await world.clock.pass(12_000);
+      assert.equal(board.check(list.view, true), null);
+    }
+  },
+
+  async "hooks of one topic share one copy, also offline"(world) {
+    let views;
+    const page = world.mount(({ useSharedState }, { hooks }) => {
+      views = [0, 1, 2].map((at) => useSharedState(at < hooks ? BOARD : null, (rows, change, info) => reduce(rows, change, info)));
+    });
+    await page.render({ hooks: 2 });
+    world.line.set("down");
+    views[0].change("pending");
+    await page.render({ hooks: 3 });
+    assert.deepEqual(views.map(({ state }) => state === views[0].state && state[0].text), ["pending", "pending", "pending"]);
+  },
+
   async "a push waits for its writer, and is never sent for another user"(world) {
     for (const [next, how] of [["ana", "reload"], ["bob", "reload"], ["bob", "new tab"], ["bob", "renew"], ["ana", "renew"]]) {
       world.browser.cookie = "ana";

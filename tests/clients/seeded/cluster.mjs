@@ -124,7 +124,7 @@ export class Cluster {
     if (query.has("X-Exosphere-State")) {
       if (session === undefined) return answer(410, "only a session can load a state");
       if (this.isGuardFailing) return answer(503, "the state could not be loaded");
-      const loaded = this.board.load(who.user, query.get("X-Exosphere-State"));
+      const loaded = this.board.load(who.user, query.get("X-Exosphere-State"), query.get("X-Exosphere-Rows"));
       this.#clock.after(this.guardMs, () => answer(200, loaded));
       return () => {};
     }

@@ -2,12 +2,12 @@
 //
 // A reader is one part of a page that follows a topic. It has `topic`, `history`, and callbacks that record what it gets.
 
-import { append, BOARD } from "./board.mjs";
+import { BOARD, reduce, ROWS } from "./board.mjs";
 
 export function plainPage({ loaded }, options, onBoard) {
   const client = loaded.connect("/live", options);
   const channels = new Map();
-  const board = onBoard && client.follow(BOARD, append, { onChange: onBoard });
+  const board = onBoard && client.follow(BOARD, reduce, { onChange: onBoard, rows: ROWS });
   return {
     board: () => board,
     client: () => client,
@@ -40,8 +40,8 @@ export function reactPage({ loaded, element }, options, { isStrict, onMount, onB
   }
 
   function Shared() {
-    const view = (board = loaded.useSharedState(BOARD, append));
-    useEffect(() => onBoard(view), [view.state, view.status]);
+    const view = (board = loaded.useSharedState(BOARD, reduce, { rows: ROWS }));
+    useEffect(() => onBoard(view), [view.state, view.status, view.version, view.hasOlder]);
     return null;
   }
 
@@ -58,7 +58,7 @@ export function reactPage({ loaded, element }, options, { isStrict, onMount, onB
   const render = () => {
     const readers = parts.map(({ key, reader, isHidden }) => h(Activity, { key, mode: isHidden ? "hidden" : "visible" }, h(Reader, { reader })));
     // As in a component, `parameters` has the values of its render.
-    const provider = h(ExosphereProvider, { url: "/live", options: { ...options, parameters: options.parametersNow() } }, h(Session, { signIn }), onBoard && h(Shared), readers);
+    const provider = h(ExosphereProvider, { url: "/live", options: { ...options, parameters: options.parametersNow() } }, h(Session, { signIn }), onBoard && h(Shared), onBoard && h(Shared), readers);
     flushSync(() => root.render(h(isStrict ? StrictMode : Fragment, null, provider)));
   };
   const partOf = (reader) => parts.find((part) => part.reader === reader);

@@ -140,6 +140,9 @@ export class Story {
       push: [5, (tab, reader) => mayWrite(tab) && reader?.topic.startsWith("/project") && this.write(tab, reader, tab.app.writerOf(reader))],
       "change the board": [4, (tab) => mayWrite(tab) && tab.app.board()?.change(`${tab.user || "guest"} ${this.steps.length}${dice.chance(0.15) ? "!" : ""}`).catch(() => {})],
       "jobs change the board": [2, () => [1, 2, 3].forEach((job) => cluster.board.change(`job ${this.steps.length}.${job}`))],
+      "a job edits the board": [2, () => cluster.board.edit(`edit ${this.steps.length}`)],
+      "the board is restored or made again": [1, () => cluster.board.restore()],
+      "scroll the board": [3, (tab) => (tab.app.board()?.[dice.pick(["older", "older", "shrink"])](2), dice.chance(0.5) && cluster.board.edit(`edit ${this.steps.length}`))],
       "push to the path": [2, (tab) => mayWrite(tab) && tab.client && this.write(tab, tab.own, tab.client)],
       "change the room during an upload": [1, (tab, reader) => {
         if (!setup.hasReact || !mayWrite(tab) || !reader?.topic.startsWith("/project")) return;

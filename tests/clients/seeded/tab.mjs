@@ -53,7 +53,8 @@ export class Tab {
     const story = this.#story;
     const wrong = story.cluster.board.check((this.board = view), isAtRest);
     if (wrong) story.broken("state", wrong);
-    if (view.status === "ready" && view.state.user !== this.greeted) story.broken("owner", `${this.greeted} is shown the board of ${view.state.user}`);
+    const foreign = view.state?.find(({ user }) => user !== undefined && user !== this.greeted);
+    if (foreign) story.broken("owner", `${this.greeted} is shown the board of ${foreign.user}`);
   }
 
   subscribe(topic, history, instead = undefined) {

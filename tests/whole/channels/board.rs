@@ -1,14 +1,16 @@
-//! The shared state of the seeded run: a list in a database, to which devices and the application append.
+//! The shared state of the seeded run: a list in a database. Devices and the application add, edit, delete and bring back
+//! its rows. The list is also restored from backups, and made again.
 //!
-//! The rule "state": no device ever shows a confirmed list that the database never had. At rest, each shows the
-//! database's.
+//! The rule "state": what a device shows as confirmed is a window of the database at one version, without a hole. At rest,
+//! that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use exosphere::{
-    Close, HandlerError, Message, Refusal, Session, Versioned,
+    Close, HandlerError, Message, Refusal, Rows, Session, Versioned,
     client::{SharedState, SubscribeError},
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
@@ -18,23 +20,72 @@ use super::{
 
 pub(super) const BOARD: &str = "/board";
 
-pub(super) type List = SharedState<Vec<u64>, u64>;
+const EPOCH: u64 = 1_000;
+
+pub(super) type List = SharedState<Vec<Row>, Row>;
+
+/// A row, and the change that writes it. The handler chooses `n`.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct Row {
+    pub(super) n: i64,
+    pub(super) item: u64,
+}
+
+/// Some items delete their row.
+pub(super) fn apply(rows: &mut Vec<Row>, row: &Row, is_pending: bool) {
+    if is_pending {
+        return rows.push(*row);
+    }
+    rows.retain(|other| other.n != row.n);
+    if !row.item.is_multiple_of(6) {
+        rows.insert(rows.partition_point(|other| other.n < row.n), *row);
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Board {
-    /// Its length is its version.
-    pub(super) database: Vec<u64>,
+    now: (u64, Vec<Row>),
+    earlier: Vec<(u64, Vec<Row>)>,
+    /// The version and the row of each item, for a handler that runs again.
+    handled: BTreeMap<u64, (u64, Row)>,
+    /// The lowest version that the list has gone back to.
+    restored: Option<u64>,
     pub(super) lists: [Option<List>; 4],
 }
 
 impl Board {
-    /// Appends an item, unless it is there. Returns its version.
-    pub(super) fn commit(&mut self, item: u64) -> u64 {
-        if !self.database.contains(&item) {
-            self.database.push(item);
-        }
-        1 + self.database.iter().position(|other| *other == item).unwrap() as u64
+    /// Writes an item to a new row or an earlier one, unless that has happened.
+    pub(super) fn commit(&mut self, item: u64) -> (u64, Row) {
+        *self.handled.entry(item).or_insert_with(|| {
+            self.earlier.push(self.now.clone());
+            self.now.0 += 1;
+            let newest = self.now.0 % EPOCH;
+            let n = if item.is_multiple_of(3) { 1 + item / 6 % newest } else { newest };
+            let row = Row { n: n as i64, item };
+            apply(&mut self.now.1, &row, false);
+            (self.now.0, row)
+        })
     }
+
+    pub(super) fn restore(&mut self, backup: usize, has_epoch: bool) {
+        self.earlier.push(self.now.clone());
+        self.now = self.earlier[backup % self.earlier.len()].clone();
+        if has_epoch {
+            self.now.0 = self.earlier.len() as u64 * EPOCH + self.now.0 % EPOCH;
+        } else {
+            self.restored = self.restored.into_iter().chain([self.now.0]).min();
+        }
+    }
+
+    fn has_had(&self, list: &List) -> bool {
+        self.restored.is_some_and(|restored| list.confirmed().0 > restored)
+            || self.earlier.iter().chain([&self.now]).any(|database| is_window(list, database))
+    }
+}
+
+fn is_window(list: &List, (version, rows): &(u64, Vec<Row>)) -> bool {
+    let (shown_version, shown) = list.confirmed();
+    shown_version == *version && rows.ends_with(&shown) && (list.has_older() || shown == *rows)
 }
 
 /// An item decides whether it is refused, and how long after its commit it is published, if at all.
@@ -43,27 +94,34 @@ pub(super) async fn change(
     session: Session,
     message: Message,
 ) -> Result<(), HandlerError> {
-    let item: u64 = message.parse_json()?;
+    let Row { item, .. } = message.parse_json()?;
     if item.is_multiple_of(7) {
         return Err(Refusal::new("not this one").into());
     }
-    let version = record.lock().count("changes").board.commit(item);
+    let (version, row) = record.lock().count("changes").board.commit(item);
     sleep(Duration::from_millis([0, 0, 30, 300, 1_500][item as usize % 5])).await;
     if item.is_multiple_of(11) {
         return Err("the database has not confirmed the commit".into());
     }
-    session.publish_change(version, item).await.map_err(Close::into)
+    session.publish_change(version, row).await.map_err(Close::into)
 }
 
-pub(super) async fn load(record: Shared, is_shared: bool) -> Result<Versioned, HandlerError> {
-    let list = record.lock().count("loads").board.database.clone();
+pub(super) async fn load(
+    record: Shared,
+    wanted: Rows,
+    is_shared: bool,
+) -> Result<Versioned, HandlerError> {
+    let what = if wanted.last == i64::MAX { "loads" } else { "older" };
+    let (version, rows) = record.lock().count(what).board.now.clone();
     let health = record.lock().health;
     match health {
         Health::Works => sleep(Duration::from_millis(20)).await,
         Health::Slow => sleep(Duration::from_secs(2)).await,
         _ => return Err("the database is away".into()),
     }
-    let state = Versioned::new(list.len() as u64, list);
+    let rows = rows.iter().rev().filter(|row| (wanted.first..=wanted.last).contains(&row.n));
+    let state =
+        Versioned::new(version, rows.take(wanted.limit as usize).collect::<Vec<_>>()).list("n");
     Ok(if is_shared { state.same_for_all() } else { state })
 }
 
@@ -75,12 +133,8 @@ pub(super) async fn watch(
     let Ok(mut list) = following.await else { return }; // The database was away for too long.
     record.lock().count("followers").board.lists[device] = Some(list.clone());
     loop {
-        let (version, confirmed) = list.confirmed();
-        let is_true = record.lock().board.database.get(..version as usize) == Some(&confirmed);
-        record.lock().check(
-            is_true,
-            &format!("state: device {device} has {confirmed:?} as version {version}"),
-        );
+        let is_true = record.lock().board.has_had(&list);
+        record.lock().check(is_true, &format!("state: device {device} has {:?}", list.confirmed()));
         if let Err(why) = list.changed().await {
             return record
                 .lock()
@@ -91,12 +145,11 @@ pub(super) async fn watch(
 
 /// Returns the devices that do not show what the database has.
 pub(super) fn differing(record: &Record) -> impl Iterator<Item = String> {
-    let Board { database, lists } = &record.board;
-    let shown = lists
-        .iter()
-        .enumerate()
-        .filter_map(|(device, list)| Some((device, list.as_ref()?.state())));
-    shown.filter(move |(_, shown)| shown != database).map(move |(device, shown)| {
-        format!("state: device {device} ends with {shown:?}, not {database:?}")
+    let Board { now, lists, .. } = &record.board;
+    lists.iter().enumerate().filter_map(move |(device, list)| {
+        let list = list.as_ref()?;
+        let is_right = is_window(list, now) && list.state() == list.confirmed().1;
+        (!is_right)
+            .then(|| format!("state: device {device} ends with {:?}, not {now:?}", list.state()))
     })
 }

@@ -39,7 +39,8 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Line) {
                 database.most_at_once = database.most_at_once.max(database.running);
                 database.version
             };
-            tokio::time::sleep(SECOND / 100).await;
+            let is_heavy = access.topic().starts_with("/state/heavy");
+            tokio::time::sleep(if is_heavy { 2 * SECOND } else { SECOND / 100 }).await;
             database.lock().unwrap().running -= 1;
             match access.param("name").unwrap() {
                 "own" => Ok(Versioned::new(version, access.principal().unwrap().as_str())),
@@ -50,6 +51,7 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Line) {
                     std::future::pending().await
                 }
                 "deleted" => Err(Refusal::new("there is no such board").into()),
+                "heavy-count" => Ok(Versioned::unversioned(version.to_string())),
                 "number" => Ok(Versioned::new(version, 7)),
                 _ => Ok(Versioned::new(version, "all").same_for_all()),
             }
@@ -131,7 +133,61 @@ fn each_user_gets_an_own_state_from_few_loads_at_once() {
         for (user, followed) in crowd.iter().enumerate() {
             assert_eq!(followed.as_ref().unwrap().1.state(), user.to_string());
         }
-        assert!(database.lock().unwrap().most_at_once <= 3 * 4);
+        assert!(database.lock().unwrap().most_at_once <= 3 * 12);
+    });
+}
+
+#[test]
+fn a_burst_of_invalidations_causes_one_load_at_a_time_and_misses_nothing() {
+    isolated(|| {
+        let database = Arc::default();
+        let (cluster, line) = start(&database);
+        let (_client, count) = cluster.run(follow(&line, 0, "/state/heavy-count")).unwrap();
+        for version in 1..=100 {
+            database.lock().unwrap().version = version;
+            cluster.run(cluster.topic(1, "/state/heavy-count").unwrap().invalidate()).unwrap();
+            cluster.run_for(SECOND / 20);
+        }
+        assert_ne!(count.state(), "0", "the burst starves the page");
+        cluster.run_for(60 * SECOND);
+        let Database { loads, most_at_once, .. } = *database.lock().unwrap();
+        assert_eq!((&*count.state(), most_at_once), ("100", 1));
+        assert!(loads <= 5, "{loads} loads");
+    });
+}
+
+#[test]
+fn checks_that_fall_behind_delay_no_user() {
+    isolated(|| {
+        let database = Arc::default();
+        let (cluster, line) = start(&database);
+        let topics: Vec<_> = (0..200).map(|number| format!("/state/heavy-{number}")).collect();
+        let _crowd = cluster.run(join_all(
+            topics.iter().enumerate().map(|(user, topic)| follow(&line, user, topic)),
+        ));
+        cluster.run_for(20 * SECOND);
+        assert!(database.lock().unwrap().running >= 8);
+        let fresh = cluster
+            .run(async { tokio::time::timeout(SECOND / 5, follow(&line, 0, "/state/all")).await });
+        assert!(fresh.unwrap().is_ok());
+        assert!(database.lock().unwrap().most_at_once <= 3 * 16);
+    });
+}
+
+#[test]
+fn a_state_that_is_deleted_between_two_checks_is_loaded_again() {
+    isolated(|| {
+        let database = Arc::default();
+        let (cluster, line) = start(&database);
+        let (_client, state) = cluster.run(follow(&line, 0, "/state/all")).unwrap();
+        cluster.run_for(11 * SECOND);
+        cluster
+            .run(cluster.topic(1, "/state/all").unwrap().publish(Message::change(1, ()).unwrap()))
+            .unwrap();
+        for (seconds, version) in [(1, 1), (10, 0)] {
+            cluster.run_for(seconds * SECOND);
+            assert_eq!(state.confirmed().0, version);
+        }
     });
 }
 

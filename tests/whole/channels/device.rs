@@ -72,7 +72,7 @@ impl Device {
             record.lock().begin_reading(number, STAFF, 0);
             record.lock().confirm_reading(number, STAFF);
         }
-        let following = client.follow(BOARD, |list: &mut Vec<u64>, item: &u64| list.push(*item));
+        let following = client.follow_list(BOARD, 2, |row: &board::Row| row.n, board::apply);
         crate::spawn(board::watch(number, following, record.clone()));
         let (channels, subscribing) = Default::default();
         let device = Self { number, user, record: record.clone(), client, channels, subscribing };

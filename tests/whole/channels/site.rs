@@ -90,7 +90,7 @@ pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
     builder = builder
         .route(BOARD, move || exosphere::with_state(changes.clone(), board::change))
         .authorize(BOARD, async |_| Ok(()))
-        .state(BOARD, move |_| board::load(loads.clone(), seed % 4 < 2));
+        .state(BOARD, move |access| board::load(loads.clone(), access.rows(), seed % 4 < 2));
     if seed.is_multiple_of(2) {
         let signed_in = async |access: Access| access.claims::<Claims>().map(drop);
         builder = builder.authorize("*", signed_in);

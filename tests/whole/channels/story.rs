@@ -27,6 +27,8 @@ pub(super) const COUNTED: &[&str] = &[
     "pages",
     "changes",
     "followers",
+    "older",
+    "restores",
 ];
 
 const STEPS: usize = 45;
@@ -155,9 +157,22 @@ impl Story {
     fn change_board(&mut self, device: usize) {
         let item = self.dice.below(1 << 30);
         let list = self.record.lock().board.lists[device].clone();
-        self.say("items", format!("device {device} appends {item}"));
+        self.say("items", format!("device {device} writes {item}"));
+        let row = super::board::Row { n: 0, item };
+        match (self.dice.below(20), list.clone()) {
+            (0, _) => {
+                let has_epoch = self.dice.happens(500);
+                self.say("restores", format!("the board is restored; with an epoch: {has_epoch}"));
+                self.record.lock().board.restore(item as usize, has_epoch);
+            }
+            (1..6, Some(list)) => list.shrink(1),
+            (6..14, Some(list)) => {
+                self.now(|| crate::spawn(async move { _ = list.older(2).await }))
+            }
+            _ => {}
+        }
         match list.filter(|_| self.dice.happens(900)) {
-            Some(list) => self.now(|| crate::spawn(async move { _ = list.change(item).await })),
+            Some(list) => self.now(|| crate::spawn(async move { _ = list.change(row).await })),
             None => _ = self.record.lock().board.commit(item),
         }
     }

@@ -77,7 +77,7 @@ export class Channels {
       try {
         if (listener.phase === "ended" || (listener.phase === "gone" && !lasts)) throw new Refusal(`the channel ${name} is ${listener.state}`);
         if (postman.isOpen && postman.lacksChannels) throw this.#oldNode();
-        return send(wrap(message), { gate, shown: message, isOnce: isRaw });
+        return send(wrap(message), { gate, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
       } catch (error) {
         return refusal(error);
       }

@@ -13,7 +13,7 @@ import { Limit, listen, now, sleep, within } from "./common.js";
 import { Dialing } from "./dialing.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { Postman, VERSION, viewed } from "./postman.js";
-import { parsed, SharedState } from "./state.js";
+import { parsed, States } from "./state.js";
 import { Slot } from "./storage.js";
 import { ANSWER_MS, fetchText, TRANSPORTS } from "./transports.js";
 
@@ -49,6 +49,8 @@ const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "mov
  */
 
 export class Client {
+  /** @type {States | undefined} */
+  #states;
   #options;
   #postman;
   #dialing;
@@ -121,7 +123,8 @@ export class Client {
 
   /** @type {import("../exosphere.js").Client<any, any>["follow"]} */
   follow(topic, reduce, options = {}) {
-    return new SharedState(this.#postman, topic, reduce, options, (version) => this.#readState(topic, version));
+    this.#states ??= new States(this.#postman, (name, load) => this.#readState(name, load));
+    return this.#states.follow(topic, reduce, options);
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["on"]} */
@@ -501,10 +504,10 @@ export class Client {
     throw new Error(`no older messages can be read: ${why}`);
   }
 
-  /** @type {(topic: string, version: number | string) => Promise<import("./state.js").Loaded>} */
-  async #readState(topic, version) {
+  /** @type {import("./state.js").Read} */
+  async #readState(topic, { known, rows }) {
     const phase = this.#phase;
-    const url = phase.address({ "X-Exosphere-State": version, "X-Exosphere-Channel": encodeURIComponent(topic) });
+    const url = phase.address({ "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) });
     const unreachable = (/** @type {Error} */ error) => ({ ok: false, status: undefined, isNodes: false, text: error.message, waitMs: 0 });
     const { ok, status, isNodes, text, waitMs } = await fetchText(url, this.#options.credentials).catch(unreachable);
     const loaded = ok && parsed(text);

@@ -19,7 +19,7 @@ export const SILENT = Symbol("silent");
 /**
  * @typedef {object} How
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
- * @property {boolean} [isOnce] True if it fails with a session that may have handled it, and is not sent again.
+ * @property {{ topic: string, text: string }} [change] The change of a shared state. It fails with a session that may have handled it.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./owner.js").Writer} [writer]
  * @property {(release: (why?: Error) => void) => void} [gate] Says when the push may be sent, or why it may not.
@@ -61,7 +61,7 @@ export class Outbox {
   }
 
   /** @type {(message: any, how: How) => Promise<any>} Queues a message for the handler. */
-  push(message, { name, shown = message, writer = this.writer, gate, isOnce }) {
+  push(message, { name, shown = message, writer = this.writer, gate, change }) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length >= PUSHES_LIMIT) {
       return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
@@ -75,7 +75,7 @@ export class Outbox {
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
     if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Error("the message is longer than a node accepts"));
     const push = newPush(name, shown, "", writer);
-    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject, isOnce }));
+    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject, change }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
     const number = (/** @type {{ name: string, number: number }} */ epoch) => {
@@ -107,6 +107,7 @@ export class Outbox {
       push.due ??= now() + this.#interval + ahead;
       if (push.connection !== connection && this.#hooks.send(push.text, push.key)) {
         Object.assign(push, { connection, sent: now(), ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
+        if (push.change !== undefined && !push.wasSent) this.#keep(Object.assign(push, { wasSent: true }));
       }
     }
     this.#setTimer();
@@ -156,13 +157,14 @@ export class Outbox {
 
   restore(pushes, store) {
     this.#store = store;
-    const restored = pushes.map(({ key, text, order, user }) => {
+    const restored = pushes.map(({ key, text, order, user, change, wasSent }) => {
       const { message, binary } = JSON.parse(text);
       const said = binary === undefined ? message : fromBase64(binary);
-      return { ...newPush(key, said, text, Owner.stored(user)), order, user };
+      return { ...newPush(key, change?.text ?? said, text, Owner.stored(user)), order, user, change, wasSent };
     });
     for (const push of [...this.pushes, ...this.#held]) this.#keep(push);
     this.pushes.unshift(...restored);
+    return restored;
   }
 
   close(why) {
@@ -176,11 +178,12 @@ export class Outbox {
     this.#closed = null;
   }
 
-  /** Stores a push for the next page load, unless it is a question or an answer. */
+  /** Stores a push or a change for the next page load, but no other question, and no answer. */
   #keep(push) {
-    if (isNamed(push.key)) return;
+    const { key, text, change, wasSent } = push;
+    if (isNamed(key) && change === undefined) return;
     push.user = this.#owner.keyOf(push.writer);
-    push.order = this.#store?.keep({ key: push.key, text: push.text, user: push.user }, push.order);
+    push.order = this.#store?.keep({ key, text, user: push.user, change, wasSent }, push.order);
   }
 
   #take(has) {
@@ -227,32 +230,54 @@ export class Outbox {
 }
 
 /**
- * The application's questions to the handler, until they are answered. A question is a push with a key of its own. It
- * is not kept across a reload, as nobody would wait for its answer.
+ * The application's questions to the handler, until they are answered. A question is a push with a key of its own.
+ * Only the change of a shared state is kept across a reload, as nobody would wait for another answer.
  */
 export class Questions {
   #epoch = randomEpoch();
   #number = 0;
   #outbox;
   #open = new Map();
+  #isConnected;
 
-  constructor(outbox) {
+  /**
+   * @param {Outbox} outbox
+   * @param {() => boolean} isConnected
+   */
+  constructor(outbox, isConnected) {
     this.#outbox = outbox;
+    this.#isConnected = isConnected;
   }
 
   /** @type {(message: any, timeout: number | undefined, how: How) => Promise<any>} */
   ask(message, timeout, how) {
     this.#number += 1;
     const key = `ask:${this.#epoch}.${this.#number}`;
-    return new Promise((resolve, reject) => {
-      const ms = timeout ?? ANSWER_LIMIT_MS + 1000 * Math.floor((JSON.stringify(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
-      const late = new TimeoutError(`no answer came within ${ms} ms`);
-      // `setTimeout` fires immediately for a longer delay, such as Infinity.
-      const timer = setTimeout(() => this.#settle(key, late), Math.min(ms, 2 ** 31 - 1));
-      const question = { resolve, reject, timer, isStored: false, shown: how.shown, writer: this.#outbox.writer };
-      this.#open.set(key, question);
-      this.#outbox.push(message, { ...how, name: key }).then(() => (question.isStored = true), (error) => this.#settle(key, error));
-    });
+    let ms = timeout;
+    try {
+      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((JSON.stringify(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
+    } catch (error) {
+      return Promise.reject(error);
+    }
+    const isPatient = timeout === undefined && how.change !== undefined;
+    return this.#await(key, { ...how, ms, isPatient, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
+  }
+
+  /** @type {(push: any) => Promise<any>} Waits for the answer to a change of an earlier page load. */
+  resume(push) {
+    const { key, change, writer } = push;
+    return this.#await(key, { change, writer, ms: ANSWER_LIMIT_MS, isPatient: true }, () => new Promise((resolve, reject) => Object.assign(push, { resolve, reject })));
+  }
+
+  /** @type {(topic: string) => { change: How["change"], answer: Promise<any> }[]} */
+  changesOf(topic) {
+    return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
+  }
+
+  /** @type {(owns: (writer: import("./owner.js").Writer) => boolean, error: Error) => void} As `Outbox.disown` does. */
+  disown(owns, error) {
+    this.fail(error, ({ writer }) => !owns(writer));
+    for (const question of this.#open.values()) question.writer = this.#outbox.writer;
   }
 
   receive(frame) {
@@ -263,6 +288,29 @@ export class Questions {
   /** @type {(error: Error, isMeant?: (question: any) => boolean) => void} Rejects open questions. */
   fail(error, isMeant = () => true) {
     for (const [key, question] of this.#open) if (isMeant(question)) this.#settle(key, error);
+  }
+
+  /**
+   * The time of a patient question runs only while a node has it, and can answer.
+   * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
+   */
+  #await(key, question, store) {
+    const isRunning = () => !question.isPatient || (question.isStored && this.#isConnected());
+    const wait = () => {
+      const wasRunning = isRunning();
+      const end = () => (wasRunning && isRunning() ? this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`)) : wait());
+      clearTimeout(question.timer);
+      // `setTimeout` fires immediately for a longer delay, such as Infinity.
+      question.timer = setTimeout(end, Math.min(question.ms, 2 ** 31 - 1));
+    };
+    question.answer = new Promise((resolve, reject) => Object.assign(question, { resolve, reject }));
+    this.#open.set(key, question);
+    wait();
+    store().then(() => {
+      question.isStored = true;
+      if (question.isPatient && this.#open.has(key)) wait();
+    }, (error) => this.#settle(key, error));
+    return question.answer;
   }
 
   #settle(key, error, answer) {

@@ -63,7 +63,7 @@ export class Postman {
       doubt: (since) => this.isOpen && this.wire.onDoubt?.(since),
       tell: (name, push) => push.message !== SILENT && this.tell(name, push),
     });
-    this.questions = new Questions(this.outbox);
+    this.questions = new Questions(this.outbox, () => this.isOpen);
     this.channels = new Channels(this);
     this.inbox = new Inbox((item) => this.#handle(item), () => this.save());
   }
@@ -239,7 +239,10 @@ export class Postman {
     }
     if (!this.#isStoreVoid) this.owner.restore(state?.user, store.user);
     this.#store = store;
-    this.outbox.restore(this.#isStoreVoid ? [] : pushes, store);
+    for (const push of this.outbox.restore(this.#isStoreVoid ? [] : pushes, store)) {
+      // The answer to one that was sent may have come already.
+      if (push.change !== undefined && !push.wasSent) this.questions.resume(push).catch((error) => this.fail(error));
+    }
   }
 
   save() {
@@ -271,7 +274,7 @@ export class Postman {
     if (!resumed) {
       const why = new Error("the session ended before an answer came");
       this.questions.fail(why, ({ isStored }) => isStored);
-      this.outbox.reject(({ isOnce, sent }) => isOnce && sent !== null, why);
+      this.outbox.reject(({ change, wasSent }) => change !== undefined && wasSent, why);
       this.channels.handleNewSession();
     }
     if (hasChanged) this.channels.revive();
@@ -306,7 +309,7 @@ export class Postman {
   #disown(owns) {
     const why = new ConnectionError(OTHER_USER);
     this.outbox.disown(owns, why);
-    this.questions.fail(why, ({ writer }) => !owns(writer));
+    this.questions.disown(owns, why);
   }
 
   /** @param {any} frame Only the latest presence matters, so it bypasses the message queue. */

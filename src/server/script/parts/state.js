@@ -1,80 +1,138 @@
-// Shared state: loads a topic's state, applies its changes in the order of their versions, and loads again after a hole.
-//
-// A change or a load may contain one of the page's own changes, which is shown already. Only the handler's answer says
-// so. So whatever arrives waits briefly for the answers to the changes that were made before.
+// Shared state: connects a copy to its channel, its loads and those who follow it.
 
 import { now } from "./common.js";
-import { Refusal } from "./errors.js";
+import { Copy } from "./copy.js";
+import { ConnectionError, Refusal } from "./errors.js";
+import { refusal } from "./outbox.js";
+import { checkRows, WINDOW_ROWS } from "./rows.js";
 
-// How long a change waits for answers. A load waits until they have come, and so does a change like one of the own.
-const OWN_ANSWER_MS = 1000;
-// How long the client waits for a missing change, and at most after a failed load. Each client waits up to twice that.
-const HOLE_MS = 500;
-const LONGEST_RELOAD_MS = 5000;
-// How many changes wait for a missing one. Beyond that, a load brings them.
-const AHEAD_LIMIT = 10_000;
+const PAGE_ROWS = 50;
 
 /**
- * @typedef {{ version: number, state?: any }} Loaded Without a state, the client had this version when it asked.
- * @typedef {{ change: any, number: number, version?: number }} OwnChange It has a version once it is answered.
+ * @typedef {import("../exosphere.js").StateView<any>} View
+ * @typedef {{ status: "refused" | "closed", error: Error | null }} End
+ * @typedef {(topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} Read
+ * @typedef {{ reduce?: Function, show: (view: View) => void, fail: (error: any) => void }} Holder
  */
 
-/** What one user has of a state. */
-class Copy {
-  /** -1 until the first load. */
-  version = -1;
-  confirmed = undefined;
-  /** The highest version of which the client has heard. */
-  heard = -1;
-  /** True if something may be missing, until the next load begins. */
-  isDoubtful = true;
-  isLoading = false;
-  failures = 0;
-  /** @type {number | undefined} When the next load begins. */
-  loadAt = 0;
-  /** @type {Map<number, any>} */
-  ahead = new Map();
-  /** @type {{ accept: () => void, until: number, made: number }[]} */
-  arrivals = [];
-  /** @type {OwnChange[]} */
-  own = [];
-  made = 0;
+/** @type {View} */
+const UNLOADED = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
+
+/** The states that a client follows. Followers of one topic with the same reducer share one. */
+export class States {
+  /** @type {Set<FollowedState>} */
+  #all = new Set();
+  #postman;
+  #read;
+
+  /**
+   * @param {import("./postman.js").Postman} postman
+   * @param {Read} read
+   */
+  constructor(postman, read) {
+    this.#postman = postman;
+    this.#read = read;
+  }
+
+  /**
+   * A hook passes `kind`, which stands for its reducer: that is another function in each render.
+   * @param {string} topic
+   * @param {Function | undefined} reduce
+   * @param {import("../exosphere.js").StateOptions<any> & { kind?: unknown }} options
+   * @returns {import("../exosphere.js").SharedState<any, any>}
+   */
+  follow(topic, reduce, options) {
+    if (reduce && typeof reduce !== "function") throw new TypeError("`follow` needs a function that applies a change to the state");
+    const { kind = reduce, rows = PAGE_ROWS } = options;
+    checkRows(rows);
+    const known = [...this.#all].find((state) => state.topic === topic && state.kind === kind && !state.hasEnded);
+    const followed = known ?? new FollowedState(this.#postman, { topic, kind, rows }, this.#read);
+    const { holder, ready } = this.#newHolder(reduce, options);
+    const isOpen = () => followed.holders.has(holder);
+    /** @type {View} */
+    const closed = { ...UNLOADED, status: "closed" };
+    this.#all.add(followed);
+    followed.add(holder);
+    return {
+      ready: ready.promise,
+      get view() {
+        return isOpen() ? followed.view : closed;
+      },
+      get state() {
+        return isOpen() ? followed.view.state : undefined;
+      },
+      change: (change, how) => followed.change(change, how),
+      // Either may be the handler of a click.
+      older: (count) => followed.older(checkRows(typeof count === "number" ? count : rows)),
+      shrink: (count) => followed.shrink(checkRows(typeof count === "number" ? count : rows)),
+      close: () => {
+        ready.resolve();
+        if (followed.holders.delete(holder) && followed.holders.size === 0) {
+          this.#all.delete(followed);
+          followed.close();
+        }
+      },
+    };
+  }
+
+  /** @type {(reduce: Function | undefined, options: import("../exosphere.js").StateOptions<any>) => { holder: Holder, ready: Deferred }} */
+  #newHolder(reduce, options) {
+    const ready = new Deferred();
+    const fail = (/** @type {any} */ error) => {
+      try {
+        if (options.onError === undefined) throw error;
+        options.onError(error);
+      } catch (again) {
+        this.#postman.fail(again);
+      }
+    };
+    const show = (/** @type {View} */ view) => {
+      if (view.status !== "loading") (view.error && view.status !== "ready" ? ready.reject : ready.resolve)(view.error);
+      if (view.status === "refused") fail(view.error);
+      try {
+        options.onChange?.(view);
+      } catch (error) {
+        fail(error);
+      }
+    };
+    return { holder: { reduce, show, fail }, ready };
+  }
 }
 
-export class SharedState {
-  /** @type {import("../exosphere.js").StateView<any>} */
-  #view = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null };
-  #copy = new Copy();
-  /** @type {{ status: "refused" | "closed", error: Error | null } | null} */
+class FollowedState {
+  view = UNLOADED;
+  /** @type {Set<Holder>} */
+  holders = new Set();
+  /** @type {End | null} */
   #end = null;
+  /** @type {Deferred | null} */
+  #paging = null;
+  /** The questions whose changes the copy shows. */
+  #adopted = new WeakSet();
   #revision = "";
   #timer = undefined;
-  #settle = { resolve: () => {}, reject: (/** @type {Error} */ _why) => {} };
+  #copy;
   #postman;
   #channel;
-  #reduce;
-  #options;
+  #rows;
   #read;
   #stops;
 
   /**
    * @param {import("./postman.js").Postman} postman
-   * @param {string} topic
-   * @param {(state: any, change: any) => any} reduce
-   * @param {import("../exosphere.js").StateOptions<any>} options
-   * @param {(version: number | string) => Promise<Loaded>} read
+   * @param {{ topic: string, kind: unknown, rows: number }} what
+   * @param {Read} read
    */
-  constructor(postman, topic, reduce, options, read) {
-    if (typeof reduce !== "function") throw new TypeError("`follow` needs a function that applies a change to the state");
-    [this.#postman, this.#reduce, this.#options, this.#read] = [postman, reduce, options, read];
-    /** @type {Promise<void>} */
-    this.ready = new Promise((resolve, reject) => (this.#settle = { resolve, reject }));
-    this.ready.catch(() => {});
+  constructor(postman, { topic, kind, rows }, read) {
+    [this.#postman, this.#rows, this.#read] = [postman, rows, read];
+    this.topic = topic;
+    this.kind = kind;
+    this.#copy = this.#newCopy();
     this.#channel = postman.channels.subscribe(topic, /** @type {object} */ ({
       lasts: true,
       isRaw: true,
       onMessage: (/** @type {any} */ text) => this.#hear(parsed(text)),
-      onGap: () => this.#arrive((copy) => (copy.isDoubtful = true)),
+      onGap: () => this.#end ?? (this.#copy.handleGap(), this.#advance()),
       onState: (/** @type {any} */ status, /** @type {Error} */ error) => {
         if (status === "refused" || status === "closed") this.#restart({ status, error });
         else if (this.#end === null) this.#advance();
@@ -86,180 +144,190 @@ export class SharedState {
     this.#stops = [postman.listen("onUser", () => this.#restart(null)), postman.listen("onOpen", () => this.#handleOpen())];
   }
 
-  get view() {
-    return this.#view;
+  get hasEnded() {
+    return this.#end !== null;
   }
 
-  get state() {
-    return this.#view.state;
+  /** @param {Holder} holder */
+  add(holder) {
+    const { view } = this;
+    this.holders.add(holder);
+    if (view !== UNLOADED) queueMicrotask(() => this.view === view && this.holders.has(holder) && holder.show(view));
   }
 
   /** @type {(change: any, how?: { timeout?: number }) => Promise<any>} */
   async change(change, how) {
     if (this.#end?.error) throw this.#end.error;
-    const copy = this.#copy;
-    const before = copy.version;
-    // As the other clients will get it. The caller may also go on changing its object.
-    const text = JSON.stringify(change);
-    /** @type {OwnChange} */
-    const own = { change: JSON.parse(text), number: ++copy.made };
-    const answering = this.#channel.ask(text, how);
-    copy.own.push(own);
+    if (change === undefined) throw new TypeError("a change must be a JSON value");
+    const answering = this.#channel.ask(JSON.stringify(change), how);
     this.#advance();
-    let answer;
-    try {
-      return (answer = parsed(await answering));
-    } finally {
-      own.version = Number.isSafeInteger(answer?.version) ? answer.version : -1;
-      copy.heard = Math.max(copy.heard, own.version);
-      if (own.version >= 0 && own.version < before && copy === this.#copy) this.#restart(null);
-      else this.#advance();
-    }
+    return parsed(await answering);
+  }
+
+  /** @type {(rows: number) => Promise<void>} */
+  older(rows) {
+    const { window, confirmed } = this.#copy;
+    if (window.hasOlder && confirmed.length >= WINDOW_ROWS) return refusal(new RangeError(`a window has at most ${WINDOW_ROWS} rows`));
+    if (!window.hasOlder) return Promise.resolve();
+    const { promise } = (this.#paging ??= new Deferred());
+    this.#copy.wanted = Math.max(this.#copy.wanted, rows);
+    this.#advance();
+    return promise;
+  }
+
+  /** @param {number} rows */
+  shrink(rows) {
+    this.#copy.shrink(rows);
+    this.#advance();
   }
 
   close() {
-    this.#options = {};
     for (const stop of this.#stops) stop();
     this.#channel.unsubscribe();
     this.#restart({ status: "closed", error: null });
   }
 
-  /** A new connection has another node or credential, so a load that has failed or was refused may work now. */
+  #newCopy() {
+    return new Copy((state, change) => {
+      const [{ reduce }] = this.holders;
+      try {
+        return reduce(state, change, { pending: false });
+      } catch (error) {
+        if (reduce) queueMicrotask(() => this.#fail(error));
+        throw error;
+      }
+    }, this.#rows);
+  }
+
+  /** A new connection has another node or credential, so a load that was refused may work now. */
   #handleOpen() {
-    if (this.#copy.failures > 0) this.#copy.loadAt = now() + HOLE_MS * Math.random();
+    this.#copy.handleOpen();
     if (this.#end !== null && this.#channel.state === "subscribed") this.#restart(null);
     else this.#advance();
   }
 
-  /** @param {{ status: "refused" | "closed", error: Error | null } | null} end Forgets the state. */
+  /** @param {End | null} end Forgets the state. */
   #restart(end) {
     this.#end = end;
-    this.#copy = new Copy();
-    this.#show({ state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, ...end });
+    this.#copy = this.#newCopy();
+    this.#adopted = new WeakSet();
+    this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or belongs to another user now"));
+    this.#show({ ...UNLOADED, ...end });
     this.#advance();
   }
 
   /** @param {any} message Other messages than changes and versions are for other listeners. */
   #hear(message) {
-    if (!Number.isSafeInteger(message?.version) || this.#end !== null) return undefined;
-    // The database has gone back, so its versions may mean other states now.
-    if (message.reset === true) return this.#restart(null);
-    const isLikeOwn = this.#copy.own.some(({ change }) => JSON.stringify(change) === JSON.stringify(message.change));
-    return this.#arrive((copy) => {
-      copy.heard = Math.max(copy.heard, message.version);
-      if ("change" in message && message.version > copy.version && copy.ahead.size < AHEAD_LIMIT) copy.ahead.set(message.version, message.change);
-      this.#applyAhead(copy);
-    }, isLikeOwn ? Infinity : OWN_ANSWER_MS);
-  }
-
-  /** @type {(accept: (copy: Copy) => void, waitMs?: number, copy?: Copy) => void} */
-  #arrive(accept, waitMs = 0, copy = this.#copy) {
-    if (this.#end === null) copy.arrivals.push({ accept: () => accept(copy), until: now() + waitMs, made: copy.made });
+    if (!Number.isSafeInteger(message?.version) || this.#end !== null) return;
+    this.#copy.handleMessage(message);
     this.#advance();
   }
 
-  /** @param {Copy} copy */
-  #applyAhead(copy) {
-    while (copy.version >= 0 && copy.ahead.has(copy.version + 1)) {
-      const change = copy.ahead.get(copy.version + 1);
-      copy.ahead.delete(copy.version + 1);
-      try {
-        copy.confirmed = this.#reduce(copy.confirmed, change);
-        copy.version += 1;
-        if (!copy.isDoubtful) copy.loadAt = undefined;
-      } catch (error) {
-        // That leaves a hole, so a load brings the change.
-        queueMicrotask(() => this.#fail(error));
-      }
+  /** Shows the page's unanswered changes, also those of an earlier page load or of a state that was closed. */
+  #adoptChanges() {
+    for (const question of this.#postman.questions.changesOf(this.topic)) {
+      if (this.#adopted.has(question)) continue;
+      this.#adopted.add(question);
+      const settle = this.#copy.make(JSON.parse(question.change.text));
+      const answered = (/** @type {any} */ answer) => {
+        settle(Number.isSafeInteger(answer?.version) ? answer.version : -1);
+        this.#advance();
+      };
+      question.answer.then((/** @type {any} */ text) => answered(parsed(text)), answered);
     }
   }
 
   /** Does all that is due, and plans the next call. */
   #advance() {
     const copy = this.#copy;
-    const { arrivals } = copy;
     clearTimeout(this.#timer);
     if (this.#end !== null) return;
-    const unanswered = copy.own.find(({ version }) => version === undefined)?.number ?? Infinity;
-    while (arrivals.length > 0 && (arrivals[0].made < unanswered || arrivals[0].until <= now())) arrivals.shift().accept();
-    copy.own = copy.own.filter(({ version }) => version === undefined || (copy.version < version && version <= copy.heard));
-    const isDue = !copy.isLoading && (copy.isDoubtful || copy.heard > copy.version);
-    copy.loadAt = isDue ? copy.loadAt ?? now() + HOLE_MS * (1 + Math.random()) : undefined;
-    // A load before the node has accepted the channel would miss what is published in between.
-    const loadAt = isDue && this.#postman.isOpen && this.#channel.state === "subscribed" ? copy.loadAt : Infinity;
-    const next = Math.min(loadAt, arrivals[0]?.until ?? Infinity);
+    this.#adoptChanges();
+    const arrivalAt = copy.advance();
+    const loadAt = (this.#canLoad ? copy.loadAt : undefined) ?? Infinity;
+    const next = Math.min(loadAt, arrivalAt);
     if (next !== Infinity) this.#timer = setTimeout(() => (next === loadAt ? this.#load(copy) : this.#advance()), Math.ceil(next - now()));
+    if (copy.wanted === 0) this.#endPaging();
     if (loadAt <= now() && copy.version >= 0) this.#load(copy);
     else this.#render(copy);
   }
 
+  /** A load before the node has accepted the channel would miss what is published in between. */
+  get #canLoad() {
+    return this.#postman.isOpen && this.#channel.state === "subscribed";
+  }
+
   /** @param {Copy} copy */
-  #render({ version, confirmed, own, made, failures }) {
-    const revision = `${version} ${made} ${own.length} ${failures}`;
-    if (version < 0 || (revision === this.#revision && this.#view.status === "ready")) return;
+  #render({ version, confirmed, own, made, failures, window: { hasOlder } }) {
+    const revision = `${version} ${made} ${own.length} ${failures} ${hasOlder}`;
+    if (version < 0 || (revision === this.#revision && confirmed === this.view.confirmed)) return;
     this.#revision = revision;
+    const [{ reduce }] = this.holders;
     let state = confirmed;
     for (const { change } of own) {
       try {
-        state = this.#reduce(state, change);
+        state = reduce(state, change, { pending: true });
       } catch {
         // It does not fit the latest state. The handler decides.
       }
     }
-    this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.#view.error : null });
+    this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.view.error : null, hasOlder });
   }
 
   /** @param {Copy} copy */
   async #load(copy) {
-    const { version, heard } = copy;
-    if (!this.#postman.isOpen || this.#channel.state !== "subscribed") return this.#advance();
-    Object.assign(copy, { isLoading: true, isDoubtful: false });
+    if (!this.#canLoad) return this.#advance();
+    const load = copy.beginLoad();
     this.#advance();
     try {
-      const loaded = await this.#read(version < 0 ? "none" : version);
-      return this.#arrive(() => {
-        // A version below that of the request means that the database has gone back.
-        if ("state" in loaded && (loaded.version > copy.version || loaded.version < version)) Object.assign(copy, { version: loaded.version, confirmed: loaded.state });
-        Object.assign(copy, { isLoading: false, failures: 0 });
-        this.#applyAhead(copy);
-        // The load has all that was committed before it, so a higher version from then was wrong.
-        if (copy.heard === heard) copy.heard = copy.version;
-        for (const ahead of copy.ahead.keys()) if (ahead <= copy.version || ahead > copy.heard) copy.ahead.delete(ahead);
-      }, Infinity, copy);
+      copy.handleLoaded(await this.#read(this.topic, load));
     } catch (error) {
       if (copy !== this.#copy) return undefined;
-      if (error instanceof Refusal) return this.#restart({ status: "refused", error });
-      const pause = Math.max(error.waitMs ?? 0, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** copy.failures++));
-      Object.assign(copy, { isLoading: false, isDoubtful: true, loadAt: now() + pause * (1 + Math.random()) });
-      // A node that has just died is no news.
-      if (pause > HOLE_MS && this.#view.error === null) {
-        this.#show({ ...this.#view, error });
+      const isRefused = error instanceof Refusal;
+      if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
+      const lasts = copy.handleFailure(error.waitMs ?? 0) || isRefused;
+      if (lasts && load.isPage && (isRefused || this.#paging !== null)) {
+        Object.assign(copy, { wanted: 0, failures: 0 });
+        this.#endPaging(error);
+      } else if (lasts && this.view.error === null) {
+        this.#show({ ...this.view, error });
         this.#fail(error);
       }
-      return this.#advance();
     }
+    return this.#advance();
   }
 
-  /** @param {import("../exosphere.js").StateView<any>} view */
+  /** @param {Error} [error] */
+  #endPaging(error) {
+    if (error === undefined) this.#paging?.resolve();
+    else this.#paging?.reject(error);
+    this.#paging = null;
+  }
+
+  /** @param {View} view */
   #show(view) {
-    this.#view = view;
-    if (view.status !== "loading") (view.error ? this.#settle.reject : this.#settle.resolve)(view.error);
-    if (view.status === "refused") this.#fail(view.error);
-    try {
-      this.#options.onChange?.(view);
-    } catch (error) {
-      this.#fail(error);
-    }
+    this.view = view;
+    // A callback may cause a later view, which all have had then.
+    for (const holder of this.holders) if (this.view === view) holder.show(view);
   }
 
   /** @param {any} error */
   #fail(error) {
-    try {
-      if (this.#options.onError === undefined) throw error;
-      this.#options.onError(error);
-    } catch (again) {
-      this.#postman.fail(again);
-    }
+    for (const holder of this.holders) holder.fail(error);
+  }
+}
+
+/** A promise that nobody has to await. */
+class Deferred {
+  /** @type {(value?: any) => void} */
+  resolve;
+  /** @type {(why: Error) => void} */
+  reject;
+  /** @type {Promise<void>} */
+  promise = new Promise((resolve, reject) => Object.assign(this, { resolve, reject }));
+
+  constructor() {
+    this.promise.catch(() => {});
   }
 }
 

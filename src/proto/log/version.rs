@@ -1,0 +1,38 @@
+//! The highest version of a shared state that a topic has published. A database with a lower one has gone back.
+
+/// The highest version since the last reset. It is not replicated: each node reads it from the messages that it gets.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct HighestVersion(pub(crate) u64);
+
+impl HighestVersion {
+    /// Notes a message. Only its first bytes are read, because every message of every topic comes here.
+    pub(super) fn note(&mut self, message: &[u8]) {
+        let Some(rest) = message.strip_prefix(br#"{"version""#) else { return };
+        let mut bytes = rest.iter().take(48).filter(|byte| !b" :".contains(byte)).peekable();
+        let mut version = 0_u64;
+        while let Some(digit) = bytes.next_if(|byte| byte.is_ascii_digit()) {
+            version = version.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
+        }
+        self.0 = if bytes.eq(br#","reset"true}"#) { version } else { self.0.max(version) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_reset_lowers_the_version() {
+        let mut highest = HighestVersion::default();
+        for (message, expected) in [
+            (r#"{"version":7,"change":1}"#, 7),
+            (r#"{"version":6,"change":{"reset":true}}"#, 7),
+            (r#"{"version" : 9}"#, 9),
+            (r#"{"version":"10"}"#, 9),
+            (r#"{"version": 2, "reset": true}"#, 2),
+        ] {
+            highest.note(message.as_bytes());
+            assert_eq!(highest.0, expected, "{message}");
+        }
+    }
+}

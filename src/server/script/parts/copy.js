@@ -1,0 +1,261 @@
+// One user's copy of a shared state: applies its changes in the order of their versions, and decides what to load when.
+// `client/state/follower.rs` has the same rules.
+//
+// A change or a load may contain one of the page's own changes, which is shown already. Only the handler's answer says
+// so. So whatever arrives waits briefly for the answers to the changes that were made before.
+
+import { now } from "./common.js";
+import { RowWindow, WINDOW_ROWS } from "./rows.js";
+
+// How long a change waits for answers. A load waits until they have come, and so does a change like one of the own.
+const OWN_ANSWER_MS = 1000;
+// How long the client waits for a missing change, for further resets, and at most after a failed load. Each client waits
+// up to twice that.
+const HOLE_MS = 500;
+const RESET_MS = 50;
+const LONGEST_RELOAD_MS = 5000;
+// How many changes wait for a missing one. Beyond that, a load brings them.
+const AHEAD_LIMIT = 10_000;
+// How many of the latest changes are remembered, to recognize one that comes again.
+const LINEAGE_LIMIT = 64;
+
+/**
+ * @typedef {{ version: number, state?: any, cursor?: string, start?: number }} Loaded Without a state, the client had this version.
+ * @typedef {{ change: any, number: number, version?: number }} OwnChange It has a version once it is answered.
+ * @typedef {object} Load
+ * @property {number | "none"} known The version for which the node may leave the state out.
+ * @property {string} rows
+ * @property {boolean} isPage True for an older page.
+ * @property {number} version This and the following are the copy's when the load began.
+ * @property {number} heard
+ * @property {number} start
+ */
+
+/** Notices that a version is used a second time, because the state was restored or made again. */
+class Lineage {
+  /** Changes above this version may come after a load that contains them. The next load replaces Infinity. */
+  floor = Infinity;
+  /** @type {Map<number, string>} */
+  #heard = new Map();
+
+  /** @type {(version: number, text: string, has: number) => boolean} Returns whether a change belongs to another history. */
+  contradicts(version, text, has) {
+    const before = this.#heard.get(version);
+    const isOther = before === undefined ? version <= Math.min(has, this.floor) : before !== text;
+    if (isOther) {
+      this.#heard.clear();
+      this.floor = version;
+    }
+    if (this.#heard.set(version, text).size > LINEAGE_LIMIT) {
+      const [oldest] = this.#heard.keys();
+      this.#heard.delete(oldest);
+      this.floor = Math.max(this.floor, oldest);
+    }
+    return isOther;
+  }
+}
+
+export class Copy {
+  /** -1 until the first load. */
+  version = -1;
+  confirmed = undefined;
+  window = new RowWindow();
+  /** How many older rows are wanted. */
+  wanted = 0;
+  failures = 0;
+  /** @type {number | undefined} When the next load begins. */
+  loadAt = 0;
+  /** @type {OwnChange[]} */
+  own = [];
+  made = 0;
+  /** The highest version of which the client has heard. */
+  #heard = -1;
+  /** @type {"none" | "gap" | "reset"} Until the next load begins. After a reset, no change fits the state. */
+  #doubt = "reset";
+  /** @type {Load | null} */
+  #load = null;
+  /** @type {Loaded | null} An older page, until the copy has reached its version. */
+  #page = null;
+  #lineage = new Lineage();
+  /** @type {Map<number, any>} */
+  #ahead = new Map();
+  /** @type {{ accept: () => void, until: number, made: number }[]} */
+  #arrivals = [];
+  #apply;
+  #rows;
+
+  /**
+   * @param {(state: any, change: any) => any} apply If it throws, a load brings the change.
+   * @param {number} rows How many rows of a list the first load brings.
+   */
+  constructor(apply, rows) {
+    this.#apply = apply;
+    this.#rows = rows;
+  }
+
+  /** @type {(change: any) => (version: number) => void} Shows an own change. Returns what takes its answer, which is -1 for none. */
+  make(change) {
+    const before = this.version;
+    /** @type {OwnChange} */
+    const own = { change, number: ++this.made };
+    this.own.push(own);
+    return (version) => {
+      own.version = version;
+      this.#heard = Math.max(this.#heard, version);
+      if (version >= 0 && version < before) this.#reset();
+    };
+  }
+
+  /** @param {{ version: number, change?: any, reset?: boolean }} message */
+  handleMessage({ version, change, reset }) {
+    const text = JSON.stringify(change);
+    const isLikeOwn = this.own.some((own) => JSON.stringify(own.change) === text);
+    this.#arrive(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
+      this.#heard = Math.max(this.#heard, version);
+      if (reset === true) {
+        this.#lineage = new Lineage();
+        this.#reset();
+      } else if (change === undefined) {
+        this.#lineage.floor = Math.max(this.#lineage.floor, version);
+        if (version < this.version) this.#distrust();
+      } else {
+        if (this.#lineage.contradicts(version, text, this.version)) this.#reset();
+        if ((version > this.version || this.#isHeld) && this.#ahead.size < AHEAD_LIMIT) this.#ahead.set(version, change);
+      }
+    });
+  }
+
+  handleGap() {
+    this.#arrive(0, () => {
+      this.#lineage = new Lineage();
+      this.#distrust();
+    });
+  }
+
+  /** A new connection has another node or credential, so a load that has failed may work now. */
+  handleOpen() {
+    if (this.failures > 0) this.loadAt = now() + HOLE_MS * Math.random();
+  }
+
+  /** @returns {Load} Its result must follow. */
+  beginLoad() {
+    const { version, window: { start } } = this;
+    const isPage = !this.#isStale;
+    const rows = isPage ? `,${start - 1},${this.wanted}` : `${this.window.hasOlder ? start : ""},,${version < 0 ? this.#rows : WINDOW_ROWS}`;
+    this.#load = { known: isPage || this.#doubt === "reset" ? "none" : version, rows, isPage, version, heard: this.#heard, start };
+    this.#doubt = "none";
+    return this.#load;
+  }
+
+  /** @param {Loaded} loaded */
+  handleLoaded(loaded) {
+    this.#arrive(Infinity, () => {
+      const load = this.#load;
+      this.#load = null;
+      this.failures = 0;
+      if (!load.isPage) this.#acceptState(loaded, load);
+      else if (loaded.version < this.version || loaded.cursor !== this.window.cursor) this.#reset();
+      else if (load.start === this.window.start) {
+        this.#page = loaded;
+        this.#heard = Math.max(this.#heard, loaded.version);
+      }
+    });
+  }
+
+  /** @type {(waitMs: number) => boolean} Plans another try. Returns whether the failure lasts: a node that has just died is no news. */
+  handleFailure(waitMs) {
+    const { isPage, known } = this.#load;
+    const pause = Math.max(waitMs, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++));
+    this.#load = null;
+    if (!isPage && this.#doubt !== "reset") this.#doubt = known === "none" ? "reset" : "gap";
+    this.loadAt = now() + pause * (1 + Math.random());
+    return pause > HOLE_MS;
+  }
+
+  /** @param {number} rows Keeps only so many of the newest rows, and gives up on older ones. */
+  shrink(rows) {
+    this.confirmed = this.window.trim(this.confirmed, rows);
+    this.#page = null;
+    this.wanted = 0;
+  }
+
+  /** @returns {number} Does all that is due, and returns when an arrival is due next. */
+  advance() {
+    const unanswered = this.own.find(({ version }) => version === undefined)?.number ?? Infinity;
+    const arrivals = this.#arrivals;
+    this.#applyAhead();
+    while (arrivals.length > 0 && (arrivals[0].made < unanswered || arrivals[0].until <= now())) {
+      arrivals.shift().accept();
+      this.#applyAhead();
+    }
+    this.own = this.own.filter(({ version }) => version === undefined || (this.version < version && version <= this.#heard));
+    this.wanted = this.window.hasOlder ? Math.min(this.wanted, WINDOW_ROWS - this.confirmed.length) : 0;
+    const pause = this.#doubt === "reset" ? RESET_MS : this.#isStale ? HOLE_MS : 0;
+    const isDue = this.#load === null && (this.#isStale || this.wanted > 0);
+    this.loadAt = isDue ? this.loadAt ?? now() + pause * (1 + Math.random()) : undefined;
+    return arrivals[0]?.until ?? Infinity;
+  }
+
+  /** Changes wait for a state that they fit. They also wait for an older page, which must join the window at its own version. */
+  get #isHeld() {
+    return this.#doubt === "reset" || this.#load?.known === "none";
+  }
+
+  get #isStale() {
+    return this.#doubt !== "none" || this.#heard > this.version;
+  }
+
+  /** @type {(waitMs: number, accept: () => void) => void} */
+  #arrive(waitMs, accept) {
+    this.#arrivals.push({ accept, until: now() + waitMs, made: this.made });
+  }
+
+  #distrust() {
+    if (this.#doubt === "none") this.#doubt = "gap";
+  }
+
+  #reset() {
+    this.#doubt = "reset";
+    this.#ahead.clear();
+  }
+
+  /** @type {(loaded: Loaded, load: Load) => void} */
+  #acceptState(loaded, load) {
+    const hasGoneBack = loaded.version < load.version;
+    if (hasGoneBack) this.#lineage = new Lineage();
+    if ("state" in loaded && (load.known === "none" || hasGoneBack || loaded.version > this.version)) {
+      const had = Math.min(this.#rows, this.confirmed?.length ?? 0);
+      this.confirmed = this.window.replace(this.confirmed, loaded, load.start);
+      this.version = loaded.version;
+      this.#page = null;
+      // The rows of the window may be gone.
+      if (this.window.hasOlder) this.wanted = Math.max(this.wanted, had - this.confirmed.length);
+    }
+    if (this.#lineage.floor === Infinity) this.#lineage.floor = this.version;
+    this.#applyAhead();
+    // The load has all that was committed before it, so a higher version from then was wrong.
+    if (this.#heard === load.heard) this.#heard = this.version;
+    for (const ahead of this.#ahead.keys()) if (ahead <= this.version || ahead > this.#heard) this.#ahead.delete(ahead);
+  }
+
+  #applyAhead() {
+    while (!this.#isHeld) {
+      if (this.#page?.version === this.version) {
+        this.confirmed = this.window.prepend(this.confirmed, this.#page);
+        this.shrink(WINDOW_ROWS);
+      }
+      if (!this.#ahead.has(this.version + 1)) break;
+      const change = this.#ahead.get(this.version + 1);
+      const { start } = this.window;
+      this.#ahead.delete(this.version + 1);
+      try {
+        this.confirmed = this.window.trim(this.#apply(this.confirmed, change), WINDOW_ROWS);
+      } catch {
+        break;
+      }
+      this.version += 1;
+      if (start !== this.window.start) this.#page = null;
+      if (this.#doubt === "none" && this.failures === 0) this.loadAt = undefined;
+    }
+  }
+}
