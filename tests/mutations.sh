@@ -300,6 +300,8 @@ whole keys:: 'one lifetime' 'a key gets younger in a snapshot' proto/log/publish
   's/self\.insert\(place, id, age, /self.insert(place, id, Duration::ZERO, /'
 whole keys:: 'one lifetime' 'a client keeps a key for ever' client/seen.rs \
   's/match first\.1\.zip\(cause\.keyed_at\)/$&.filter(|_| false)/'
+whole silence::nodes_that 'no silence' 'a node does not wait for its least size' hub/arrival.rs \
+  's/nodes\.saturating_sub\(1\)/0/'
 whole keys:: gap 'a second restart is not noticed' proto/replica/returns.rs \
   's/let is_missed = is_adrift/let is_missed = false/'
 

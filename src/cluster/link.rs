@@ -6,7 +6,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use thiserror::Error;
-use tokio::{runtime::Handle, sync::watch, task::JoinSet};
+use tokio::{
+    runtime::Handle,
+    sync::{oneshot, watch},
+    task::JoinSet,
+};
 use tracing::{debug, instrument::WithSubscriber};
 
 use super::{
@@ -120,10 +124,12 @@ async fn exchange(
 }
 
 /// Serves a connection until it closes. Returns how the peer departed, if the close reason shows that.
+/// Sends `accept` when the peer opens its first stream after the greeting.
 pub(super) async fn run(
     local: Arc<LocalNode>,
     greeted: Greeted,
     mut sending: watch::Receiver<usize>,
+    accept: oneshot::Sender<()>,
 ) -> Option<Departure> {
     let LocalNode { hub, protocol, .. } = &*local;
     let Greeted { connection, hello, control_out, control_in, .. } = greeted;
@@ -134,6 +140,7 @@ pub(super) async fn run(
     // Each task that is spawned here logs to the subscriber of this one.
     readers.spawn(lanes::receive(Arc::clone(hub), peer, control_in).with_current_subscriber());
     let mut is_sending = false;
+    let mut accept = Some(accept);
     loop {
         let should_send = *sending.borrow_and_update() == connection.stable_id();
         if should_send && !is_sending {
@@ -177,6 +184,9 @@ pub(super) async fn run(
                 readers.spawn_on(answering, &local.application);
             },
             accepted = connection.accept_uni() => if let Ok(stream) = accepted {
+                if let Some(accept) = accept.take() {
+                    let _ = accept.send(()); // The mesh may be gone.
+                }
                 let reading = read(Arc::clone(&local), peer, hello.addr, stream);
                 readers.spawn(reading.with_current_subscriber());
             },
@@ -188,6 +198,11 @@ async fn answer(local: Arc<LocalNode>, stream: (SendStream, RecvStream)) -> Resu
     // Ignore errors: the peer sees the failed stream too, and stops waiting for the answer.
     let _ = local.questions.answer(stream).await;
     Ok(())
+}
+
+/// Returns whether the peer has closed a connection with this code.
+pub(super) fn is_closed_with(connection: &Connection, code: u32) -> bool {
+    matches!(connection.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code.into())
 }
 
 /// Maps a connection's close reason to the peer's departure. `None` if the peer may still be running.
@@ -280,9 +295,8 @@ pub(super) enum GreetError {
 impl GreetError {
     /// Returns whether the node has dialed itself. Either end may notice that first.
     pub(super) fn is_oneself(&self, connection: &Connection) -> bool {
-        let code = Refusal::Oneself.code().into();
         matches!(self, Self::Refused(Refusal::Oneself))
-            || matches!(connection.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code)
+            || is_closed_with(connection, Refusal::Oneself.code())
     }
 
     /// Returns whether the peer broke the protocol. A lost connection or a self-dial does not count.

@@ -190,7 +190,7 @@ fn is_of_another_machine(seed: &str) -> bool {
 async fn start(builder: Builder, variables: Variables) -> Result<Node, StartError> {
     // First, so that most mistakes are found before the node joins its cluster.
     #[cfg(feature = "control")]
-    let console = super::console::Console::listen(&variables)?;
+    let console = super::console::Console::prepare(&variables)?;
     let node = builder.start().await.map_err(|error| blame(&error, &variables).unwrap_or(error))?;
     #[cfg(feature = "control")]
     if let Some(console) = console

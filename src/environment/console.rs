@@ -21,15 +21,15 @@ use crate::{
     server::TlsFiles,
 };
 
-/// A Tower Control that listens, and waits for its node.
+/// A Tower Control that waits for its node.
 pub(super) struct Console {
-    listener: TcpListener,
+    addr: SocketAddr,
     control: Control,
 }
 
 impl Console {
-    /// Listens if the variables ask for Tower Control.
-    pub(super) fn listen(variables: &Variables) -> Result<Option<Self>, StartError> {
+    /// Checks the settings, if the variables ask for Tower Control.
+    pub(super) fn prepare(variables: &Variables) -> Result<Option<Self>, StartError> {
         let Some(addr) = variables.address("CONTROL")? else { return Ok(None) };
         let overlaps = |http: SocketAddr| {
             let is_same_host =
@@ -65,15 +65,17 @@ impl Console {
                        EXOSPHERE_CONTROL_KEY, or EXOSPHERE_CONTROL_BEHIND_PROXY=true";
             return Err(invalid("CONTROL", why));
         }
-        let listener = addr.into_listener().map_err(|error| blame(&ControlError::Bind(error)))?;
-        Ok(Some(Self { listener, control }))
+        // Only a check. While the node loads its store, callers must be refused, so that they try another node at once.
+        drop(listen(addr)?);
+        Ok(Some(Self { addr, control }))
     }
 
     /// Serves in a task, until the node has ended.
     pub(super) fn serve(self, node: &Node) -> Result<(), StartError> {
         let node = node.clone();
+        let listener = listen(self.addr)?;
         let mut serving =
-            Box::pin(async move { node.serve_control_listener(self.listener, self.control).await });
+            Box::pin(async move { node.serve_control_listener(listener, self.control).await });
         // The first poll returns any mistake in the settings.
         if let Some(served) = serving.as_mut().now_or_never() {
             return served.map_err(|error| blame(&error));
@@ -84,6 +86,10 @@ impl Console {
         });
         Ok(())
     }
+}
+
+fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
+    addr.into_listener().map_err(|error| blame(&ControlError::Bind(error)))
 }
 
 fn with_tokens(variables: &Variables) -> Result<Control, StartError> {

@@ -10,19 +10,21 @@ const MIN_KEY_BYTES: usize = 16;
 pub(super) fn find(name: &str, value: &str) -> Option<&'static str> {
     // A running cluster may have such a secret, and can keep it in a file.
     let is_secret = name.ends_with("SECRET");
+    let is_token = name.ends_with("TOKEN");
     let is_path = ["_FILE", "STORE", "_CERT", "_KEY"].iter().any(|end| name.ends_with(end));
     Some(if is_within(value, "\"", "\"") || is_within(value, "'", "'") {
         "remove the quotes around its value"
     } else if value.split([',', '\n']).map(str::trim).any(is_placeholder) {
         "it has a placeholder that nothing has replaced: write the value itself"
     } else if value.contains(" # ") && !is_secret {
-        "move the comment to a line of its own"
+        "remove the comment"
     } else if is_path && value.starts_with("~/") {
         "nothing has replaced the `~`: write the whole path"
-    } else if (is_secret || name.ends_with("TOKEN"))
-        && value.starts_with('/')
-        && Path::new(value).is_file()
-    {
+    } else if value.lines().any(|line| line.starts_with("EXOSPHERE_") && line.contains('=')) {
+        "write only the value, without the variable's name"
+    } else if is_token && (value.starts_with("Bearer ") || is_within(value, "[", "]")) {
+        "write only the tokens, with commas between them"
+    } else if (is_secret || is_token) && is_file(value) {
         "it names a file: add _FILE to the name of the variable"
     } else if is_secret && value.contains(',') && items(value).iter().all(|item| is_key(item)) {
         "it looks like a list: write one secret into EXOSPHERE_SECRET, and one into EXOSPHERE_OTHER_SECRET"
@@ -39,13 +41,18 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
     let is_token = |token: &&str| {
         token.len() >= MIN_KEY_BYTES && token.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
-    let listed = value.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty());
-    let lists = [items(value), listed.collect()];
-    let mut tokens = match lists.iter().find(|list| list.iter().all(is_token)) {
-        Some(list) => list.clone(),
-        None if lists[1].iter().any(|item| is_key(item)) => return Err(EXPECTED),
-        None => Vec::new(),
+    // A comment must never become a token. A single line may be a token that begins with `#`.
+    let is_comment = |line: &&str| {
+        line.trim().starts_with(['#', ';']) && (value.contains('\n') || line.contains(' '))
     };
+    let mut tokens: Vec<_> =
+        value.lines().filter(|line| !is_comment(line)).flat_map(items).collect();
+    if tokens.is_empty() || !tokens.iter().all(is_token) {
+        if tokens.is_empty() || tokens.iter().any(|item| is_key(item)) {
+            return Err(EXPECTED);
+        }
+        tokens.clear();
+    }
     tokens.extend(Some(value).filter(is_token));
     tokens.sort_unstable();
     tokens.dedup();
@@ -54,6 +61,11 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
     } else {
         Ok(tokens.into_iter().map(str::to_owned).collect())
     }
+}
+
+fn is_file(value: &str) -> bool {
+    let folders = ["./", "/etc/", "/home/", "/mnt/", "/run/", "/secrets/", "/var/"];
+    folders.iter().any(|folder| value.starts_with(folder)) || Path::new(value).is_file()
 }
 
 fn items(value: &str) -> Vec<&str> {
@@ -125,6 +137,9 @@ mod tests {
         }
         assert!(tokens(&format!("{old},")).unwrap().contains(&old));
         assert!(tokens(&format!("{old},short")).is_err());
+        assert_eq!(tokens(&format!("# the token of the admin\n#{old}\n{new}")).unwrap(), [&*new]);
+        assert!(tokens(&format!("the token of the admin\n{new}")).is_err());
+        assert!(tokens("# the token of the admin").is_err());
         assert_eq!(tokens("one token, with a comma").unwrap(), ["one token, with a comma"]);
     }
 }

@@ -132,7 +132,14 @@ impl Variables {
 
     pub(super) fn address(&self, name: &str) -> Result<Option<SocketAddr>, StartError> {
         let address = self.text(name).map(str::parse).transpose();
-        address.map_err(|_| invalid(name, "expected an IP address and a port, as in 0.0.0.0:8080"))
+        let example = match name {
+            "ADVERTISE" => "10.0.0.7:5701",
+            "BIND" => "0.0.0.0:5701",
+            _ => "0.0.0.0:8080",
+        };
+        address.map_err(|_| {
+            invalid(name, format!("expected an IP address and a port, as in {example}"))
+        })
     }
 
     /// Returns the items between commas, which must all be valid. An empty list counts as unset.

@@ -125,9 +125,9 @@ impl Search {
                 Some("this node has never reached its backplane: see its log")
             }
             None => Some("no lookup of the other nodes has succeeded yet: see this node's log"),
-            Some(_) if counts(self.refused) => {
-                Some("the other nodes have another secret, cluster name or authority")
-            }
+            Some(_) if counts(self.refused) => Some(
+                "the other nodes have another secret, cluster name or authority, or this node's address",
+            ),
             Some(since) if now < since + ANSWERS_WITHIN => {
                 Some("this node is looking for the other nodes")
             }

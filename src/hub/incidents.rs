@@ -21,6 +21,9 @@ use crate::base::{
 /// The least time between two log lines of one kind, and how long a warning outlasts its last incident.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
+/// The target in the log of the incidents that concern peers. Those come first in [`Incident`].
+const OF_PEERS: &str = "exosphere::cluster::warnings";
+
 /// How much of an incident's subject and cause is kept.
 const MAX_DETAIL_CHARS: usize = 256;
 
@@ -42,6 +45,12 @@ impl Incidents {
         let (kind, sentence) = incident.texts();
         let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();
         match self.count(incident, detail, clock::now()) {
+            Some(times) if incident <= Incident::Gossip => {
+                warn!(target: OF_PEERS, kind, %who, %why, times, "{sentence}")
+            }
+            None if incident <= Incident::Gossip => {
+                debug!(target: OF_PEERS, kind, %who, %why, "{sentence}")
+            }
             Some(times) => warn!(kind, %who, %why, times, "{sentence}"),
             None => debug!(kind, %who, %why, "{sentence}"),
         }
@@ -112,22 +121,26 @@ incidents! {
     Multicast, "multicast": "cannot send beacons, so other nodes may not find this one: check the interfaces, or use seeds";
     Lookup, "lookup": "cannot look up other nodes: check the name and the name servers";
     Handshake, "handshake": "rejected a peer: its secret, cluster name or certificate authority differs from this \
-        node's. Check `Builder::security` on both";
+        node's. Check `EXOSPHERE_SECRET` or `Builder::security` on both";
     Handshakes, "handshakes": "too many handshakes at once, so peers may not get through: open the UDP port only to nodes";
     Greeting, "greeting": "rejected a peer";
+    SameAddress, "same_address": "a node was rejected, because it claims another node's address: give each its own \
+        `EXOSPHERE_ADVERTISE` or `Builder::advertise`";
     Frame, "frame": "closed the link to a peer that sent an invalid frame";
     Gossip, "gossip": "ignored an invalid gossip message";
     CatchingUp, "catching_up": "catching up timed out: this node serves what it has. Replace one node at a time";
     Accept, "accept": "cannot accept connections, retrying after a pause: raise the limit of open files";
     Connections, "connections": "refused a connection: raise `Limits::connections`, or add a node";
+    Head, "head": "refused a request with more than 16 KiB of headers, or more than 64: look for large cookies";
     Polls, "polls": "a poll could not wait for a message: raise `Limits::parked_polls`";
     Host, "host": "refused a request for an unknown host: if it is yours, add it to `EXOSPHERE_HOSTS` or \
         `EXOSPHERE_CONTROL_HOSTS`, or call `allow_host`";
-    ControlConnections, "control_connections": "Tower Control has too many connections: let backends keep fewer, \
-        or raise the limit of open files";
+    ControlConnections, "control_connections": "Tower Control has too many connections: let backends keep fewer than \
+        4,096, and than a quarter of the limit of open files";
     ControlRequests, "control_requests": "Tower Control did not answer a request: ask less often, or for less";
     Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
+    PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     State, "state": "loading a state failed";
     StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
         with `Versioned::same_for_all`";

@@ -100,8 +100,8 @@ impl Reach {
         self.missing.keys().any(|missing| !matches!(missing, Missing::Advertised(..)))
     }
 
-    /// Returns the kind and the text of each current warning.
-    pub(crate) fn warnings(&self, now: Instant) -> Vec<(&'static str, String)> {
+    /// Returns the kind and the text of each current warning. `is_cut_off` is true if all peers have gone silent.
+    pub(crate) fn warnings(&self, is_cut_off: bool, now: Instant) -> Vec<(&'static str, String)> {
         const ABOUT_PEERS: &str = "check that the other nodes run with the same secret, and that UDP passes \
             between all nodes in both directions";
         const ABOUT_ADDRESSES: &str = "open its UDP port, or give it an address that all nodes reach, with \
@@ -129,7 +129,7 @@ impl Reach {
                 }
             }
         }
-        if self.links.count == 0 && !alone.is_empty() {
+        if is_cut_off || self.links.count == 0 && !alone.is_empty() {
             alone.insert(0, "this node is alone".to_owned());
         }
         let all = [(alone, ABOUT_PEERS), (peers, ABOUT_PEERS), (address, ABOUT_ADDRESSES)];
@@ -185,7 +185,7 @@ mod tests {
     }
 
     fn kinds(reach: &Reach, now: Instant) -> Vec<&'static str> {
-        reach.warnings(now).into_iter().map(|(kind, _)| kind).collect()
+        reach.warnings(false, now).into_iter().map(|(kind, _)| kind).collect()
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         let (mut reach, start) = (Reach::default(), clock::now());
         reach.handle_links(one_link(1, 2), start);
         assert_eq!(reach.to_dial(), [at(1)]);
-        assert!(reach.warnings(start + WARN_AFTER)[0].1.contains("sends from 127.0.0.1:2"));
+        assert!(reach.warnings(false, start + WARN_AFTER)[0].1.contains("sends from 127.0.0.1:2"));
         reach.handle_links(one_link(1, 1), start);
         assert!(kinds(&reach, start + WARN_AFTER).is_empty());
     }

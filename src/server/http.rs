@@ -44,7 +44,7 @@ pub(super) use watched::Watched;
 use super::{Slots, Tls};
 use crate::{
     base::{Tasks, logging::debug},
-    hub::Incident,
+    hub::{Incident, Incidents},
 };
 
 /// Limits on what any client may ask of the server, before the node knows who it is.
@@ -156,8 +156,14 @@ pub(crate) async fn serve(
 #[cfg(feature = "sim")]
 pub(crate) fn serve_in_memory(stream: tokio::io::DuplexStream, service: Responder, tasks: &Tasks) {
     let (limits, leaving) = Default::default();
-    let context =
-        Context { tasks: tasks.clone(), limits, idle: slots::IDLE_CONNECTION, leaving, kept: None };
+    let context = Context {
+        tasks: tasks.clone(),
+        limits,
+        idle: slots::IDLE_CONNECTION,
+        leaving,
+        kept: None,
+        incidents: Incidents::default(),
+    };
     tasks
         .spawn(Span::none(), async move { drop(version1::serve(stream, service, &context).await) });
 }
@@ -197,7 +203,14 @@ fn admit(
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
     let leaving = slots.leaving().clone();
-    let context = Context { tasks: tasks.clone(), limits, idle, leaving, kept: slots.kept.clone() };
+    let context = Context {
+        tasks: tasks.clone(),
+        limits,
+        idle,
+        leaving,
+        kept: slots.kept.clone(),
+        incidents: slots.incidents.clone(),
+    };
     if let Some(slot) = slots.take(&stream, peer, tls.is_some()) {
         tasks.spawn(span, serve_stream(acceptor, stream, service.for_connection(slot), context));
     } else if let Some(refusal) = slots.refusal() {
@@ -227,6 +240,7 @@ struct Context {
     /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
     kept: Option<Arc<slots::Kept>>,
+    incidents: Incidents,
 }
 
 impl Context {
@@ -295,6 +309,9 @@ async fn serve_connection(stream: impl Io, is_http2: bool, service: Responder, c
     };
     match served {
         Some(Ok(())) => {}
+        Some(Err(error)) if error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large) => {
+            context.incidents.note(Incident::Head, "a client", error);
+        }
         Some(Err(error)) => debug!(%error, "HTTP connection closed with an error"),
         None => debug!("connection closed: node shutdown or idle timeout"),
     }

@@ -64,7 +64,8 @@ SECRET=$secret,$secret | EXOSPHERE_OTHER_SECRET
 OLD_SECRET=$secret SECRET=$secret | EXOSPHERE_OTHER_SECRET
 OTHER_SECRET=$secret | needs EXOSPHERE_SECRET
 OTHER_SECRET=hush SECRET=$secret | at least 16
-SECRET=/proc/self/cmdline | _FILE
+SECRET=/run/secrets/cluster | _FILE
+CONTROL_TOKEN=[$secret] CONTROL=127.0.0.1:0 | only the tokens
 STORE=~/data | whole path
 MIN_NODES=two | a number
 SEEDS=0.0.0.0:5701 | item 1

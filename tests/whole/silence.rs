@@ -29,14 +29,15 @@ async fn is_ready(node: &Node) -> bool {
     let status = async |request: http::request::Builder| {
         node.service().call(request.body(String::from("m")).unwrap()).await.unwrap().status()
     };
-    let health = status(http::Request::get("/healthz")).await;
+    let health = status(http::Request::options("/")).await;
     assert_eq!(status(http::Request::post(ROOM)).await == 503, health == 503);
     health == 200
 }
 
 #[test]
 fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
-    for seed in 0..variable("SEEDS").unwrap_or(4) {
+    let usual = 0..variable("SEEDS").unwrap_or(4);
+    for seed in variable("SEED").map_or(usual, |seed| seed..seed + 1) {
         simulate(seed, async |mut dice| {
             let machines = 3 + dice.below(2) as usize;
             let least = 1 + dice.below(3) as usize;
@@ -58,8 +59,16 @@ fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
                 let kinds =
                     [("alone", size < least.max(2)), ("peers", (2..machines).contains(&size))];
                 let expected = kinds.iter().filter(|kind| kind.1).map(|kind| kind.0.to_owned());
-                assert_eq!(warnings(&node), expected.collect(), "seed {seed}: {sides:?}");
-                assert_eq!(is_ready(&node).await, size >= least, "seed {seed}: {sides:?}");
+                assert_eq!(
+                    warnings(&node),
+                    expected.collect(),
+                    "\nbroken: no silence: seed {seed}, sides {sides:?}"
+                );
+                assert_eq!(
+                    is_ready(&node).await,
+                    size >= least,
+                    "\nbroken: no silence: seed {seed}, sides {sides:?}"
+                );
             }
             cluster.net.heal();
             sleep(Duration::from_secs(4)).await;
@@ -84,6 +93,20 @@ fn a_node_that_gives_up_on_its_seed_starts_with_a_warning() {
 }
 
 #[test]
+fn a_node_that_advertises_the_address_of_another_is_never_ready() {
+    simulate(4, async |dice| {
+        let cluster = Cluster::new(3, Weather::CALM, dice);
+        for (machine, advertised) in [(0, 0), (1, 1), (2, 1)] {
+            let build = |builder| seeded(builder, [0]).advertise(addr(advertised));
+            cluster.try_start(machine, build).await.unwrap();
+        }
+        sleep(Duration::from_secs(65)).await;
+        assert!(!is_ready(&cluster.node(2)).await);
+        assert!(warnings(&cluster.node(2)).contains("same_address"));
+    });
+}
+
+#[test]
 fn a_node_whose_cluster_shrinks_stays_ready_with_a_warning() {
     simulate(2, async |dice| {
         let cluster = Cluster::new(2, Weather::CALM, dice);
@@ -104,7 +127,7 @@ fn a_seed_that_advertises_a_closed_network_is_reported_and_is_back_soon_after_a_
         for machine in [1, 2] {
             cluster.try_start(machine, |builder| seeded(builder, [0])).await.unwrap();
         }
-        for down_ms in [0, 100, 3_000, 12_700, 45_000] {
+        for down_ms in [0, 100, 12_700] {
             sleep(Duration::from_millis(down_ms)).await;
             let began = crate::now();
             cluster

@@ -28,6 +28,8 @@ pub(super) struct Peer<C> {
     connections: Vec<Established<C>>,
     /// The remote addresses of its connections, also of closed ones. The latest is first.
     answered: VecDeque<SocketAddr>,
+    /// True once it has used one of them.
+    has_accepted: bool,
 }
 
 /// The peers that this node has connections to.
@@ -71,6 +73,7 @@ impl<C> Peers<C> {
             addr,
             connections: Vec::new(),
             answered: VecDeque::new(),
+            has_accepted: false,
         });
         peer.addr = addr;
         // Prefer the newest connection that the lower node id opened, since an older one may be dead.
@@ -93,6 +96,18 @@ impl<C> Peers<C> {
             peer.answered.push_front(from);
             peer.answered.truncate(MAX_ANSWERED);
         }
+    }
+
+    pub(super) fn note_accepted(&mut self, node: NodeId) {
+        self.0.entry(node).and_modify(|peer| peer.has_accepted = true);
+    }
+
+    pub(super) fn has_accepted(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|peer| peer.has_accepted)
+    }
+
+    pub(super) fn has_answer_from(&self, addr: SocketAddr) -> bool {
+        self.0.values().any(|peer| peer.answered.contains(&addr))
     }
 
     /// Returns the addresses from which peers have answered.

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError, Incoming};
 use tokio::{
-    sync::{broadcast, mpsc, watch},
+    sync::{broadcast, mpsc, oneshot, watch},
     time::sleep_until,
 };
 use tracing::{Span, debug, info, info_span, warn};
@@ -74,6 +74,8 @@ enum MeshEvent {
         succeeded: bool,
     },
     Greeted(Box<Greeted>),
+    /// The peer uses the link. Until then, it may reject this node.
+    Accepted(NodeId),
     HandshakeEnded,
 }
 
@@ -176,6 +178,10 @@ impl MeshTask {
                 self.show();
             }
             MeshEvent::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
+            MeshEvent::Accepted(peer) => {
+                self.peers.note_accepted(peer);
+                self.show();
+            }
             MeshEvent::HandshakeEnded => self.handshakes -= 1,
             MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted).await,
         }
@@ -211,7 +217,18 @@ impl MeshTask {
         let stable_id = connection.stable_id();
         self.follow(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
         self.local.tasks.spawn(span, async move {
-            let gone = link::run(local, greeted, is_sending).await;
+            let (accept, accepted) = oneshot::channel();
+            let reporting = async {
+                if accepted.await.is_ok() {
+                    let _ = events.send(MeshEvent::Accepted(peer)).await; // The mesh may be gone.
+                }
+            };
+            let (gone, ()) =
+                tokio::join!(link::run(Arc::clone(&local), greeted, is_sending, accept), reporting);
+            if link::is_closed_with(&connection, ELSEWHERE) {
+                local.hub.arrival().handle_refused(clock::now());
+                local.hub.incidents().note(Incident::SameAddress, "this node", local.addr);
+            }
             let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
             let closed = MeshEvent::Closed { peer, stable_id, gone, has_timed_out };
             let _ = events.send(closed).await; // The mesh may be gone.
@@ -351,11 +368,7 @@ impl MeshTask {
                 self.depart(other, Departure::Replaced).await;
             }
         } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
-            self.local.hub.incidents().note(
-                Incident::Greeting,
-                from,
-                "it claims another node's address",
-            );
+            self.local.hub.incidents().note(Incident::SameAddress, from, addr);
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
         }
@@ -404,8 +417,7 @@ impl MeshTask {
     fn handle_sighting(&mut self, sighting: Sighting) {
         let is_linked = sighting.node.is_some_and(|node| self.peers.has(node))
             || self.peers.at(sighting.addr).is_some()
-            || sighting.node.is_none()
-                && self.peers.answered().any(|(addr, _)| addr == sighting.addr);
+            || sighting.node.is_none() && self.peers.has_answer_from(sighting.addr);
         if !is_linked {
             self.dial(sighting);
         }
@@ -464,7 +476,9 @@ impl MeshTask {
         }
         let silent = self.local.hub.arrival().reach().to_dial();
         for addr in silent {
-            self.dial(Sighting { node: None, addr, is_announced: false });
+            if !self.peers.has_answer_from(addr) {
+                self.dial(Sighting { node: None, addr, is_announced: false });
+            }
         }
     }
 
@@ -524,8 +538,10 @@ impl MeshTask {
 
     fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
         members.remove(&self.local.hub.id());
-        let count = members.keys().filter(|&&node| self.peers.has(node)).count();
-        let links = Links { count, members, answered: self.peers.answered().collect() };
+        let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
+        let count = members.keys().filter(|node| is_linked(node)).count();
+        let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
+        let links = Links { count, members, answered };
         self.local.hub.arrival().handle_links(links, clock::now());
     }
 

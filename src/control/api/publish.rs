@@ -81,7 +81,10 @@ async fn publish(
     let _place = state.backends.try_acquire().map_err(|_| give_up("too many calls are waiting"))?;
     let call = timeout(QUEUE_TIMEOUT, publisher.begin_call()).await;
     let _call = call.map_err(|_| give_up("too many calls with this token are in progress"))?;
-    let batch = check_all(&read_body(request).await?, node, &publisher)?;
+    let batch = read_body(request).await.and_then(|body| check_all(&body, node, &publisher));
+    let batch = batch.inspect_err(|problem| {
+        node.incidents().note(Incident::PublishRefused, "a call", problem.detail().escape_debug())
+    })?;
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 
     // While this node stood still, the backend may have repeated its call at another one.

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use crate::{
     base::clock,
     hub::{Hub, LoadFigures},
-    proto::{LimitKind, NearLimit},
+    proto::{LimitKind, NearLimit, is_cut_off},
     report::WarningReport,
     store::StoreState,
 };
@@ -99,7 +99,9 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
 fn standing(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
-    let of_peers = hub.arrival().reach().warnings(clock::now());
+    let now = clock::now();
+    let is_cut_off = hub.look(|core| is_cut_off(core, now));
+    let of_peers = hub.arrival().reach().warnings(is_cut_off, now);
     near.chain(of_peers).chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
 }
 

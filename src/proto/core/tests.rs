@@ -26,7 +26,6 @@ mod explain;
 mod gaps;
 mod leases;
 mod load;
-mod moves;
 mod partitions;
 mod posts;
 mod presence;

@@ -8,7 +8,7 @@ use http_body::Body as HttpBody;
 
 use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
-    hub::{Applicant, Call, Intent, Pass},
+    hub::{Applicant, Call, Intent, Pass, states::Need},
     id::{SessionId, TopicName},
     proto::{CloseReason, wire::MAX_MESSAGE_BYTES},
     server::{
@@ -52,26 +52,7 @@ impl Server {
             && let Some((need, name)) =
                 history::state::asked(parts).zip(history::asked_channel(parts))
         {
-            let pass = self.application.admit(applicant, path, Intent::Read).await?;
-            // Without its session, the client may be another user than it believes.
-            let session = self
-                .find_session(negotiation, path)
-                .await
-                .ok_or_else(history::state::no_session)?;
-            let removals = || pass.principal().map(|user| self.hub.removals_of(user));
-            let before = removals();
-            let (topic, applicant) = self.application.admit_reader(&pass, &name).await?;
-            let loading =
-                history::state::answer(&self.hub, session, path, &topic, &applicant, need?);
-            let response = Box::pin(loading).await?;
-            // The state may contain what was written after the user's removal.
-            if removals() != before {
-                self.find_session(negotiation, path)
-                    .await
-                    .ok_or_else(history::state::no_session)?;
-                self.application.admit_reader(&pass, &name).await?;
-            }
-            return Ok(response);
+            return Box::pin(self.answer_state(negotiation, applicant, path, &name, need?)).await;
         }
         let refuse = |error: ReceiveError| error.answer(&*self.application, applicant, Some(path));
         let posted = receive(body, MAX_MESSAGE_BYTES, BODY_TIMEOUT, &self.admission.bodies).await;
@@ -98,6 +79,32 @@ impl Server {
         };
         drop(held); // The handler has returned, so the memory is free.
         answer
+    }
+
+    /// Answers a request for the state of the channel `name`.
+    async fn answer_state(
+        &self,
+        negotiation: &Negotiation,
+        applicant: &Applicant,
+        path: &TopicName,
+        name: &str,
+        need: Need,
+    ) -> Answer {
+        let pass = self.application.admit(applicant, path, Intent::Read).await?;
+        let removals = || pass.principal().map(|user| self.hub.removals_of(user));
+        let before = removals();
+        // Without its session, the client may be another user than it believes.
+        let session =
+            self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
+        let (topic, applicant) = self.application.admit_reader(&pass, name).await?;
+        let response =
+            history::state::answer(&self.hub, session, path, &topic, &applicant, need).await?;
+        // The state may contain what was written after the user's removal.
+        if removals() != before {
+            self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
+            self.application.admit_reader(&pass, name).await?;
+        }
+        Ok(response)
     }
 
     /// Closes the session of a client that leaves. A plain client gets a success even if there is no such

@@ -280,7 +280,14 @@ async fn open_requests_are_answered_at_shutdown() {
 /// Returns the context for connections in memory, which follow the paused time of a test.
 fn context() -> Context {
     let (tasks, leaving) = (Tasks::default(), CancellationToken::new());
-    Context { tasks, limits: HttpLimits::default(), idle: IDLE_CONNECTION, leaving, kept: None }
+    Context {
+        tasks,
+        limits: HttpLimits::default(),
+        idle: IDLE_CONNECTION,
+        leaving,
+        kept: None,
+        incidents: Incidents::default(),
+    }
 }
 
 fn connect(http2: bool, context: &Context) -> DuplexStream {

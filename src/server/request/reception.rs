@@ -126,7 +126,7 @@ impl Admission {
                 ?origin,
                 ?host,
                 requests,
-                "a page of another origin was refused: name it in `Builder::allow_origin`, or let the proxy pass on `Host`"
+                "a page of another origin was refused: name it in `EXOSPHERE_ORIGINS` or `Builder::allow_origin`, or let the proxy pass on `Host`"
             );
         }
         false

@@ -1,5 +1,7 @@
 //! Pushes, and the nodes whose handlers receive them.
 
+mod moves;
+
 use super::*;
 use crate::{
     id::{Cause, PushKey},

@@ -4,10 +4,7 @@
 //! delivers. No node dies, and no wait times out.
 
 use super::*;
-use crate::{
-    id::PushKey,
-    proto::{Push, dice::Dice},
-};
+use crate::proto::dice::Dice;
 
 const NODES: u64 = 4;
 
@@ -18,10 +15,6 @@ struct Story {
     pushed: u64,
     begun: u64,
     runner: Option<u64>,
-}
-
-fn key(number: u64) -> PushKey {
-    PushKey::Counted { epoch: 9, number }
 }
 
 impl Story {
