@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use exosphere::{
-    Access, Builder, Close, HandlerError, History, Message, Principal, Refusal, Session, Versioned,
-    with_state,
+    Access, Builder, Close, HandlerError, History, Message, Principal, Refusal, Retry, Session,
+    Versioned, with_state,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -62,7 +62,7 @@ async fn handle(store: Store, session: Session, message: Message) -> Result<(), 
     let id = session.param("id").unwrap_or_default();
     // If this node dies from here on, another one runs the handler again, and gets the same version.
     let push = session.push_id().ok_or_else(|| Refusal::new("Send changes with `change`."))?;
-    let (version, board) = store.commit(id, &push, &change).await??;
+    let (version, board) = store.commit(id, &push, &change).await.map_err(Retry::because)??;
     session.publish_change(version, &change).await?;
 
     let from = session.principal().map_or("", Principal::as_str);

@@ -17,12 +17,21 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS board_pushes (push text PRIMARY KEY, version bigint NOT NULL);
     CREATE TABLE IF NOT EXISTS board_settings (name text PRIMARY KEY, value text NOT NULL)";
 
+/// If this node freezes, the database ends its transaction that has the lock. Those that wait for the lock must fail
+/// before that, or each would hold it for another 5 s.
+const TIMEOUTS: &str =
+    "SET LOCAL idle_in_transaction_session_timeout = '5s'; SET LOCAL statement_timeout = '3s'";
+
+/// More than the 16 loads that a node runs at once, so that handlers get some.
+const MAX_CONNECTIONS: usize = 20;
+
 #[derive(Clone)]
 pub(crate) struct Postgres(Pool);
 
 impl Postgres {
     pub(crate) async fn connect(url: &str) -> Result<Self> {
-        let pool = Pool::builder(Manager::new(url.parse()?, NoTls)).build()?;
+        let manager = Manager::new(url.parse()?, NoTls);
+        let pool = Pool::builder(manager).max_size(MAX_CONNECTIONS).build()?;
         let client = pool.get().await?;
         client.batch_execute(TABLES).await?;
         let add = "INSERT INTO boards VALUES ($1, 0, $2) ON CONFLICT DO NOTHING";
@@ -46,6 +55,7 @@ impl Postgres {
     pub(crate) async fn commit(&self, id: &str, push: &str, change: &Change) -> Result<Outcome> {
         let mut client = self.0.get().await?;
         let transaction = client.transaction().await?;
+        transaction.batch_execute(TIMEOUTS).await?;
         // The lock lasts until the commit. So versions have no holes, and are committed in order.
         let lock = "SELECT board FROM boards WHERE id = $1 FOR UPDATE";
         let mut board: Board =

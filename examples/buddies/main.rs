@@ -10,6 +10,13 @@
 //! Prints `listening http://ADDR` to standard output once it is ready. Logs go to standard error.
 //!
 //! `docs/outbox.md` explains how a message is written to the database and published, once.
+//!
+//! A product needs more:
+//!
+//! - Real sign-in, with a cookie that scripts cannot read. Here a name belongs to the first browser that uses it.
+//! - A way to recover an account. Here users lose their name after 30 days away, or with the browser's data.
+//! - Requests that a buddy accepts, and blocking. Here anybody can add a buddy, and see when that person is online.
+//! - Its own rules in place of the list of rude words in `chain.rs`.
 
 mod chain;
 mod chat;

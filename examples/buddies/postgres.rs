@@ -21,6 +21,7 @@ use pool::{Pool, Value, begin, run};
 
 /// Several nodes may start at once, so the tables are made under a lock.
 const TABLES: &str = "
+    SET LOCAL statement_timeout = 0;
     SELECT pg_advisory_xact_lock(7306001);
     CREATE SCHEMA IF NOT EXISTS buddies;
     CREATE TABLE IF NOT EXISTS secrets (one boolean PRIMARY KEY CHECK (one), secret bytea NOT NULL);

@@ -69,11 +69,13 @@ impl Pool {
     }
 }
 
-/// Begins a transaction. The database ends it if this node freezes, so that its locks hold up nobody.
+/// Begins a transaction. The database ends it if this node freezes, so that its locks hold up nobody for long.
+///
+/// Statements that wait for a lock fail sooner. Otherwise each one of a frozen node would get the lock for another 5 s.
 pub(super) async fn begin(client: &mut tokio_postgres::Client) -> Result<Transaction<'_>, Error> {
     let transaction = client.transaction().await?;
     let settings = "SET LOCAL search_path = buddies; SET LOCAL client_min_messages = warning;
-        SET LOCAL idle_in_transaction_session_timeout = '5s'";
+        SET LOCAL idle_in_transaction_session_timeout = '5s'; SET LOCAL statement_timeout = '3s'";
     transaction.batch_execute(settings).await?;
     Ok(transaction)
 }
@@ -118,7 +120,7 @@ fn tls() -> Result<MakeRustlsConnect, String> {
 impl From<Error> for StoreError {
     /// Tells what passes, such as a restart, from what does not, such as a missing table.
     fn from(error: Error) -> Self {
-        // Lost connections, conflicts of transactions, too many connections, restarts and broken disks.
+        // Lost connections, conflicts of transactions, too many connections, timeouts, restarts and broken disks.
         const PASSING: [&str; 5] = ["08", "40", "53", "57", "58"];
         let passes = |state: &SqlState| {
             PASSING.contains(&&state.code()[..2])
