@@ -1,4 +1,4 @@
-//! Shared state in Chromium: the example `board`, and the recipe of `docs/shared-state.md`.
+//! Shared state in Chromium: the example `board`.
 
 use std::{fs::File, process::Command};
 
@@ -49,22 +49,4 @@ async fn four_pages_equal_the_database_after_moving_the_same_cards_through_kills
     let Some(database) = Postgres::start().await else { return };
     let options = ["--database", &database.url(), "--rounds", &support::rounds(2).to_string()];
     drive_board("kills", &options).await;
-}
-
-/// Goal: the recipe's own SQL, Rust and TypeScript work, also if a node dies between its commit and its publish.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn the_recipe_is_short_and_adds_each_item_once() {
-    let block = |language: &str| {
-        let mut blocks = include_str!("../../docs/shared-state.md").split("```");
-        blocks.find_map(|block| block.strip_prefix(language)).unwrap()
-    };
-    let (_, program) = include_str!("shared_list.rs").split_once("\n\n").unwrap();
-    assert_eq!(block("rust\n"), program);
-    assert!(program.lines().count() <= 40);
-    assert!(block("tsx\n").lines().count() <= 15);
-    let Some(database) = Postgres::start().await else { return };
-    database.answers().await.batch_execute(block("sql\n")).await.unwrap();
-    let options = ["--database", &database.url(), "--page", block("tsx\n")];
-    drive("recipe", env!("CARGO_BIN_EXE_shared-list"), &options).await;
 }

@@ -10,6 +10,7 @@ mod buddies;
 #[path = "../support/certificates.rs"]
 mod certificates;
 mod channels;
+mod chat;
 mod gate;
 mod grpc;
 mod postgres;

@@ -4,5 +4,4 @@
 #[doc = include_str!("../../docs/bridges.md")]
 #[doc = include_str!("../../docs/outbox.md")]
 #[doc = include_str!("../../docs/socket-io.md")]
-#[doc = include_str!("../../docs/state.md")]
 struct Manual;

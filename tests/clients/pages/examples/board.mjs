@@ -1,17 +1,15 @@
-// Shared state in Chromium: the example `board`, and the recipe. `tests/external/board.rs` describes the scenes.
+// Shared state in Chromium: the example `board`. `tests/external/board.rs` describes the scenes.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import fs from "node:fs";
 import net from "node:net";
 import { join } from "node:path";
 import { isDeepStrictEqual, promisify } from "node:util";
-import { transform } from "esbuild";
 import { listen, readArguments, run, sleep, TIMEOUT } from "../../support/clients.mjs";
-import { bundle, eventually, gateway, home, nginx, startNode } from "../../support/processes.mjs";
+import { eventually, gateway, home, nginx, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
-const usage = "pages/examples/board.mjs embedded|kills|recipe PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR|TSX] [--chromium /usr/bin/chromium]";
+const usage = "pages/examples/board.mjs embedded|kills PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR] [--chromium /usr/bin/chromium]";
 const { alone: [scene, program], named } = readArguments(usage, 2);
 const execute = promisify(execFile);
 const errors = [];
@@ -20,7 +18,7 @@ let browser;
 await run(1_500_000, async () => {
   browser = await launch(named);
   try {
-    const result = await { embedded, kills, recipe }[scene]();
+    const result = await { embedded, kills }[scene]();
     assert.deepEqual(errors, []);
     return result;
   } finally {
@@ -98,7 +96,7 @@ async function moveInEveryWay(desktop, phone) {
 
 async function kills() {
   const args = ["--http", "127.0.0.1:0", "--page", named.page];
-  const { url, killAt, commits } = await cluster("/", (database) => startNode(program, [...args, "--database", database]));
+  const { url, killAt, commits } = await cluster((database) => startNode(program, [...args, "--database", database]));
   const pages = [];
   for (const name of ["ana", "bob", "cem", "dee"]) pages.push(await signIn(url, name));
   for (const page of pages) await page.waitForSelector(".card");
@@ -139,34 +137,11 @@ function moveAnyCard() {
   }
 }
 
-async function recipe() {
-  const { code } = await transform(named.page, { loader: "tsx", jsx: "preserve" });
-  fs.writeFileSync(join(home, "page.js"), await bundle(`${code}
-    import { createRoot } from "react-dom/client";
-    createRoot(document.querySelector("main")).render(<App />);`));
-  fs.writeFileSync(join(home, "index.html"), "<main></main><script src=page.js></script>");
-  const { url, killAt } = await cluster("/live", (database) => startNode("env", [`DATABASE=${database}`, "ADDR=127.0.0.1:0", program]));
-  const pages = [await open(url), await open(url)];
-  let replaced;
-  for (let turn = 0; turn < 10; turn++) {
-    if (turn === 5) replaced = killAt("COMMIT");
-    await Promise.all(pages.map((page) => page.click("button")));
-  }
-  await replaced;
-  pages.push(await open(url));
-  await eventually("all pages have the 20 items of the database", async () => {
-    const items = await query("SELECT json_agg(text ORDER BY version) FROM items");
-    const lists = await Promise.all(pages.map((page) => page.locator("li").allTextContents()));
-    return items.length === 20 && lists.every((list) => isDeepStrictEqual(list, items));
-  });
-  assert.equal(await query("SELECT version FROM lists"), 20);
-}
-
 /**
  * Starts three nodes behind nginx. Each reaches PostgreSQL through a relay. `killAt` kills the next node for which
  * PostgreSQL completes a command, before that node gets the reply. It resolves once another node has started.
  */
-async function cluster(location, start) {
+async function cluster(start) {
   const nodes = [];
   const commits = [];
   let trap = null;
@@ -189,7 +164,7 @@ async function cluster(location, start) {
     })));
     await replace();
   }
-  const socket = await nginx(nodes.map((_, index) => () => nodes[index].port), location);
+  const socket = await nginx(nodes.map((_, index) => () => nodes[index].port), "/");
   const { url } = await gateway(() => socket);
   return { url, commits, killAt: (command) => new Promise((resolve) => (trap = { command, resolve })) };
 }
