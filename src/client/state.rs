@@ -284,7 +284,7 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
             let room = follower.window.room(&follower.confirmed);
             if room == 0 && follower.window.start.is_some() {
                 let reason =
-                    format!("only `follow_list` has older rows, up to {WINDOW_ROWS} in all");
+                    format!("the window has its {WINDOW_ROWS} rows, or is not from `follow_list`");
                 return Err(SubscribeError::Refused { reason });
             }
             follower.wanted = follower.wanted.max(rows).min(room);

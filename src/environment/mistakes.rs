@@ -64,7 +64,7 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
 }
 
 fn is_file(value: &str) -> bool {
-    let folders = ["./", "/etc/", "/home/", "/mnt/", "/run/", "/secrets/", "/var/"];
+    let folders = ["./", "/etc/", "/mnt/", "/run/", "/secrets/", "/var/"];
     folders.iter().any(|folder| value.starts_with(folder)) || Path::new(value).is_file()
 }
 

@@ -17,6 +17,14 @@ use crate::{
 /// For how many readers one check asks, if the application refuses them.
 const MAX_REFUSED: usize = 32;
 
+/// The result of a check.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Checked {
+    Version(u64),
+    /// The application has refused every reader, perhaps because the state is deleted.
+    Refused,
+}
+
 impl Directory {
     /// Notes that the gate has admitted a client to a channel.
     pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName) {
@@ -55,18 +63,22 @@ impl Directory {
             }
             let published = || self.hub.look(|core| published_version(core, name));
             let had = served.max(published());
-            let Some(version) = self.version_of(name, every, &mut failed_for).await else {
+            let Some(checked) = self.version_of(name, every, &mut failed_for).await else {
                 continue;
             };
-            let told = if version < had {
-                topic.publish_reset(version).await
-            } else if Some(version) != announced && version >= published() {
-                topic.publish_version(version).await
-            } else {
-                continue; // A later change shows clients what they lack.
+            let told = match checked {
+                Checked::Version(version) if version < had => topic.publish_reset(version).await,
+                _ if Some(checked) == announced => continue,
+                Checked::Refused => topic.invalidate().await,
+                // The later change shows clients what they lack.
+                Checked::Version(version) if version < published() => {
+                    announced = None;
+                    continue;
+                }
+                Checked::Version(version) => topic.publish_version(version).await,
             };
             if told.is_ok() {
-                announced = Some(version);
+                announced = Some(checked);
                 served = 0;
             }
         }
@@ -78,13 +90,13 @@ impl Directory {
         topic: &TopicName,
         every: Duration,
         failed_for: &mut Option<SessionId>,
-    ) -> Option<u64> {
+    ) -> Option<Checked> {
         let mut tried = Vec::new();
-        while tried.len() < MAX_REFUSED {
-            let reader = self
-                .hub
-                .look(|core| next_reader(core, topic, *failed_for))
-                .filter(|reader| !tried.contains(reader))?;
+        let mut checked = None;
+        while tried.len() < MAX_REFUSED
+            && let Some(reader) = self.hub.look(|core| next_reader(core, topic, *failed_for))
+            && !tried.contains(&reader)
+        {
             tried.push(reader);
             let before = failed_for.replace(reader);
             let Some((applicant, _)) = self.applicants.latest(reader) else { continue };
@@ -92,13 +104,13 @@ impl Directory {
             match loading.version(every).await {
                 Ok(version) => {
                     *failed_for = before;
-                    return version;
+                    return version.map(Checked::Version);
                 }
-                Err(denial) if denial.is_final() => {}
-                Err(_) => break,
+                Err(denial) if denial.is_final() => checked = Some(Checked::Refused),
+                Err(_) => return None,
             }
         }
-        None
+        checked
     }
 }
 

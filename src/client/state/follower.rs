@@ -236,11 +236,12 @@ impl<S: Clone, C> Follower<S, C> {
 
     fn accept(&mut self, arrival: Arrival<S, C>) {
         match (arrival, self.load) {
-            (Arrival::Gap, _) => {
+            // A list may have been made again, up to the same version. Its window is small enough to load in any case.
+            (Arrival::Gap, _) if !self.window.is_list() => {
                 self.lineage = Lineage::default();
                 self.doubt = self.doubt.max(Doubt::Gap);
             }
-            (Arrival::Reset, _) => {
+            (Arrival::Gap | Arrival::Reset, _) => {
                 self.lineage = Lineage::default();
                 self.reset();
             }

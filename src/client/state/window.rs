@@ -65,6 +65,10 @@ impl<S> Window<S> {
         }
     }
 
+    pub(super) fn is_list(&self) -> bool {
+        self.list.is_some()
+    }
+
     pub(super) fn count(&self, rows: &S) -> usize {
         self.list.as_ref().map_or(0, |list| list.count(rows))
     }

@@ -312,7 +312,7 @@ export interface StateView<Value> {
 export type Reducer<Value, Change> = (state: Value, change: Change, info: { pending: boolean }) => Value;
 
 export interface StateOptions<Value> {
-  /** How many rows of a list the first load brings, and the default of `older` and `shrink`. Defaults to 50. */
+  /** How many rows of a list the first load brings, unless the page has it already, and the default of `older` and `shrink`. Defaults to 50. */
   rows?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
@@ -334,8 +334,8 @@ export interface SharedState<Value, Change> {
    */
   change<Answer = { version: number }>(change: Change, options?: { timeout?: number }): Promise<Answer>;
   /**
-   * Adds older rows to the window of a list, and resolves once the state has them. Calls meanwhile share that page. Rejects
-   * if the page cannot be loaded, or if the window has its limit of 5,000 rows.
+   * Adds older rows to the window of a list, and resolves once the state has them. Calls meanwhile share that page. It
+   * waits while the client is offline. Rejects if the page cannot be loaded, or if the window has its limit of 5,000 rows.
    */
   older(rows?: number): Promise<void>;
   /** Keeps only so many of the newest rows of a list. */

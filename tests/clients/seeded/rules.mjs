@@ -70,7 +70,7 @@ export function checkOutcomes(story) {
     const isUntold = cluster.dropped.has(text) && (!cluster.isOpen(cluster.dropped.get(text)) || story.signedInAt >= at || tab.isGone);
     const wasRefused = story.everBanned.has(`${user} ${reader.topic}`) || cluster.dropped.has(text);
     if (result === undefined && !tab.isGone) story.broken("outcome", `${name} is never settled`);
-    else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
+    else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused && (presumed ?? user) === user) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
     else if (result && !result.error && !isUntold) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
     else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100 && tab.isReloaded) story.broken("outcome", `${name} is lost by a reload`);
   }

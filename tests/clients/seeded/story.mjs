@@ -53,6 +53,7 @@ export class Story {
   async live() {
     const { clock, cluster, dice } = this;
     for (let count = 0; count < 12; count += 1) this.#publish();
+    for (let row = 0; row < 7 && this.setup.hasBoard; row += 1) cluster.board.change(`row ${row}`);
     this.#open(this.browser.openTab());
     for (let step = 0; step < STEPS && this.failures.size === 0; step += 1) {
       const { name, act } = dice.pick(this.actions);

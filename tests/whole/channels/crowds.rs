@@ -52,6 +52,7 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Line) {
                 }
                 "deleted" => Err(Refusal::new("there is no such board").into()),
                 "heavy-count" => Ok(Versioned::unversioned(version.to_string())),
+                "doomed" if version > 0 => Err(Refusal::new("it was deleted").into()),
                 "number" => Ok(Versioned::new(version, 7)),
                 _ => Ok(Versioned::new(version, "all").same_for_all()),
             }
@@ -171,6 +172,18 @@ fn checks_that_fall_behind_delay_no_user() {
             .run(async { tokio::time::timeout(SECOND / 5, follow(&line, 0, "/state/all")).await });
         assert!(fresh.unwrap().is_ok());
         assert!(database.lock().unwrap().most_at_once <= 3 * 16);
+    });
+}
+
+#[test]
+fn a_state_ends_once_its_check_is_refused() {
+    isolated(|| {
+        let database = Arc::default();
+        let (cluster, line) = start(&database);
+        let (_client, mut state) = cluster.run(follow(&line, 0, "/state/doomed")).unwrap();
+        database.lock().unwrap().version = 1;
+        let ended = cluster.run(async { tokio::time::timeout(12 * SECOND, state.changed()).await });
+        assert!(ended.unwrap().unwrap_err().to_string().contains("it was deleted"));
     });
 }
 

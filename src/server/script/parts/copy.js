@@ -128,7 +128,9 @@ export class Copy {
   handleGap() {
     this.#arrive(0, () => {
       this.#lineage = new Lineage();
-      this.#distrust();
+      // A list may have been made again, up to the same version. Its window is small enough to load in any case.
+      if (this.window.cursor === undefined) this.#distrust();
+      else this.#reset();
     });
   }
 
