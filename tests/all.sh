@@ -82,7 +82,7 @@ python() {
     local home=$target/$package-$version
     [[ -x $home/bin/pip && -e $home/installed ]] && return
     echo "installing $package from PyPI"
-    if ! { python3 -m venv --clear "$home" && "$home/bin/pip" install --quiet "$package==$version" "$@"; } </dev/null; then
+    if ! { python3 -m venv --clear "$home" && "$home/bin/pip" install --quiet --no-compile "$package==$version" "$@"; } </dev/null; then
         rm -rf "$home"
         lack "$what" "$package $version could not be installed: that takes Python 3.10 or later, with venv."
         return

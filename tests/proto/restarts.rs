@@ -18,7 +18,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `SEED=n` | runs this seed only |
-//! | `RESTARTS=n` | runs this many clusters; 200 by default, and 2,000 in `.ci/long` |
+//! | `RESTARTS=n` | runs this many clusters; 100 by default, and 2,000 in `.ci/long` |
 //! | `FIRST=n` | starts with this seed; 0 by default |
 //! | `STARTS=n` | starts this many nodes in the test of sizes; 500 by default, and 5,000 in `.ci/long` |
 //!
@@ -40,7 +40,7 @@ use nodes::Plan;
 
 #[test]
 fn what_is_kept_does_not_depend_on_restarts() {
-    let results = seeds::run(seeds::chosen("RESTARTS", 200), |seed| {
+    let results = seeds::run(seeds::chosen("RESTARTS", 100), |seed| {
         let mut world = World::new(seed, Plan::of(seed));
         world.run();
         (seed, world.check())

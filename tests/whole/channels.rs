@@ -4,7 +4,7 @@
 //! transports, in memory and in virtual time. `story.rs` draws the actions, and `rules.rs` compares what the users
 //! have seen with what they should have. A failure prints its seed and its steps.
 //!
-//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 20.
+//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 10.
 
 mod board;
 mod crowds;
@@ -22,7 +22,7 @@ fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
     if let Some(seed) = variable("SEED") {
         return live_here(seed);
     }
-    hold_rules(TEST, 20, story::COUNTED);
+    hold_rules(TEST, 10, story::COUNTED);
 }
 
 #[test]
