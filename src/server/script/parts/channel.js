@@ -382,6 +382,8 @@ export class Channel {
   /** @param {number} ms */
   #leaveIn(ms) {
     this.#timer = setTimeout(() => {
+      // The page has given up what it continued. Only a channel that nobody has asked for yet keeps its place.
+      if (this.#state !== "dormant") this.saved = null;
       this.leave();
       this.#channels.sync();
     }, ms);

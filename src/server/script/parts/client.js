@@ -511,6 +511,8 @@ export class Client {
     const unreachable = (/** @type {Error} */ error) => ({ ok: false, status: undefined, isNodes: false, text: error.message, waitMs: 0 });
     const { ok, status, isNodes, text, waitMs } = await fetchText(url, this.#options.credentials).catch(unreachable);
     const loaded = ok && parsed(text);
+    // A node's limit is for reads, but that of a proxy is for connections too.
+    if (!isNodes && phase === this.#phase) this.#dialing.obey(waitMs);
     // After `renew`, the answer may be for the user before.
     if (Number.isSafeInteger(loaded?.version) && this.#postman.isOpen) return loaded;
     if (status === 403 && isNodes && phase === this.#phase) throw new Refusal(text.trim());

@@ -70,7 +70,7 @@ export class Dialing {
    * @returns {number}
    */
   fail({ isLate, isShared, status, waitMs }) {
-    this.#obey(waitMs);
+    this.obey(waitMs);
     this.#isShared ||= isShared || waitMs > 0;
     this.#at = (this.#at + 1) % this.#urls.length;
     if (++this.#tried < this.#urls.length) return this.delay(FIRST_DELAY_MS / 2);
@@ -89,7 +89,7 @@ export class Dialing {
    */
   lose({ code, waitMs }, lastedMs, elsewhere) {
     const isBroken = code === undefined;
-    this.#obey(waitMs);
+    this.obey(waitMs);
     this.#rounds = 0;
     this.#shorts = lastedMs < STABLE_MS ? this.#shorts + 1 : 0;
     if (this.#shorts > 0 && isBroken) this.#strike();
@@ -170,8 +170,8 @@ export class Dialing {
     this.#isShared = false;
   }
 
-  /** @param {number | undefined} waitMs */
-  #obey(waitMs) {
+  /** @param {number | undefined} waitMs Leaves the current URL alone for so long. */
+  obey(waitMs) {
     if (waitMs > 0) this.#notBefore.set(this.url, now() + waitMs);
   }
 }
