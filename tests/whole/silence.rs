@@ -27,7 +27,11 @@ fn warnings(node: &Node) -> BTreeSet<String> {
 /// Returns whether a node is ready. A client must get the same answer as the health check.
 async fn is_ready(node: &Node) -> bool {
     let status = async |request: http::request::Builder| {
-        node.service().call(request.body(String::from("m")).unwrap()).await.unwrap().status()
+        node.service()
+            .call(request.header("host", "localhost").body(String::from("m")).unwrap())
+            .await
+            .unwrap()
+            .status()
     };
     let health = status(http::Request::options("/")).await;
     assert_eq!(status(http::Request::post(ROOM)).await == 503, health == 503);
