@@ -259,7 +259,7 @@ everything=(--workspace --all-features)
 profile=test
 around=()
 ignored=all
-mkdir -p "$target"
+mkdir -p "$target/tools"
 tools=$(cd "$target" && pwd)/tools
 PATH=$PATH:$tools/bin
 status=0
