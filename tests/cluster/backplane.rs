@@ -282,7 +282,7 @@ async fn a_node_starts_without_its_broker_and_joins_later() {
     for chat in &chats {
         chat.sees(2, Mark::default()).await;
         let mut warnings = chat.since(Mark::default());
-        warnings.retain(|line| !line.ends_with(" died") && !line.contains("this node is alone")); // Other tests can stall a peer.
+        warnings.retain(|line| !line.ends_with(" died") && !line.contains("kind=\"alone\"")); // Other tests can stall a peer.
         let warnings = warnings.iter().filter(|line| line.contains(" WARN ")).count();
         assert_eq!(warnings, 1);
     }

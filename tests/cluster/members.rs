@@ -153,7 +153,7 @@ const REJECTED: &str = "rejected a peer: its secret, cluster name or certificate
 fn warnings(mut said: Vec<String>) -> Vec<String> {
     said.retain(|line| line.contains(" WARN ") || line.contains(" ERROR "));
     said.retain(|line| !line.contains("damaged beacon") && !line.contains("another node on this"));
-    said.retain(|line| !line.ends_with(" died") && !line.contains("this node is alone"));
+    said.retain(|line| !line.ends_with(" died") && !line.contains("kind=\"alone\""));
     said
 }
 

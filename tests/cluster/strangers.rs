@@ -62,7 +62,7 @@ async fn a_process_survives_garbage_input_without_memory_growth() {
     let mut warnings: Vec<_> = said.iter().filter(|line| line.contains(" WARN ")).collect();
     // Ignore warnings that other tests cause: they forge beacons, and their nodes may dial a reused port.
     warnings.retain(|line| !line.contains(BEACON) && !line.contains("UnknownIssuer"));
-    warnings.retain(|line| !line.ends_with(" died") && !line.contains("this node is alone")); // They can also stall a peer.
+    warnings.retain(|line| !line.ends_with(" died") && !line.contains("kind=\"alone\"")); // They can also stall a peer.
     assert!(warnings.is_empty(), "{warnings:#?}");
     drop(second);
 }

@@ -61,7 +61,7 @@ async fn main() {
         .route("/live", publish)
         .route("/project/{id}", publish)
         .state("/project/a", async |_| {
-            Ok(exosphere::Versioned::new(0, serde_json::json!({ "user": "", "items": [] })))
+            Ok(exosphere::Versioned::new(0, serde_json::json!([])).list("n"))
         })
         .authorize("/project/{id}", guard);
     let history = History { messages: 5_000, ..History::default() };

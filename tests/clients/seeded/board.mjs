@@ -61,7 +61,7 @@ export class Board {
 
   load(user, known, range) {
     const { version, rows } = this.#now;
-    const [first, last, limit] = range.split(",").map((number) => (number === "" ? undefined : Number(number)));
+    const [first, last, limit] = (range ?? ",,50").split(",").map((number) => (number === "" ? undefined : Number(number)));
     const found = rows.filter(({ n }) => !(n < first || n > last));
     const state = found.slice(-limit).map((row) => ({ ...row, user }));
     this.#seen = Math.max(this.#seen, version);

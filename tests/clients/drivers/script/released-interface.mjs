@@ -55,7 +55,7 @@ async function interfaceOf(folder) {
 }
 
 function membersOf(object) {
-  if (object === null || object === Object.prototype) return [];
+  if (object === null) return [];
   return [...Object.getOwnPropertyNames(object), ...membersOf(Object.getPrototypeOf(object))];
 }
 
