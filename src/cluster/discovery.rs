@@ -58,15 +58,15 @@ impl Discovery {
     /// Finds nodes at these addresses, each `host` or `host:port`. One reachable node is enough.
     ///
     /// Names are looked up as often as those of [`dns`](Self::dns). One slow lookup does not delay the others.
-    /// Without a port, 5701 to 5703 are tried.
+    /// Without a port, 5701 to 5703 are tried, and beyond loopback also this node's own port.
     pub fn seeds<S: Into<String>>(seeds: impl IntoIterator<Item = S>) -> Self {
         Self(Method::Seeds(seeds.into_iter().map(Into::into).collect()))
     }
 
     /// Finds nodes at all addresses, A and AAAA, of a name: `name` or `name:port`, such as a headless service
-    /// of Kubernetes. The default port is 5701.
+    /// of Kubernetes. Without a port, 5701 is tried, and beyond loopback also this node's own port.
     ///
-    /// The node looks the name up every second for ten seconds, then every ten until there is a peer, and
+    /// The node looks the name up every second for ten seconds, then every ten while it misses a peer, and
     /// then every minute. A lookup may take a minute, so that resolvers can try all name servers. If it
     /// fails, the node logs a warning, once a minute at most, and tries again.
     pub fn dns(name: impl Into<String>) -> Self {
