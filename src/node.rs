@@ -21,6 +21,7 @@ mod socketio;
 mod start_error;
 mod statistics;
 mod steering;
+mod urls;
 
 use std::{
     fmt,

@@ -80,6 +80,8 @@ pub use log::{
     topic_log::{Cursor, History, LogLimits, TopicLog},
     topics::{TopicKey, TopicState, Topics},
 };
+#[cfg(feature = "node")]
+pub(crate) use membership::public_urls::{PublicUrls, Vantage};
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
     news::NodeEvent,

@@ -78,6 +78,9 @@ pub(crate) struct StreamReport {
 pub(crate) struct TopicDetails {
     #[serde(flatten)]
     pub(crate) topic: TopicReport,
+    /// The highest version that was published, if the topic has a shared state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<u64>,
     /// The filters that its messages pass, in their order.
     pub(crate) filters: Vec<FilterReport>,
     /// Its limits.

@@ -498,6 +498,7 @@ mod tests {
                 channels: true,
                 user: None,
                 closes: false,
+                cluster: None,
             }
             .encode(),
         );

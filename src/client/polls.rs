@@ -333,6 +333,7 @@ mod tests {
             channels: true,
             user: None,
             closes: false,
+            cluster: None,
         };
         assert!(!polls.count(&hello.encode()), "it is the first series");
         hear(&shared, &hello);

@@ -263,6 +263,7 @@ pub(crate) enum MeshError {
 pub(crate) struct Mesh {
     local: Arc<LocalNode>,
     announcement: Mutex<Announcement>,
+    announcing: tokio::sync::Mutex<()>,
     roster: watch::Receiver<Roster>,
     events: broadcast::Receiver<MemberEvent>,
     /// The licence and the permit of this node, if it has a node limit.
@@ -342,7 +343,18 @@ impl Mesh {
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let announcement = Mutex::new(announcement);
-        Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
+        let announcing = Default::default();
+        Ok(Self {
+            local,
+            announcement,
+            announcing,
+            roster,
+            events,
+            limit,
+            cookie_keys,
+            security,
+            plane,
+        })
     }
 
     /// Returns the address at which peers reach this node.
@@ -403,11 +415,12 @@ impl Mesh {
         self.limit.as_ref()
     }
 
-    /// Announces to all others that this node has this state from now on.
-    pub(crate) async fn announce(&self, state: MemberState) {
+    /// Changes what this node announces to all others.
+    pub(crate) async fn announce(&self, change: impl FnOnce(&mut Announcement)) {
+        let _in_order = self.announcing.lock().await;
         let announcement = {
             let mut announcement = self.announcement.lock();
-            announcement.state = state;
+            change(&mut announcement);
             announcement.clone()
         };
         self.local.gossip.announce(&announcement).await;

@@ -6,13 +6,11 @@
 //! cannot be trusted after that, and the node fails.
 //!
 //! The clients of a busy topic read under that topic's own lock instead: see [`lending`].
-//!
-//! One task, the sweeper, runs all timers: the core's timeouts, and closing connections whose credentials
-//! have expired.
 
 mod access;
 #[cfg(feature = "control")]
 mod awaited;
+mod cluster_view;
 mod due;
 mod failing;
 mod farewell;
@@ -21,6 +19,7 @@ mod lending;
 mod news;
 mod presence;
 mod questions;
+mod sweeper;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -37,7 +36,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
@@ -53,9 +52,9 @@ use crate::{
     base::{Tasks, clock},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Batch, Close, CloseCode, Core, CoreLimits,
-        Detachment, NodeEvent, Post, PostKey, Posted, SessionRecord, SubscriptionKey, Verdict,
-        WatchKey,
+        Attached, AttachmentKey, AudienceKey, Batch, Close, Core, CoreLimits, Detachment,
+        NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord, SubscriptionKey, Vantage,
+        Verdict, WatchKey,
     },
 };
 use figures::Samples;
@@ -75,9 +74,6 @@ const MAX_FOLLOWED: usize = 4_096;
 
 /// How long the thread that talks to peers waits for the lock before it turns to its other tasks.
 const BLOCK_FOR: Duration = Duration::from_millis(1);
-
-/// How many slices of long work the sweeper does before it lets other tasks run.
-const SLICES_AT_ONCE: usize = 32;
 
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
@@ -118,6 +114,7 @@ pub(crate) struct Hub {
     pub(super) arrival: Arc<Arrival>,
     pub(super) catching_up: Progress,
     incidents: super::Incidents,
+    public_urls: RwLock<PublicUrls>,
     /// Each writer of a stream holds a clone.
     writers: Arc<()>,
     /// So does each run of a push.
@@ -184,6 +181,8 @@ struct Slot {
     expires: Option<Instant>,
     /// The client's presence updates, if it has requested them.
     view: Option<Box<PresenceView>>,
+    /// Where the client is, if it wants to know the nodes.
+    vantage: Option<Vantage>,
 }
 
 impl Hub {
@@ -227,6 +226,7 @@ impl Hub {
             arrival: Arc::default(),
             catching_up: Progress::default(),
             incidents: Default::default(),
+            public_urls: RwLock::default(),
             writers: Arc::default(),
             runs: Arc::default(),
             #[cfg(feature = "control")]
@@ -341,6 +341,7 @@ impl Hub {
                 since: now,
                 expires: None,
                 view: None,
+                vantage: None,
             };
             state.slots.insert(attached.key, slot);
             pass.grant(&mut state.core, attached.session, now);
@@ -506,57 +507,6 @@ impl Hub {
             scribe.close(timeout).await;
         }
     }
-
-    /// Schedules an attachment to expire at `end`, in place of any earlier time. Its session continues when the client
-    /// reconnects.
-    pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
-        self.change(|state, _| {
-            if let Some(slot) = state.slots.get_mut(&key) {
-                if let Some(before) = slot.expires.replace(end) {
-                    state.expiries.remove(&(before, key));
-                }
-                state.expiries.insert((end, key));
-            }
-        });
-    }
-
-    /// Runs the core's timeouts and expires attachments, until the node ends.
-    pub(crate) async fn sweep(&self) {
-        loop {
-            let due = self.locked(|state| {
-                state.sweep_at = state.next_timeout();
-                state.sweep_at
-            });
-            let sleep = async {
-                match due {
-                    Some(due) => tokio::time::sleep_until(due.into()).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                biased;
-                () = self.tasks.cancelled() => return,
-                () = self.timeout.notified() => {}
-                () = sleep => {
-                    self.read_calendar();
-                    for _ in 0..SLICES_AT_ONCE {
-                        let (is_more_due, _discarded) = self.with(sweep_slice);
-                        if !is_more_due {
-                            break;
-                        }
-                    }
-                    for waker in self.change(State::end_expired) { waker.wake(); }
-                }
-            }
-        }
-    }
-}
-
-/// Runs the core's timeouts. Returns whether more are due, and the messages to free outside the lock.
-fn sweep_slice(core: &mut Core, now: Instant) -> (bool, impl Sized + use<>) {
-    *core.outputs().discarded = Some(Vec::with_capacity(1_024));
-    core.handle_timeout(now);
-    (core.poll_timeout().is_some_and(|due| due <= now), core.outputs().discarded.take())
 }
 
 impl Drop for Hub {
@@ -571,29 +521,5 @@ impl State {
     /// Returns the slot of a session whose client is attached here.
     fn slot_of(&mut self, session: SessionId) -> Option<&mut Slot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)
-    }
-
-    /// Returns when the sweeper has something to do.
-    fn next_timeout(&self) -> Option<Instant> {
-        let expiry = self.expiries.first().map(|(end, _)| *end);
-        self.core.poll_timeout().into_iter().chain(expiry).min()
-    }
-
-    /// Ends the attachments whose credentials have expired. Returns the tasks to wake.
-    fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
-        let mut wakers = Vec::new();
-        let kept = self.core.limits().session_kept;
-        while let Some(&(end, key)) = self.expiries.first()
-            && end <= now
-        {
-            self.expiries.pop_first();
-            self.take_back(key);
-            self.core.detach(key, Detachment::Resumed, kept, now);
-            if let Some(slot) = self.slots.get_mut(&key) {
-                slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
-                wakers.extend(slot.alert());
-            }
-        }
-        wakers
     }
 }

@@ -180,8 +180,8 @@ impl Builder {
     }
 
     /// Sets the URL at which clients can reach this particular node, without a path:
-    /// `https://a.chat.example:8443`. When another node [drains](crate::Node::drain), it sends its clients
-    /// there. Defaults to none: then clients find another node by themselves.
+    /// `https://a.chat.example:8443`. Clients of the other nodes learn it, and go there when their node fails or
+    /// [drains](crate::Node::drain). Defaults to none. A node that listens on loopback needs none.
     pub fn public_url(mut self, url: impl Into<String>) -> Self {
         self.mesh.announcement.url = Some(url.into());
         self

@@ -104,7 +104,7 @@ impl Node {
         if ended.is_cancelled() {
             return;
         }
-        mesh.announce(MemberState::Draining).await;
+        mesh.announce(|own| own.state = MemberState::Draining).await;
         let mut roster = mesh.roster();
         let all_told = |roster: &Roster| {
             roster.members().iter().all(|member| member.this || member.has_told())

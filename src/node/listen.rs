@@ -26,6 +26,9 @@ use crate::{
     },
 };
 
+/// Whom a server serves, unless it is one of gRPC.
+const CLIENTS: &str = "clients";
+
 impl Node {
     /// Listens for clients on an address, or on a socket of the standard library or of tokio. Returns a
     /// server that serves them once it is awaited. Clients that connect before that wait.
@@ -70,7 +73,7 @@ impl Node {
             node: self.clone(),
             local_addr: listener.local_addr().map_err(ServeError::Bind)?,
             listener,
-            whom: "clients",
+            whom: CLIENTS,
             service: self.service().responder(),
             tls: None,
             signal: None,
@@ -330,7 +333,7 @@ impl NodeServer {
         B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
         B: Send + 'static,
     {
-        self.whom = "clients";
+        self.whom = CLIENTS;
         self.service = service::responder(app);
         self
     }
@@ -379,9 +382,12 @@ impl IntoFuture for NodeServer {
     // Never inlined, so that the HTTP server is compiled here and not in each application.
     #[inline(never)]
     fn into_future(self) -> Self::IntoFuture {
-        let Self { node, listener, whom, service, tls, signal, pace, .. } = self;
+        let Self { node, listener, local_addr, whom, service, tls, signal, pace } = self;
         Box::pin(async move {
             let tls = tls.map(|files| Tls::watch(files, &node.inner.clients)).transpose()?;
+            if whom == CLIENTS {
+                node.announce_listener(local_addr, tls.is_some()).await;
+            }
             let slots = &node.inner.slots;
             let limits = HttpLimits::default();
             let mut serving =

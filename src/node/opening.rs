@@ -92,6 +92,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
     let hub = Arc::clone(&node.inner.hub);
     node.inner.hub.tasks().spawn(Span::current(), async move { hub.watch_catching_up().await });
     admit(node).await?;
+    node.follow_urls();
     catch_up(&node.inner.hub).await;
     #[cfg(feature = "grpc")]
     hold_grpc_health(node).await;
@@ -119,7 +120,7 @@ async fn admit(node: &Node) -> Result<(), StartError> {
             })
         }
         _ => {
-            node.inner.mesh.announce(MemberState::Active).await;
+            node.inner.mesh.announce(|own| own.state = MemberState::Active).await;
             // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
             Tasks::guarded().spawn(Span::current(), drain_when_denied(node.clone(), permits));
             Ok(())

@@ -3,4 +3,6 @@
 pub(super) mod announcement;
 pub(super) mod liveness;
 pub(super) mod news;
+#[cfg(feature = "node")]
+pub(super) mod public_urls;
 pub(super) mod roster;

@@ -21,6 +21,7 @@ use super::{
         poller::{Begun, Connection, Lost, Poller, Polls},
     },
     request::{
+        local::{PageOfPeer, vantage_of},
         negotiation::{is_probe, is_upgrade},
         preflight::answer_preflight,
         reception::Reception,
@@ -100,6 +101,7 @@ impl Server {
         self.hub.counters().requested();
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (mut parts, body) = request.into_parts();
+        PageOfPeer::mark(&mut parts, &self.hub);
         self.admission.withhold_cookies(&mut parts);
         let parts = Arc::new(parts);
         let mut added = HeaderMap::new();
@@ -201,6 +203,9 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let applicant = self.identify(parts, Some(&path), added).await?;
         negotiation.holder = applicant.holder().clone();
+        if negotiation.postman {
+            negotiation.vantage = vantage_of(parts, &self.hub);
+        }
         if negotiation.purpose == Purpose::Close {
             return self.close(&negotiation, &applicant, &path).await;
         }

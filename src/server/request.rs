@@ -7,6 +7,7 @@ pub(super) mod content;
 pub(super) mod cookies;
 pub(super) mod history_terms;
 pub(super) mod host;
+pub(super) mod local;
 pub(super) mod negotiation;
 pub(super) mod origin;
 pub(super) mod parameters;

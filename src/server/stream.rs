@@ -74,7 +74,7 @@ impl Stream {
         let dialect = Dialect::new(negotiation, path);
         let is_events = negotiation.uses(Transport::EventStream);
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
-        let hello = dialect.hello(&feed, &negotiation.holder);
+        let hello = dialect.hello(&feed, negotiation);
         let mut first = if is_events { BytesMut::from(RETRY) } else { padding(negotiation) };
         // Without an id, an `EventSource` that has had no message would begin anew after a break.
         let is_plain =

@@ -51,6 +51,7 @@ impl Machine {
 
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
         match frame {
+            FromNode::Cluster(_) => {}
             FromNode::Hello {
                 session, node, resumed, expires, answers, channels, user, ..
             } => {

@@ -56,6 +56,7 @@ impl World {
             channels: true,
             user: None,
             closes: false,
+            cluster: None,
         });
         dial
     }
@@ -122,6 +123,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
         channels: true,
         user: None,
         closes: false,
+        cluster: None,
     });
     world.hear_message(1);
     world.hear(&FromNode::Mark { number: 1, position: Some("one".to_owned()) });
@@ -303,6 +305,7 @@ fn a_connection_can_continue_on_another_node() {
             channels: true,
             user: None,
             closes: false,
+            cluster: None,
         });
         world.hear_message(1);
     }
@@ -321,6 +324,7 @@ fn a_connection_can_continue_on_another_node() {
         channels: true,
         user: None,
         closes: false,
+        cluster: None,
     });
     let pushes = world.pushes();
     assert!(pushes[0].0 != epoch && pushes[0].2 == "a", "the new session knows no push");
@@ -412,6 +416,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
             channels: true,
             user: None,
             closes: false,
+            cluster: None,
         });
     };
     hear(&mut world, 4_000);
@@ -446,6 +451,7 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
         channels: true,
         user: None,
         closes: false,
+        cluster: None,
     });
     assert!(!world.machine.is_connected(), "its headers may be older");
     world.connect(1, 1, true);

@@ -11,7 +11,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Extension, Json, RequestExt,
+    Extension, Json,
     body::Bytes,
     extract::{Request, State},
 };
@@ -34,12 +34,15 @@ use crate::{
     message::Message,
     node::Node,
     proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
+    server::{Pool, ReceiveError, receive},
 };
 
 /// Maximum number of messages in a call. A longer batch is refused as a whole.
 const MAX_BATCH: usize = 1_000;
 
-/// How long a backend may take to send its body.
+const MAX_BODY_BYTES: usize = 2 << 20;
+
+/// How long a backend may take to send its body. Each piece that arrives adds some time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a call waits for earlier calls with its token.
@@ -236,12 +239,14 @@ impl Checked {
 }
 
 async fn read_body(request: Request) -> Result<Bytes, Problem> {
-    match timeout(BODY_TIMEOUT, request.extract::<Bytes, _>()).await {
-        Ok(Err(refusal)) if refusal.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            Err(Problem::new(refusal.status(), "the body has more than 2 MiB: split the batch"))
+    // The number of a token's calls limits their memory.
+    let memory = Pool::new(MAX_BODY_BYTES);
+    match receive(request.into_body(), MAX_BODY_BYTES, BODY_TIMEOUT, &memory).await {
+        Ok(posted) => Ok(posted.body),
+        Err(error @ ReceiveError::TooBig(_)) => {
+            Err(Problem::new(error.status(), "the body has more than 2 MiB: split the batch"))
         }
-        Ok(body) => body.map_err(|refusal| Problem::new(refusal.status(), refusal.body_text())),
-        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time")),
+        Err(error) => Err(Problem::new(error.status(), error.to_string())),
     }
 }
 

@@ -267,6 +267,8 @@ pub(super) struct PresenceView {
     news: Option<Arc<str>>,
     /// The same for each channel whose presence the client sees.
     channels: BTreeMap<TopicName, Option<Arc<str>>>,
+    /// The same for the nodes of the cluster.
+    pub(super) cluster: Option<Arc<str>>,
     /// Dropped when the client disconnects, which stops a task that serves only this client.
     gone: Option<oneshot::Sender<()>>,
 }
@@ -274,11 +276,12 @@ pub(super) struct PresenceView {
 impl PresenceView {
     /// Takes the next frame for the client.
     pub(super) fn take_news(&mut self) -> Option<Arc<str>> {
-        self.news.take().or_else(|| self.channels.values_mut().find_map(Option::take))
+        let news = self.cluster.take().or_else(|| self.news.take());
+        news.or_else(|| self.channels.values_mut().find_map(Option::take))
     }
 
     pub(super) fn has_news(&self) -> bool {
-        self.channels.values().any(Option::is_some)
+        self.news.is_some() || self.channels.values().any(Option::is_some)
     }
 }
 

@@ -46,6 +46,10 @@ pub struct Announcement {
     pub tags: BTreeMap<String, String>,
     /// The URL at which clients reach the node, as `scheme://host:port`.
     pub url: Option<String>,
+    /// The loopback URL on which the node listens, for clients on its own machine.
+    pub(crate) local_url: Option<String>,
+    /// The loopback ports of all nodes that it has known. Their pages may outlive them.
+    pub(crate) page_ports: Vec<u16>,
 }
 
 impl Announcement {
@@ -122,9 +126,11 @@ impl Announcement {
     const ROLE: &str = "role";
     const TAGS: &str = "tags";
     const URL: &str = "url";
+    const LOCAL_URL: &str = "local";
+    const PAGE_PORTS: &str = "pages";
 
     /// Returns the names and values of the gossip entries.
-    pub(crate) fn entries(&self) -> [(&'static str, String); 5] {
+    pub(crate) fn entries(&self) -> [(&'static str, String); 7] {
         let tags = self.tags.iter().map(|(name, value)| format!("{name}={value}"));
         [
             (Self::PROTOCOL, self.protocol.to_string()),
@@ -132,6 +138,8 @@ impl Announcement {
             (Self::ROLE, self.role.clone().unwrap_or_default()),
             (Self::TAGS, tags.collect::<Vec<_>>().join(" ")),
             (Self::URL, self.url.clone().unwrap_or_default()),
+            (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
+            (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
         ]
     }
 
@@ -146,12 +154,15 @@ impl Announcement {
         let tags = entry(Self::TAGS).unwrap_or_default().split(' ').take(Self::MAX_TAGS);
         let tags = tags.filter_map(|tag| tag.split_once('='));
         let tags = tags.filter(|(name, value)| is_word(name) && is_word(value));
+        let ports = entry(Self::PAGE_PORTS).unwrap_or_default().split(' ');
         Self {
             protocol: entry(Self::PROTOCOL).and_then(ProtocolRange::parse).unwrap_or_default(),
             state,
             role: entry(Self::ROLE).filter(word).map(str::to_owned),
             tags: tags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             url: entry(Self::URL).filter(|url| is_url(url)).map(str::to_owned),
+            local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
+            page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
         }
     }
 }
@@ -169,6 +180,8 @@ mod tests {
             role: Some("edge".into()),
             tags: tags.into(),
             url: Some("https://a.example:8443".into()),
+            local_url: Some("http://127.0.0.1:8080".into()),
+            page_ports: vec![8080, 8081],
         }
     }
 

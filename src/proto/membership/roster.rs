@@ -28,6 +28,8 @@ static UNTOLD: Announcement = Announcement {
     role: None,
     tags: BTreeMap::new(),
     url: None,
+    local_url: None,
+    page_ports: Vec::new(),
 };
 
 impl Member {
@@ -42,7 +44,7 @@ impl Member {
         self.announcement.is_some()
     }
 
-    fn announcement(&self) -> &Announcement {
+    pub(super) fn announcement(&self) -> &Announcement {
         self.announcement.as_deref().unwrap_or(&UNTOLD)
     }
 

@@ -24,6 +24,7 @@
 //! | node | `{"close": CODE, "reason": TEXT}` | the last object, where there is no close frame |
 //! | node | `{"presence": NAME, "count": NUMBER, "people": optional [PERSON]}` | who is in the topic now |
 //! | node | `{"presence": NAME, "error": TEXT}` | the client may not see who is in the topic |
+//! | node | `{"cluster": {"size": NUMBER, "urls": [URL]}}` | the nodes have changed. The hello has the same field |
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
 //!
@@ -122,7 +123,11 @@ pub(crate) enum FromNode {
         user: Option<String>,
         /// True if the node sends [`Closed`](Self::Closed) on this WebSocket.
         closes: bool,
+        /// The nodes, if the client has asked for them.
+        cluster: Option<ClusterView>,
     },
+    /// The nodes have changed.
+    Cluster(ClusterView),
     /// A message.
     Message {
         id: MessageId,
@@ -148,6 +153,15 @@ pub(crate) enum FromNode {
     Refused { key: PushKey, error: String },
     /// The last frame, on transports that have no close frame.
     Closed { code: u16, reason: String },
+}
+
+/// The nodes of a cluster, as a client may know them.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct ClusterView {
+    /// How many nodes are alive.
+    pub(crate) size: usize,
+    /// Where this client can reach some of them.
+    pub(crate) urls: Vec<String>,
 }
 
 /// The push or the key that has led to a message.
@@ -259,6 +273,7 @@ impl Serialize for FromNode {
                 channels,
                 user,
                 closes,
+                cluster,
             } => out
                 .field("hello", VERSION)?
                 .field("session", session.to_string())?
@@ -269,7 +284,9 @@ impl Serialize for FromNode {
                 .field("answers", answers)?
                 .field("channels", channels)?
                 .optional("user", user)?
-                .optional("closes", &closes.then_some(true))?,
+                .optional("closes", &closes.then_some(true))?
+                .optional("cluster", cluster)?,
+            Self::Cluster(view) => out.field("cluster", view)?,
             Self::Message { id, topic, cause, message, ask } => out
                 .field("id", id.to_string())?
                 .field("topic", topic)?
@@ -351,6 +368,7 @@ struct NodeFields {
     user: Option<String>,
     #[serde(default)]
     closes: bool,
+    cluster: Option<ClusterView>,
     sender: Option<Shown>,
     answer: Option<PushKey>,
     ask: Option<String>,
@@ -400,7 +418,10 @@ impl FromNode {
                 channels: fields.channels,
                 user: fields.user,
                 closes: fields.closes,
+                cluster: fields.cluster,
             }
+        } else if let Some(view) = fields.cluster {
+            Self::Cluster(view)
         } else if fields.id.is_some() {
             let message = required(message_of(fields.message, fields.binary)?)?;
             let topic = required(fields.topic)?;
@@ -474,127 +495,4 @@ fn to_text(frame: &impl Serialize) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn client_frames_survive_encoding_and_decoding() {
-        let key: PushKey = "00000000000000ab.7".parse().unwrap();
-        let text = Message::text("a|X \u{1f600}\n\"");
-        for said in [
-            FromClient::Push { key: key.clone(), message: text },
-            FromClient::Push { key, message: Message::binary(vec![0, 255]) },
-            FromClient::Push { key: "any".parse().unwrap(), message: Message::text("") },
-            FromClient::Fleeting { key: "any".parse().unwrap(), message: Message::text("x") },
-            FromClient::Confirm(7),
-        ] {
-            assert_eq!(FromClient::decode(&said.encode()).unwrap(), said);
-        }
-    }
-
-    #[test]
-    fn a_push_may_be_any_json() {
-        let read = |text: &str| match FromClient::decode(text) {
-            Ok(FromClient::Push { message, .. }) => message.as_text().unwrap().to_owned(),
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(read(r#"{"id":"a","message":"\u0041b"}"#), "Ab");
-        assert_eq!(read(r#"{"message":{"a": [1, "x"]},"id":"a"}"#), r#"{"a": [1, "x"]}"#);
-        assert_eq!(read(r#"{"id":"a","message":17,"more":null}"#), "17");
-        for wrong in [
-            "",
-            "x",
-            "{}",
-            r#"{"id":"a"}"#,
-            r#"{"id":"","message":""}"#,
-            r#"{"id":"a","message":"x","binary":"eA=="}"#,
-            r#"{"id":"a","binary":"?"}"#,
-            r#"{"confirm":-1}"#,
-            r#"{"id":"a","message":"x","confirm":1}"#,
-        ] {
-            assert!(FromClient::decode(wrong).is_err(), "{wrong}");
-        }
-        let told = FromClient::decode(r#"{"id":"a"}"#).unwrap_err().to_string();
-        assert!(told.contains("`message`"), "the error names the missing field: {told}");
-    }
-
-    fn people() -> Option<Vec<Shown>> {
-        let guest = Shown { principal: None, guest: Some("x".into()), attributes: BTreeMap::new() };
-        let attributes = BTreeMap::from([("status".into(), serde_json::json!({ "away": true }))]);
-        Some(vec![guest, Shown { principal: Some("ana".into()), guest: None, attributes }])
-    }
-
-    #[test]
-    fn node_frames_survive_encoding_and_decoding() {
-        let key: PushKey = "00000000000000ab.7".parse().unwrap();
-        let (session, node) = (SessionId::from_bits(7), NodeId::from_bits(9));
-        let topic = || TopicName::parse("/chat/lobby").unwrap();
-        let id: MessageId = "0000000000000009-17".parse().unwrap();
-        for said in [
-            FromNode::Hello {
-                session,
-                node,
-                resumed: true,
-                series: None,
-                expires: Some(7),
-                answers: false,
-                channels: false,
-                user: None,
-                closes: false,
-            },
-            FromNode::Hello {
-                session,
-                node,
-                resumed: false,
-                series: Some("ab".into()),
-                expires: None,
-                answers: true,
-                channels: true,
-                user: None,
-                closes: false,
-            },
-            FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },
-            FromNode::Message {
-                id,
-                topic: TopicName::private(session),
-                cause: Some(NamedCause { name: "c".into(), keyed_at: Some(7) }),
-                message: Message::binary(vec![1]),
-                ask: Some("7".into()),
-            },
-            FromNode::Answer { to: key.clone(), said: Ok(None) },
-            FromNode::Answer { to: key.clone(), said: Ok(Some("yes".into())) },
-            FromNode::Answer { to: key.clone(), said: Ok(Some(Message::binary(vec![1]))) },
-            FromNode::Answer {
-                to: key.clone(),
-                said: Err(Unanswered { reason: "no".into(), is_temporary: true }),
-            },
-            FromNode::Fleeting { topic: topic(), message: "typing".into(), sender: None },
-            FromNode::Mark { number: 1, position: None },
-            FromNode::Mark { number: 1, position: Some("AQ".into()) },
-            FromNode::Gap { topic: topic(), from: "AQ".into(), to: "AR".into() },
-            FromNode::Presence { topic: topic(), present: Ok(Present { count: 9, people: None }) },
-            FromNode::Presence {
-                topic: topic(),
-                present: Ok(Present { count: 2, people: people() }),
-            },
-            FromNode::Presence { topic: topic(), present: Err("no".into()) },
-            FromNode::Acknowledged { key: key.clone(), level: Level::Replicated, nodes: 2 },
-            FromNode::Refused { key, error: "no".into() },
-            FromNode::Closed { code: 1001, reason: "bye".into() },
-        ] {
-            assert_eq!(FromNode::decode(&said.encode()).unwrap(), Some(said));
-        }
-        assert_eq!(FromNode::decode(r#"{"later":1}"#).unwrap(), None);
-        assert!(FromNode::decode(r#"{"id":"x"}"#).is_err());
-    }
-
-    #[test]
-    fn a_frame_begins_with_its_kind_and_has_no_null() {
-        let id = "0000000000000009-17".parse().unwrap();
-        let topic = TopicName::parse("/a").unwrap();
-        let frame = FromNode::Message { id, topic, cause: None, message: "x".into(), ask: None };
-        assert_eq!(frame.encode(), r#"{"id":"0000000000000009-17","topic":"/a","message":"x"}"#);
-        let frame = FromClient::Fleeting { key: "k".parse().unwrap(), message: vec![1].into() };
-        assert_eq!(frame.encode(), r#"{"id":"k","binary":"AQ==","fleeting":true}"#);
-    }
-}
+mod tests;

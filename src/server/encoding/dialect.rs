@@ -21,7 +21,7 @@ use crate::{
     id::{Answer, Cause, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Attached, Batch, Close, CloseCode, Entry, Gap, Holder, Mark, Position, StoredPush,
+        Attached, Batch, Close, CloseCode, Entry, Gap, Mark, Position, StoredPush,
         wire::postman::{FromClient, FromNode, NamedCause, Shown, Unanswered},
     },
     server::{
@@ -48,6 +48,8 @@ pub(in crate::server) struct Dialect {
     postman: Option<TopicName>,
     /// True if a postman client wants a frame before the close of its WebSocket.
     announces_close: bool,
+    /// True if long frames are sent in parts, because a browser shows no progress within a message.
+    wants_parts: bool,
 }
 
 /// A decoded message from a client.
@@ -80,6 +82,10 @@ impl Dialect {
             protocol: negotiation.protocol,
             postman: negotiation.postman.then(|| path.clone()),
             announces_close: negotiation.postman && is_socket && negotiation.closes,
+            wants_parts: negotiation.postman
+                && is_socket
+                && negotiation.parts
+                && framing == Framing::Bare,
         }
     }
 
@@ -106,9 +112,9 @@ impl Dialect {
         }
     }
 
-    /// Returns the `Hello` frame that a postman client gets right after the greeting. `holder` is
-    /// the client's authenticated identity.
-    pub(in crate::server) fn hello(&self, feed: &Feed, holder: &Holder) -> Option<Bytes> {
+    /// Returns the `Hello` frame that a postman client gets right after the greeting.
+    pub(in crate::server) fn hello(&self, feed: &Feed, negotiation: &Negotiation) -> Option<Bytes> {
+        let Negotiation { holder, vantage, .. } = negotiation;
         self.postman.as_ref()?;
         let Attached { session, resumed, .. } = *feed.attached();
         let series = feed.series.map(|series| format!("{series:016x}"));
@@ -126,12 +132,16 @@ impl Dialect {
             channels: true,
             user: feed.hub().gate().key_of(holder.principal.as_ref()),
             closes: self.announces_close,
+            cluster: vantage.and_then(|vantage| feed.hub().show_cluster(feed.key(), vantage)),
         };
         Some(self.frame(&hello))
     }
 
-    /// Passes the presence, gaps and messages of a batch to `write`, in the order in which they are sent.
-    pub(in crate::server) fn write(&self, batch: &Batch, mut write: impl FnMut(&Bytes)) {
+    /// Passes the presence, gaps and messages of a batch to `out`, in the order in which they are sent.
+    pub(in crate::server) fn write(&self, batch: &Batch, mut out: impl FnMut(&Bytes)) {
+        let mut write = |bytes: &Bytes| {
+            if self.wants_parts { frame::in_parts(bytes, &mut out) } else { out(bytes) }
+        };
         if let Some(presence) =
             batch.presence.as_ref().and_then(|people| self.notice("presence", people))
         {

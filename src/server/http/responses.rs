@@ -230,6 +230,7 @@ pub(crate) fn allow_origin<B, T>(
     headers.append(header::VARY, HeaderValue::from_static("Origin"));
     if Origin::read(request.uri(), request.headers()) == Origin::Same
         || is_listed(request.headers(), listed)
+        || crate::server::request::local::PageOfPeer::is_in(request.extensions())
     {
         grant_access(headers, origin);
     } else if allows_all(listed) {

@@ -102,7 +102,7 @@ impl LongPoll {
         let dialect = Dialect::new(negotiation, poller.path());
         let feed = poller.feed();
         let greeting = dialect.greeting(greeting, feed.session());
-        let hello = dialect.hello(feed, &negotiation.holder);
+        let hello = if ticket.is_first() { dialect.hello(feed, negotiation) } else { None };
         // Two messages without framing would be read as one. And a client from 5.0 on that may be
         // waiting for a handshake would mistake two messages in one answer for the handshake.
         let messages = match negotiation.framing {
@@ -130,7 +130,7 @@ impl LongPoll {
             budget: Budget { messages, ..BUDGET },
             padding: (!padding.is_empty()).then(|| padding.freeze()),
             greeting,
-            hello: hello.filter(|_| ticket.is_first()),
+            hello,
             is_waited_for: negotiation.series.is_none(),
             idle,
             held: None,
@@ -226,6 +226,7 @@ impl LongPoll {
         let _over = ready!(Pin::new(round).poll(cx));
         self.progress = Progress::Answered;
         let (answer, _) = self.held.take().expect("an answer is held");
+        self.poller.allow_for(self.ticket, answer.len());
         Poll::Ready(Ok(answer))
     }
 

@@ -35,10 +35,10 @@ use crate::{
     base::{Tasks, clock},
     id::{SessionId, TopicName},
     proto::{Budget, Close, CloseCode, Detachment, Mark, Position},
-    server::{Feed, feed::PooledBatch},
+    server::{Feed, feed::PooledBatch, request::received::TIME_PER_BYTE},
 };
 
-/// How long a client may take until its next poll. After that, its connection counts as lost.
+/// How long a client may take from the end of an answer to its next poll. After that, its connection counts as lost.
 const AWAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A session whose client polls.
@@ -64,6 +64,8 @@ struct State {
     parked: Option<Waker>,
     /// When the client's last poll ended, if none is open.
     away_since: Option<Instant>,
+    /// How long the last answer may be on its way. Proxies and the kernel hide its progress.
+    transit: Duration,
     /// The answer to the last poll.
     given: LastAnswer,
     /// True if the client has dropped a poll, so that the session is detached, or has been told of its end.
@@ -141,6 +143,7 @@ impl Poller {
             answers: 0,
             parked: None,
             away_since: Some(clock::now()),
+            transit: Duration::ZERO,
             given: LastAnswer::default(),
             is_dropped: false,
         };
@@ -168,8 +171,16 @@ impl Poller {
     /// Returns true if the client has stayed away for too long, or the session is over and has no
     /// open poll.
     pub(in crate::server) fn is_gone(&self, now: Instant) -> bool {
-        let away_since = self.state.lock().away_since;
-        away_since.is_some_and(|since| now >= since + AWAY_TIMEOUT || self.is_over())
+        let State { away_since, transit, .. } = *self.state.lock();
+        away_since.is_some_and(|since| now >= since + transit + AWAY_TIMEOUT || self.is_over())
+    }
+
+    /// Gives the client the time to download an answer of so many bytes.
+    pub(in crate::server) fn allow_for(&self, ticket: Ticket, bytes: usize) {
+        let mut state = self.state.lock();
+        if state.newest == ticket.0 {
+            state.transit = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        }
     }
 
     /// Begins a poll, and ends the one that is parked. The client may report its position in the

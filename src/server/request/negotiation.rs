@@ -9,7 +9,7 @@ use super::{callback::Callback, parameters::list, resume_point::ResumePoint, vie
 use crate::{
     hub::connection::{Connection, Evidence, Transport},
     id::SessionId,
-    proto::{Holder, Position, wire::postman},
+    proto::{Holder, Position, Vantage, wire::postman},
     server::{ClientVersion, Framing, Parameters, poll::poller::Series},
 };
 
@@ -31,6 +31,10 @@ pub(crate) struct Negotiation {
     pub(crate) postman: bool,
     /// True if a postman client wants to know that a close is the node's.
     pub(crate) closes: bool,
+    /// True if a postman client wants long frames of its WebSocket in parts.
+    pub(crate) parts: bool,
+    /// Where a postman client is, if it wants to know the nodes. The caller sets this.
+    pub(crate) vantage: Option<Vantage>,
     /// The people for whom the client requests presence updates, in the topic of its path.
     pub(crate) presence: Viewed,
     /// The series of requests that this one continues, for a postman client without a WebSocket.
@@ -90,6 +94,8 @@ impl Negotiation {
                 Some(_) => return Err(NegotiationError::Postman),
             },
             closes: parameters.has(name::CLOSES),
+            parts: parameters.has(name::PARTS),
+            vantage: None,
             presence: match parameters.get(name::PRESENCE, Viewed::MAX_BYTES) {
                 None if parameters.has(name::PRESENCE) => Viewed::Invalid,
                 text => text.map_or(Viewed::Nobody, |text| Viewed::read(&text)),
@@ -329,9 +335,11 @@ impl NegotiationError {
 pub(crate) mod name {
     pub(crate) const CALLBACK: &str = "jsonptransport";
     pub(crate) const CLOSES: &str = "x-exosphere-closes";
+    pub(crate) const CLUSTER: &str = "x-exosphere-cluster";
     pub(crate) const FRAMEWORK: &str = "x-atmosphere-framework";
     pub(crate) const HEARTBEAT: &str = "x-heartbeat-server";
     pub(crate) const HISTORY: &str = "x-exosphere-history";
+    pub(crate) const PARTS: &str = "x-exosphere-parts";
     pub(crate) const POSITION: &str = "x-exosphere-position";
     pub(crate) const POSTMAN: &str = "x-exosphere-postman";
     pub(crate) const PRESENCE: &str = "x-exosphere-presence";

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How much longer a body may take for each byte that has arrived. So a line of 4 KB a second is fast enough.
-const TIME_PER_BYTE: Duration = Duration::from_micros(250);
+pub(in crate::server) const TIME_PER_BYTE: Duration = Duration::from_micros(250);
 
 /// A complete body, and the memory that it takes.
 #[derive(Debug)]

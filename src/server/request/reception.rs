@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::{Response, header, request::Parts};
 
-use super::parameters::check_head;
+use super::{local::PageOfPeer, parameters::check_head};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{Applicant, Incident, Incidents, connection::Transport},
@@ -143,6 +143,7 @@ impl Admission {
     fn is_from_stranger(&self, request: &Parts) -> bool {
         Origin::read(&request.uri, &request.headers) == Origin::Foreign
             && !responses::is_listed(&request.headers, &self.origins)
+            && !PageOfPeer::is_in(&request.extensions)
     }
 
     /// Checks that a request is unambiguous, and that the node serves the host that it names.

@@ -194,6 +194,9 @@ impl BareProtocol {
     /// Handles a heartbeat that is due. Returns `Some` if the client has timed out.
     fn beat(&mut self, socket: &mut Socket<impl Io>) -> Option<WebSocketEnd> {
         let heartbeat = &mut self.heartbeat;
+        if socket.take_progress() {
+            heartbeat.silent = 0;
+        }
         let queue = socket.queue();
         let is_stuck = !queue.is_empty() && queue.written_bytes() == heartbeat.written_bytes;
         heartbeat.written_bytes = queue.written_bytes();

@@ -65,6 +65,30 @@ pub(crate) fn close(code: u16, reason: &str) -> Bytes {
     }
 }
 
+/// Passes an encoded text message to `write`: a short one as it is, and a long one as several messages. Each of
+/// these begins with `+`, but the last with `=`. The text is not copied.
+pub(crate) fn in_parts(frame: &Bytes, mut write: impl FnMut(&Bytes)) {
+    if frame.len() <= PART_BYTES {
+        return write(frame);
+    }
+    let mut rest = frame.slice(if frame[1] == SHORT { 4 } else { 10 }..);
+    while !rest.is_empty() {
+        let mut end = rest.len().min(PART_BYTES);
+        // A part must not end within a character.
+        while rest.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
+            end -= 1;
+        }
+        let piece = rest.split_to(end);
+        let mut head = begin(opcode::TEXT, 1 + piece.len());
+        head.push(if rest.is_empty() { b'=' } else { b'+' });
+        write(&Bytes::copy_from_slice(&head));
+        write(&piece);
+    }
+}
+
+/// The longest part of a text.
+const PART_BYTES: usize = 16 << 10;
+
 fn frame(opcode: u8, prefix: &[u8], payload: &[u8]) -> Bytes {
     let mut frame = begin(opcode, prefix.len() + payload.len());
     frame.extend_from_slice(prefix);
@@ -114,6 +138,17 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn parts_end_between_characters() {
+        let [first, last] = ["x".repeat(PART_BYTES - 1), "\u{e4}".to_owned()];
+        let mut written = Vec::new();
+        in_parts(&text(Framing::Bare, &format!("{first}{last}")), |bytes| {
+            written.extend_from_slice(bytes)
+        });
+        let parts = [format!("+{first}"), format!("={last}")];
+        assert_eq!(written, parts.map(|part| text(Framing::Bare, &part)).concat());
+    }
 
     /// Decodes `frame` with tungstenite.
     fn read(frame: &[u8]) -> Message {

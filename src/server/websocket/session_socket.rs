@@ -47,6 +47,9 @@ use crate::{
     },
 };
 
+/// How often a client gets a sign of life while its long message is arriving.
+const SHOW_PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
 /// How serving a client ended.
 enum End {
     /// The node ended it, and sends the client a close frame. The client may come back.
@@ -87,6 +90,8 @@ struct Heartbeat {
     every: Duration,
     due: Instant,
     missed: u32,
+    /// When the client was last shown that its long message is arriving.
+    shown: Instant,
     /// True if anything was written since the last heartbeat.
     written: bool,
     /// True if the client wants no heartbeat messages.
@@ -105,7 +110,7 @@ pub(in crate::server) fn serve<IO: Io>(
     let now = clock::now();
     let dialect = Dialect::new(negotiation, path);
     let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
-    let hello = dialect.hello(&feed, &negotiation.holder);
+    let hello = dialect.hello(&feed, negotiation);
     for frame in greeting.into_iter().chain(hello) {
         socket.push(frame);
     }
@@ -114,6 +119,7 @@ pub(in crate::server) fn serve<IO: Io>(
         every,
         due: now + every,
         missed: 0,
+        shown: now,
         written: false,
         is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
     };
@@ -154,7 +160,6 @@ impl SocketProtocol for SessionProtocol {
     }
 
     fn receive(&mut self, socket: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
-        self.heartbeat.missed = 0;
         match incoming {
             Incoming::Message(message) => self
                 .handle_message(socket, message)
@@ -174,6 +179,16 @@ impl SocketProtocol for SessionProtocol {
             }
             Incoming::Failed(SocketError::Violation(_)) => Err(End::Gone(Detachment::Violation)),
             Incoming::Failed(_) => Err(Self::LOST),
+        }
+    }
+
+    /// A client cannot see the progress of its upload, and its pings wait behind that.
+    fn handle_incomplete(&mut self, socket: &mut Socket<impl Io>) {
+        let now = clock::now();
+        if self.dialect.is_postman() && now >= self.heartbeat.shown + SHOW_PROGRESS_EVERY {
+            self.heartbeat.shown = now;
+            let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_silent;
+            socket.push(if has_heartbeats { self.dialect.heartbeat() } else { frame::pong(&[]) });
         }
     }
 
@@ -375,6 +390,9 @@ impl SessionProtocol {
     fn beat(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Option<Close> {
         let heartbeat = &mut self.heartbeat;
         heartbeat.due = now + heartbeat.every;
+        if socket.take_progress() {
+            heartbeat.missed = 0;
+        }
         // Reading pauses while the handler does not keep up, so missing pongs do not count then.
         heartbeat.missed += u32::from(self.blocked.is_none());
         if heartbeat.missed > MAX_MISSED {

@@ -55,6 +55,9 @@ pub(crate) struct Socket<IO> {
     /// The answer to the client's last ping, if the queue had no room for it. Earlier pings then
     /// stay unanswered, which the protocol allows. Boxed, because this is rare.
     pong: Option<Box<Bytes>>,
+    /// True if the last write had to wait for the client.
+    is_stalled: bool,
+    has_progressed: bool,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
@@ -70,6 +73,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
             unread,
             queue: WriteQueue::default(),
             pong: None,
+            is_stalled: false,
+            has_progressed: false,
         }
     }
 
@@ -153,7 +158,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
             {
                 self.push(*pong);
             }
-            ready!(self.queue.poll_flush(cx, &mut self.io))?;
+            let before = self.queue.written_bytes();
+            let flushed = self.queue.poll_flush(cx, &mut self.io);
+            self.has_progressed |= self.is_stalled && self.queue.written_bytes() > before;
+            self.is_stalled = flushed.is_pending();
+            ready!(flushed)?;
             if self.pong.is_none() {
                 return Poll::Ready(Ok(()));
             }
@@ -190,6 +199,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         Poll::Ready(Ok(()))
     }
 
+    /// Returns whether the client has sent any byte since the last call, or has made room for a write that waited.
+    pub(crate) fn take_progress(&mut self) -> bool {
+        mem::take(&mut self.has_progressed)
+    }
+
+    /// Returns true if only a part of the client's next message has arrived.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.reader.buffered_bytes() > 0
+    }
+
     /// Returns true if frames can still be sent.
     pub(crate) fn is_open(&self) -> bool {
         self.state == State::Open
@@ -207,11 +226,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<ReadFrame> {
-        let Self { io, reader, unread, .. } = self;
+        let Self { io, reader, unread, has_progressed, .. } = self;
         let polled = poll_read(io, cx, |mut bytes| {
             if bytes.is_empty() {
                 return Err(SocketError::Ended);
             }
+            *has_progressed = true;
             let frame = reader.read(&mut bytes)?;
             if !bytes.is_empty() {
                 *unread = Bytes::copy_from_slice(bytes);

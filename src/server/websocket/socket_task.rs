@@ -64,6 +64,9 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
         incoming: Incoming,
     ) -> Result<(), Self::End>;
 
+    /// Notes that more of a message has arrived, but not all.
+    fn handle_incomplete(&mut self, _: &mut Socket<impl Io>) {}
+
     /// Queues some output, and returns whether there may be more. If not, wakes `cx` once there is.
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, Self::End>;
 
@@ -213,6 +216,9 @@ impl<IO: Io, P: SocketProtocol> State<IO, P> {
             }
             let Poll::Ready(incoming) = self.socket.poll_next(&mut Context::from_waker(reading))
             else {
+                if self.socket.is_receiving() {
+                    self.protocol.handle_incomplete(&mut self.socket);
+                }
                 return Ok(());
             };
             self.signals.reading.set();

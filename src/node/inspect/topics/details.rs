@@ -35,6 +35,7 @@ impl Node {
         let path = WebSocket::path_of_broadcasts(name);
         filters
             .retain(|filter| path.iter().chain([name]).any(|name| matches(&filter.pattern, name)));
+        let has_state = self.inner.hub.gate().states.interval(name).is_some();
         let look = |core: &Core| {
             let topics = core.replica().topics();
             let awaited = topics.find(name).map_or(0, |key| core.view().awaited(key, &mut 0));
@@ -42,7 +43,16 @@ impl Node {
             topic.history_messages = topics.history_of(name).messages;
             topic.last_value = topics.has_last_value(name);
             let subscriptions = subscriptions(core, name);
-            TopicDetails { topic, filters, limits: limits(core, name), schedules, subscriptions }
+            let version =
+                topics.by_name(name).filter(|_| has_state).map(|topic| topic.log.version.0);
+            TopicDetails {
+                topic,
+                version,
+                filters,
+                limits: limits(core, name),
+                schedules,
+                subscriptions,
+            }
         };
         Some(self.inspect(look).await)
     }

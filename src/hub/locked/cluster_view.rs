@@ -1,0 +1,51 @@
+//! Tells clients the nodes of the cluster, and each change of them.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::RwLock;
+
+use super::Hub;
+use crate::proto::{
+    AttachmentKey, PublicUrls, Roster, Vantage,
+    wire::postman::{ClusterView, FromNode},
+};
+
+/// How many clients are told of a change before each pause. When a peer has died, its clients are more urgent.
+const CLIENTS_AT_ONCE: usize = 100;
+const PAUSE: Duration = Duration::from_millis(20);
+
+impl Hub {
+    pub(crate) fn public_urls(&self) -> &RwLock<PublicUrls> {
+        &self.public_urls
+    }
+
+    /// Returns the nodes as a client may know them, and tells it each later change.
+    pub(crate) fn show_cluster(&self, key: AttachmentKey, vantage: Vantage) -> Option<ClusterView> {
+        self.locked(|state| state.slots.get_mut(&key).map(|slot| slot.vantage = Some(vantage)));
+        self.public_urls.read().view(vantage)
+    }
+
+    /// Takes a new roster, and tells the clients for which it changes something.
+    pub(crate) async fn tell_cluster(&self, roster: &Roster) {
+        let before = self.public_urls.read().clone();
+        self.public_urls.write().handle_roster(roster);
+        for vantage in Vantage::ALL {
+            let view = self.public_urls.read().view(vantage);
+            let Some(view) = view.filter(|view| before.view(vantage).as_ref() != Some(view)) else {
+                continue;
+            };
+            let frame: Arc<str> = FromNode::Cluster(view).encode().into();
+            let keys: Vec<_> = self.locked(|state| {
+                let slots = state.slots.iter().filter(|(_, slot)| slot.vantage == Some(vantage));
+                slots.map(|(key, _)| *key).collect()
+            });
+            for keys in keys.chunks(CLIENTS_AT_ONCE) {
+                for &key in keys {
+                    let frame = Some(Arc::clone(&frame));
+                    self.change_slot(key, |slot| slot.view.get_or_insert_default().cluster = frame);
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}

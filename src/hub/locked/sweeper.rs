@@ -1,0 +1,88 @@
+//! The task that runs all timers: the core's timeouts, and closing connections whose credentials have expired.
+
+use std::{task::Waker, time::Instant};
+
+use super::{EXPIRED, Hub, State};
+use crate::proto::{AttachmentKey, Close, CloseCode, Core, Detachment};
+
+/// How many slices of long work the sweeper does before it lets other tasks run.
+const SLICES_AT_ONCE: usize = 32;
+
+impl Hub {
+    /// Schedules an attachment to expire at `end`, in place of any earlier time. Its session continues when the client
+    /// reconnects.
+    pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
+        self.change(|state, _| {
+            if let Some(slot) = state.slots.get_mut(&key) {
+                if let Some(before) = slot.expires.replace(end) {
+                    state.expiries.remove(&(before, key));
+                }
+                state.expiries.insert((end, key));
+            }
+        });
+    }
+
+    /// Runs the core's timeouts and expires attachments, until the node ends.
+    pub(crate) async fn sweep(&self) {
+        loop {
+            let due = self.locked(|state| {
+                state.sweep_at = state.next_timeout();
+                state.sweep_at
+            });
+            let sleep = async {
+                match due {
+                    Some(due) => tokio::time::sleep_until(due.into()).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.tasks.cancelled() => return,
+                () = self.timeout.notified() => {}
+                () = sleep => {
+                    self.read_calendar();
+                    for _ in 0..SLICES_AT_ONCE {
+                        let (is_more_due, _discarded) = self.with(sweep_slice);
+                        if !is_more_due {
+                            break;
+                        }
+                    }
+                    for waker in self.change(State::end_expired) { waker.wake(); }
+                }
+            }
+        }
+    }
+}
+
+/// Runs the core's timeouts. Returns whether more are due, and the messages to free outside the lock.
+fn sweep_slice(core: &mut Core, now: Instant) -> (bool, impl Sized + use<>) {
+    *core.outputs().discarded = Some(Vec::with_capacity(1_024));
+    core.handle_timeout(now);
+    (core.poll_timeout().is_some_and(|due| due <= now), core.outputs().discarded.take())
+}
+
+impl State {
+    /// Returns when the sweeper has something to do.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        let expiry = self.expiries.first().map(|(end, _)| *end);
+        self.core.poll_timeout().into_iter().chain(expiry).min()
+    }
+
+    /// Ends the attachments whose credentials have expired. Returns the tasks to wake.
+    fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        let kept = self.core.limits().session_kept;
+        while let Some(&(end, key)) = self.expiries.first()
+            && end <= now
+        {
+            self.expiries.pop_first();
+            self.take_back(key);
+            self.core.detach(key, Detachment::Resumed, kept, now);
+            if let Some(slot) = self.slots.get_mut(&key) {
+                slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
+                wakers.extend(slot.alert());
+            }
+        }
+        wakers
+    }
+}

@@ -1,0 +1,44 @@
+//! Passes the URLs of nodes between gossip and the clients.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use tracing::Span;
+
+use super::Node;
+
+impl Node {
+    /// Starts the task that tells clients each change of the nodes.
+    pub(super) fn follow_urls(&self) {
+        let hub = Arc::clone(&self.inner.hub);
+        let inner = Arc::downgrade(&self.inner);
+        let mut rosters = self.inner.mesh.roster();
+        hub.public_urls().write().handle_roster(&rosters.borrow_and_update());
+        self.inner.hub.tasks().spawn(Span::current(), async move {
+            let follow = async {
+                while rosters.changed().await.is_ok() {
+                    let roster = rosters.borrow_and_update().clone();
+                    hub.tell_cluster(&roster).await;
+                    let ports = hub.public_urls().read().page_ports();
+                    if let Some(inner) = inner.upgrade()
+                        && inner.mesh.announcement().page_ports != ports
+                    {
+                        inner.mesh.announce(|own| own.page_ports = ports).await;
+                    }
+                }
+            };
+            hub.tasks().until_cancelled(follow).await;
+        });
+    }
+
+    /// Announces the first loopback address on which this node serves clients.
+    pub(super) async fn announce_listener(&self, addr: SocketAddr, is_secure: bool) {
+        if addr.ip().is_loopback() {
+            self.inner.hub.public_urls().write().handle_listener(addr.port());
+            let url = format!("{}://{addr}", if is_secure { "https" } else { "http" });
+            self.inner
+                .mesh
+                .announce(|own| own.local_url = own.local_url.take().or(Some(url)))
+                .await;
+        }
+    }
+}

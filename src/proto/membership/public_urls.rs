@@ -1,0 +1,179 @@
+//! Decides which URLs of nodes a client learns, and which pages of other nodes may connect.
+//!
+//! A URL that the application has set is public. A loopback URL is only for a client that has dialed this node's own
+//! loopback port: behind a proxy it would be an internal address, and mean the client's machine.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use crate::proto::{Member, MemberState, Roster, wire::postman::ClusterView};
+
+/// The most URLs that a client learns. Each node lists those that follow it, so all are used.
+const MAX_URLS: usize = 16;
+
+/// The most loopback ports that are remembered. Beyond that, only pages of live nodes may connect.
+const MAX_PAGE_PORTS: usize = 128;
+
+/// Where clients reach the nodes of a cluster.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct PublicUrls {
+    /// The number of nodes, or 0 before the first roster.
+    size: usize,
+    /// The URLs of the active nodes. This node's are last.
+    urls: Vec<String>,
+    own_ports: BTreeSet<u16>,
+    page_ports: BTreeSet<u16>,
+}
+
+/// Where a client is.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Vantage {
+    /// Anywhere, or behind a proxy.
+    Remote,
+    /// On this machine, which it calls by a loopback address.
+    Loopback,
+    /// On this machine, which it calls `localhost`. Its cookies belong to that name.
+    Localhost,
+}
+
+impl Vantage {
+    pub(crate) const ALL: [Self; 3] = [Self::Remote, Self::Loopback, Self::Localhost];
+}
+
+impl PublicUrls {
+    pub(crate) fn handle_roster(&mut self, roster: &Roster) {
+        let members = roster.members();
+        let Some(at) = members.iter().position(|member| member.this) else { return };
+        self.size = members.len();
+        self.urls.clear();
+        for member in members[at + 1..].iter().chain(&members[..=at]) {
+            let told = member.announcement();
+            let is_here = share_a_machine(member, &members[at]);
+            let local = told.local_url.as_ref().filter(|_| is_here);
+            if member.state() == MemberState::Active {
+                self.urls.extend(told.url.as_ref().or(local).cloned());
+            }
+            let ports = told.url.iter().chain(local).filter_map(|url| loopback_port(url));
+            if member.this {
+                self.own_ports.extend(ports.clone());
+            }
+            for port in ports.chain(told.page_ports.iter().copied().filter(|_| is_here)) {
+                if self.page_ports.len() < MAX_PAGE_PORTS {
+                    self.page_ports.insert(port);
+                }
+            }
+        }
+    }
+
+    /// Notes that this node listens on a loopback port. Its first client may come before the next roster.
+    pub(crate) fn handle_listener(&mut self, port: u16) {
+        self.own_ports.insert(port);
+    }
+
+    /// Returns where a client is that has dialed this host and port, and shows no sign of a proxy.
+    pub(crate) fn vantage(&self, dialed: &str) -> Vantage {
+        if !loopback_port(dialed).is_some_and(|port| self.own_ports.contains(&port)) {
+            Vantage::Remote
+        } else if dialed.starts_with("localhost") {
+            Vantage::Localhost
+        } else {
+            Vantage::Loopback
+        }
+    }
+
+    pub(crate) fn view(&self, vantage: Vantage) -> Option<ClusterView> {
+        let urls = self.urls.iter().filter_map(|url| match vantage {
+            _ if loopback_port(url).is_none() => Some(url.clone()),
+            Vantage::Remote => None,
+            Vantage::Loopback => Some(url.clone()),
+            Vantage::Localhost => {
+                Some(url.replace("/127.0.0.1:", "/localhost:").replace("[::1]", "localhost"))
+            }
+        });
+        (self.size > 0)
+            .then(|| ClusterView { size: self.size, urls: urls.take(MAX_URLS).collect() })
+    }
+
+    /// Returns whether a node on this machine has served a page of this origin. That node may be dead.
+    pub(crate) fn is_page_of_peer(&self, origin: &str) -> bool {
+        loopback_port(origin).is_some_and(|port| {
+            self.page_ports.contains(&port)
+                || self.urls.iter().any(|url| loopback_port(url) == Some(port))
+        })
+    }
+
+    /// Returns the ports that nodes which start later must learn.
+    pub(crate) fn page_ports(&self) -> Vec<u16> {
+        self.page_ports.iter().copied().collect()
+    }
+}
+
+fn share_a_machine(one: &Member, other: &Member) -> bool {
+    let [one, other] = [one, other].map(|member| member.addr.ip().to_canonical());
+    one == other || one.is_loopback() && other.is_loopback()
+}
+
+/// Returns the port of a URL without a path, or of a host with a port, if the host is the loopback.
+fn loopback_port(url: &str) -> Option<u16> {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let usual = if scheme == "https" { "443" } else { "80" };
+    let (host, port) =
+        rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, usual));
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_loopback =
+        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    port.parse().ok().filter(|_| is_loopback)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::NodeId, proto::Announcement};
+
+    fn member(number: u8, machine: u8, change: impl FnOnce(&mut Announcement)) -> Member {
+        let local_url = Some(format!("http://127.0.0.1:800{number}"));
+        let mut told = Announcement { local_url, ..Announcement::default() };
+        change(&mut told);
+        let addr = ([10, 0, 0, machine], u16::from(number)).into();
+        Member::new(NodeId::from_bits(number.into()), addr, Some(told.into()))
+    }
+
+    fn beside(others: impl IntoIterator<Item = Member>) -> PublicUrls {
+        let mut urls = PublicUrls::default();
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), others));
+        urls
+    }
+
+    #[test]
+    fn only_who_has_dialed_this_node_learns_loopback_urls_of_this_machine() {
+        let urls = beside([
+            member(2, 1, |_| {}),
+            member(3, 1, |told| told.state = MemberState::Draining),
+            member(4, 2, |_| {}),
+            member(5, 2, |told| told.url = Some("https://e.example".into())),
+        ]);
+        let seen = |dialed| urls.view(urls.vantage(dialed)).unwrap().urls.join(" ");
+        assert_eq!(
+            seen("127.0.0.1:8001"),
+            "http://127.0.0.1:8002 https://e.example http://127.0.0.1:8001"
+        );
+        assert_eq!(
+            seen("localhost:8001"),
+            "http://localhost:8002 https://e.example http://localhost:8001"
+        );
+        for proxy in ["localhost", "127.0.0.1:5173", "a.example:8001", "localhost.example:8001", ""]
+        {
+            assert_eq!(seen(proxy), "https://e.example");
+        }
+    }
+
+    #[test]
+    fn a_page_outlives_its_node_also_on_nodes_that_start_later() {
+        let mut urls = beside([member(2, 1, |_| {}), member(3, 2, |_| {})]);
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), []));
+        let later = beside([member(4, 1, |told| told.page_ports = urls.page_ports())]);
+        assert!(later.is_page_of_peer("http://localhost:8002"));
+        for stranger in ["http://localhost:8003", "http://a.example:8002", "null"] {
+            assert!(!later.is_page_of_peer(stranger));
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Recognizes clients on the node's own machine, which may use all of its nodes without a setting.
+
+use http::{Extensions, header, request::Parts};
+
+use super::negotiation::name;
+use crate::{hub::Hub, proto::Vantage, server::Parameters};
+
+/// Headers that show that a request has passed a proxy.
+const FORWARDED: [&str; 5] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
+
+/// Marks a request of a page that another node on this machine has served.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct PageOfPeer;
+
+impl PageOfPeer {
+    /// Marks the request, if it is one.
+    pub(in crate::server) fn mark(request: &mut Parts, hub: &Hub) {
+        let Some(Ok(origin)) = request.headers.get(header::ORIGIN).map(|value| value.to_str())
+        else {
+            return;
+        };
+        let urls = hub.public_urls().read();
+        if urls.is_page_of_peer(origin)
+            && direct_host(request).is_some_and(|host| urls.vantage(host) != Vantage::Remote)
+        {
+            request.extensions.insert(Self);
+        }
+    }
+
+    pub(in crate::server) fn is_in(extensions: &Extensions) -> bool {
+        extensions.get::<Self>().is_some()
+    }
+}
+
+/// Returns where a client is, if it asks for the nodes. It names the host that it has dialed, because a proxy may
+/// replace `Host` without a trace.
+pub(in crate::server) fn vantage_of(request: &Parts, hub: &Hub) -> Option<Vantage> {
+    let dialed = Parameters::new(&request.uri, &request.headers).get(name::CLUSTER, 300)?;
+    let host = direct_host(request).filter(|host| *host == dialed);
+    Some(host.map_or(Vantage::Remote, |host| hub.public_urls().read().vantage(host)))
+}
+
+/// Returns the host and port that a request names, unless it has passed a proxy.
+fn direct_host(request: &Parts) -> Option<&str> {
+    if FORWARDED.iter().any(|name| request.headers.contains_key(*name)) {
+        return None;
+    }
+    match request.headers.get(header::HOST) {
+        Some(host) => host.to_str().ok(),
+        None => Some(request.uri.authority()?.as_str()),
+    }
+}
