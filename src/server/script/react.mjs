@@ -1,7 +1,5 @@
 // Hooks for React 18 and later. Importing and rendering them connects nothing, so they are safe on a server.
 
-"use client";
-
 import { createContext, createElement, useCallback, useContext, useEffect, useInsertionEffect, useMemo, useReducer, useRef, useState, useSyncExternalStore } from "react";
 import { connect, ConnectionError } from "./exosphere.mjs";
 
