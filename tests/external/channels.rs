@@ -43,6 +43,15 @@ async fn the_script_keeps_its_rules_in_seeded_runs_and_in_known_cases() {
     }
 }
 
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn react_never_renders_the_data_of_one_user_for_the_next() {
+    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
+        return;
+    };
+    drive(&["pages/script/react-users.mjs", "--chromium", &chromium]).await;
+}
+
 /// Goal: a React page with 20 channels on one connection gets each message once, and in its publisher's order,
 /// through kills of the nodes behind nginx and an expired session. `ROUNDS=20` sets the number of kills.
 #[tokio::test]

@@ -12,10 +12,15 @@ export function ExosphereProvider(props: {
   url?: string | string[] | null;
   options?: Options<any, any>;
   client?: Client<any, any> | null;
+  /**
+   * The id of the signed-in user, or null or undefined for nobody. From the first render with another one, no hook
+   * returns anything of the user before, and the client connects again with the current credentials.
+   */
+  user?: string | number | null | undefined;
   children?: ReactNode;
 }): ReactElement;
 
-/** Returns the provider's client. It is null on a server, and in the first render. */
+/** Returns the provider's client. It is null on a server, in the first render, and in the first one for another `user`. */
 export function useClient<In = Incoming, Out = Outgoing>(): Client<In, Out> | null;
 
 /** Returns the state of the connection. Show your sign-in form while it is `unauthorized`. */

@@ -7,6 +7,8 @@ import { connect, ConnectionError } from "./exosphere.mjs";
  * @typedef {object} Tenure One user's time with one provider's settings. All that a hook keeps belongs to one.
  * @property {import("./exosphere.js").Client<any, any> | null} client
  * @property {string | null} user
+ * @property {Tenure["client"]} greeted The last client that has learned its user.
+ * @property {number} turn How many tenures the client has ended before.
  * @property {boolean} isOver
  * @property {Set<Binding>} waiting The bindings whose pushes wait for the client.
  */
@@ -14,26 +16,33 @@ import { connect, ConnectionError } from "./exosphere.mjs";
 /** @type {import("react").Context<{ client: Tenure["client"], tenure: Tenure } | undefined>} */
 const Context = createContext(undefined);
 
-const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "parameters"];
+/** @type {WeakMap<object, unknown>} For which value of the prop `user` each client has connected. A client may outlast its provider. */
+const USERS = new WeakMap();
+
+const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "parameters"];
 
 const FIRST_VIEW = { state: "subscribing", error: null, messages: [] };
 /** @type {import("./exosphere.js").StateView<any>} */
 const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
 /** @type {typeof import("./react.js").ExosphereProvider} */
-export function ExosphereProvider({ url, options = {}, client: given, children }) {
+export function ExosphereProvider(props) {
+  const { url, options = {}, client: given, children } = props;
+  const user = "user" in props ? props.user ?? null : undefined;
   const latest = useLatest(options);
+  const latestUser = useLatest(user);
   // Callbacks may change without a new connection. JSON leaves them out.
   const settings = given === undefined && url !== undefined && url !== null ? JSON.stringify([url, options]) : null;
   const [made, setMade] = useState(null);
-  const client = given ?? (made?.settings === settings ? made.client : null);
+  const existing = given ?? (made?.settings === settings ? made.client : null);
   useEffect(() => {
     if (settings === null) return undefined;
     const [urls, fixed] = JSON.parse(settings);
     let own = null;
     // A moment later, so that StrictMode's trial mount opens no connection.
     const timer = setTimeout(() => {
-      own = connect(urls, forward(latest, { ...latest.current, ...fixed }));
+      own = connect(urls, forward(latest, { ...latest.current, ...fixed }, () => isFor(own, latestUser.current)));
+      USERS.set(own, latestUser.current);
       setMade({ settings, client: own });
     });
     return () => {
@@ -41,9 +50,10 @@ export function ExosphereProvider({ url, options = {}, client: given, children }
       setMade(null);
       own?.close();
     };
-  }, [settings, latest]);
-  useLateOptions(given === undefined ? client : null, options);
-  const tenure = useTenure(client, given ?? settings);
+  }, [settings, latest, latestUser]);
+  useLateOptions(given === undefined ? existing : null, options);
+  const client = useClientFor(existing, user);
+  const tenure = useTenure(client, given ?? settings, user);
   return createElement(Context.Provider, { value: useMemo(() => ({ client, tenure }), [client, tenure]) }, children);
 }
 
@@ -96,17 +106,18 @@ export function useChannel(topic, options = {}) {
     };
   }, [client, reading, latest, wantsPresence]);
   // Never show what belongs to the topic or the user before.
-  const { state, error, messages } = shown.reading === reading ? shown.view : FIRST_VIEW;
+  const { state, error, messages } = shown.reading === reading && !hasEnded(tenure) ? shown.view : FIRST_VIEW;
   const kept = useMemo(() => (messages.length > keep ? messages.slice(messages.length - keep) : messages), [messages, keep]);
   return /** @type {any} */ ({ state, error, messages: kept, ...binding.actions });
 }
 
 /** @type {typeof import("./react.js").usePresence} */
 export function usePresence(topic) {
+  const { tenure } = useProvided();
   const [seen, setSeen] = useState(null);
   const { state, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
   // `push` stands for the topic and the user.
-  return seen?.push === push && state !== "refused" && state !== "closed" ? seen.presence : null;
+  return seen?.push === push && !hasEnded(tenure) && state !== "refused" && state !== "closed" ? seen.presence : null;
 }
 
 /** @type {typeof import("./react.js").useSharedState} */
@@ -127,7 +138,7 @@ export function useSharedState(topic, reduce, { rows } = {}) {
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
   }, [client, binding, own, latest]);
-  return { ...(shown.binding === binding ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
+  return { ...(shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
 }
 
 /** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
@@ -203,31 +214,81 @@ class Binding {
 }
 
 /**
- * Returns the current tenure. A new one begins with another source, and whenever the client has another user.
+ * Renews the client when the prop `user` changes. Until then it returns null, because the client has another user's data.
+ * @param {Tenure["client"]} client
+ * @param {unknown} user Null for nobody, and undefined without the prop.
+ * @returns {Tenure["client"]}
+ */
+function useClientFor(client, user) {
+  const [, renderAgain] = useReducer(() => ({}), {});
+  const isTheirs = isFor(client, user);
+  useEffect(() => {
+    if (client === null || user === undefined) return;
+    const before = USERS.get(client);
+    USERS.set(client, user);
+    // Before its first user, a page may hold that user's saved session.
+    if (before !== undefined && before !== user) client.renew({ forget: before !== null || client.user !== null });
+    if (!isTheirs) renderAgain();
+  }, [client, user, isTheirs]);
+  return isTheirs ? client : null;
+}
+
+/** @type {(client: Tenure["client"], user: unknown) => boolean} */
+function isFor(client, user) {
+  return user === undefined || USERS.get(client) === undefined || USERS.get(client) === user;
+}
+
+/**
+ * Returns the current tenure. A new one begins with another source, and whenever the page or the client has another user.
  * @param {Tenure["client"]} client
  * @param {unknown} source
+ * @param {unknown} user
  * @returns {Tenure}
  */
-function useTenure(client, source) {
-  const [turn, nextTurn] = useReducer((/** @type {number} */ count) => count + 1, 0);
-  const tenure = useMemo(() => ({ source, turn, client: null, user: null, isOver: false, waiting: new Set() }), [source, turn]);
+function useTenure(client, source, user) {
+  const [turns] = useState(() => new Turns());
+  const turn = useSyncExternalStore(turns.subscribe, turns.read, turns.read);
+  const tenure = useMemo(() => ({ turn, client: null, user: null, greeted: null, isOver: false, waiting: new Set() }), [source, user, turn]);
   // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
   useInsertionEffect(() => void (tenure.client = client), [tenure, client]);
   useInsertionEffect(() => {
+    turns.tenure = tenure;
     tenure.isOver = false;
     return () => end(tenure);
   }, [tenure]);
   useEffect(() => {
     if (client === null) return undefined;
-    const change = () => tenure.isOver || (end(tenure), nextTurn());
+    const change = () => tenure.isOver || (end(tenure), turns.changed());
     // The first hello of a new client calls no `onUser`.
-    const compare = () => (client.user !== null && (tenure.user ??= client.user) !== client.user ? change() : undefined);
+    const compare = () => {
+      if (client.user === null) return;
+      tenure.user ??= client.user;
+      tenure.greeted = client;
+      if (hasEnded(tenure)) change();
+    };
     const stops = [client.on("user", change), client.on("state", compare)];
     compare();
     for (const binding of tenure.waiting) binding.flush();
     return () => stops.forEach((stop) => stop());
   }, [tenure, client]);
   return tenure;
+}
+
+/** Counts tenures. It is an external store, because React may put off a change of state behind a render for the next user. */
+class Turns {
+  /** @type {Tenure | null} The tenure on the screen. */
+  tenure = null;
+  changed = () => {};
+  read = () => (this.tenure === null ? 0 : this.tenure.turn + Number(hasEnded(this.tenure)));
+  subscribe = (/** @type {() => void} */ changed) => {
+    this.changed = changed;
+    return () => (this.changed = () => {});
+  };
+}
+
+/** @type {(tenure: Tenure) => boolean} Also true before the provider has heard of the next user. */
+function hasEnded({ isOver, greeted, user }) {
+  return isOver || (greeted !== null && greeted.user !== user);
 }
 
 /** @param {Tenure} tenure */

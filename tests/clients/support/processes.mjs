@@ -93,6 +93,6 @@ export async function eventually(what, condition) {
 export async function bundle(contents, more = {}) {
   const alias = { exosphere: here("../../../src/server/script/exosphere.mjs"), "exosphere/react": here("../../../src/server/script/react.mjs") };
   const stdin = { contents, loader: /** @type {const} */ ("jsx"), resolveDir: here(".") };
-  const { outputFiles } = await build({ stdin, alias, bundle: true, write: false, jsx: "automatic", nodePaths: [here("../node_modules")], logLevel: "error", ...more });
+  const { outputFiles } = await build({ stdin, bundle: true, write: false, jsx: "automatic", nodePaths: [here("../node_modules")], logLevel: "error", ...more, alias: { ...alias, ...more.alias } });
   return outputFiles[0].text;
 }
