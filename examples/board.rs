@@ -5,6 +5,7 @@
 
 use std::{
     env,
+    fs::File,
     os::unix::process::CommandExt,
     path::Path,
     process::{Command, ExitCode},
@@ -40,9 +41,13 @@ fn build_page() -> Result<(), String> {
         Ok(_) => Err(format!("`npm {}` failed in {}", args.join(" "), page.display())),
         Err(error) => Err(format!("cannot start npm: {error}")),
     };
+    // Two nodes may start at once. They build in turn, and neither removes the files that the other is reading.
+    let turn =
+        File::open(page).map_err(|error| format!("cannot open {}: {error}", page.display()))?;
+    turn.lock().map_err(|error| format!("cannot lock {}: {error}", page.display()))?;
     let modified = |file| page.join(file).metadata().and_then(|file| file.modified()).ok();
     if modified("node_modules/.package-lock.json") < modified("package-lock.json") {
         npm(&["ci", "--ignore-scripts"])?;
     }
-    npm(&["run", "--silent", "build"])
+    npm(&["run", "--silent", "build", "--", "--no-emptyOutDir"])
 }

@@ -3,12 +3,6 @@
 use axum::{Router, response::Html, routing::get};
 use exosphere::{Close, Message, Node, Session};
 
-/// Handles the page's one connection. The page asks there which node it has reached.
-async fn which_node(session: Session, _: Message) -> Result<(), Close> {
-    session.answer(session.cluster().node().short()).await?;
-    Ok(())
-}
-
 /// Publishes what a client says to everyone in its room, on every node.
 async fn chat(session: Session, message: Message) -> Result<(), Close> {
     session.topic().publish(message).await?;
@@ -34,7 +28,7 @@ async fn count_nodes(node: &Node) {
 async fn main() -> Result<(), exosphere::Error> {
     let addr = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned());
     let node = Node::builder("hello")
-        .route("/live", which_node)
+        .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
         .authorize("/chat/{room}", async |_| Ok(())) // the guard: anybody may subscribe
         .route("/chat/{room}", chat)
         .from_env()

@@ -1,9 +1,9 @@
-//! Boards in a file, for one node. It needs no server, so one command runs the example.
+//! Boards in a file, which the nodes of one machine share. It needs no server, so one command runs the example.
 
 use std::{fs::File, os::unix::fs::OpenOptionsExt, path::Path, sync::Arc};
 
 use anyhow::{Context, Result};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{ConcurrencyMode, Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::{
     board::{Board, Change, SAMPLE},
@@ -23,7 +23,8 @@ impl Embedded {
     pub(crate) fn open(file: &Path) -> Result<Self> {
         // The file has the key that signs tokens.
         File::options().create(true).append(true).mode(0o600).open(file)?;
-        let database = Database::create(file)?;
+        let database =
+            Database::builder().set_concurrency_mode(ConcurrencyMode::MultiWriter).create(file)?;
         let transaction = database.begin_write()?;
         if transaction.open_table(BOARDS)?.get(SAMPLE)?.is_none() {
             let json = serde_json::to_string(&Board::sample())?;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use exosphere::{
-    Access, Builder, Close, HandlerError, History, Message, Principal, Refusal, Retry, Session,
-    Versioned, with_state,
+    Access, Builder, HandlerError, History, Message, Principal, Refusal, Retry, Session, Versioned,
+    with_state,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -19,7 +19,6 @@ const BOARD: &str = "/board/{id}";
 pub(crate) fn routes(builder: Builder, store: Store) -> Builder {
     let [members, boards, versions] = [store.clone(), store.clone(), store.clone()];
     builder
-        .route("/live", which_node) // where pages connect
         .route(BOARD, with_state(store, handle))
         .authorize(BOARD, move |access| members_only(members.clone(), access))
         .state(BOARD, move |access| load(boards.clone(), access))
@@ -28,11 +27,6 @@ pub(crate) fn routes(builder: Builder, store: Store) -> Builder {
         })
         .share_presence(BOARD, &[])
         .inbox(History { messages: 20, ..History::default() })
-}
-
-async fn which_node(session: Session, _: Message) -> Result<(), Close> {
-    session.answer(json!(session.cluster().node().short())).await?;
-    Ok(())
 }
 
 async fn members_only(store: Store, access: Access) -> Result<(), Refusal> {

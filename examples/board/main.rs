@@ -23,7 +23,7 @@ use std::{
 use anyhow::{Context, Result};
 use axum::{Router, body::Bytes, http::header::CONTENT_TYPE, response::Html, routing::get};
 use clap::Parser;
-use exosphere::{Node, Security};
+use exosphere::{Node, Security, with_state};
 use tracing_subscriber::EnvFilter;
 
 use crate::{embedded::Embedded, postgres::Postgres, sign_in::Tokens, store::Store};
@@ -37,7 +37,7 @@ struct Arguments {
     /// PostgreSQL, as postgres://USER:PASSWORD@HOST:PORT/NAME. Nodes with the same database are one cluster.
     #[arg(long, value_name = "URL")]
     database: Option<String>,
-    /// The embedded database of a single node.
+    /// The embedded database. Nodes with the same file are one cluster.
     #[arg(long, conflicts_with = "database", default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/board.redb"))]
     file: PathBuf,
     /// The folder of the built page.
@@ -54,20 +54,26 @@ async fn main() -> Result<()> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
 
-    let page = page(&arguments.page).context("no page: `cargo run --example board` builds it")?;
+    let page = page(&arguments.page).with_context(|| {
+        format!(
+            "no page in {}: run `cargo run --example board` to build it, or name its folder with --page",
+            arguments.page.display()
+        )
+    })?;
     let store = match &arguments.database {
         Some(url) => Store::Postgres(
             Postgres::connect(url).await.context("start PostgreSQL, or correct --database")?,
         ),
         None => Store::Embedded(
             Embedded::open(&arguments.file)
-                .context("cannot open --file; several nodes need --database")?,
+                .with_context(|| format!("cannot open --file {}", arguments.file.display()))?,
         ),
     };
     let tokens = Tokens::new(&store.random("tokens").await?, arguments.token_seconds)?;
     let sign_in = tokens.clone().routes();
     let builder = Node::builder(format!("board-{:.8}", store.random("cluster").await?))
         .security(Security::secret(store.random("nodes").await?.as_bytes()))
+        .route("/live", with_state(tokens.clone(), sign_in::spare_token)) // where pages connect
         .authenticate(move |request| tokens.clone().authenticate(request));
     let node = live::routes(builder, store).from_env().start().await?;
     node.drain_on_signal();

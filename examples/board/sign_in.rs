@@ -9,9 +9,10 @@ use axum::{
     http::{Response, StatusCode, request::Parts},
     routing::post,
 };
-use exosphere::Principal;
+use exosphere::{HandlerError, Message, Principal, Refusal, Session};
 use jsonwebtoken::{DecodingKey, EncodingKey, Header, Validation, get_current_timestamp};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::board::{NAME_RULE, is_name};
 
@@ -60,6 +61,12 @@ impl Tokens {
         Err(response)
     }
 
+    /// Returns an access token. Check here that the user still exists.
+    fn trade(&self, refresh: &str) -> Option<String> {
+        let claims = self.verify(refresh, "refresh")?;
+        Some(self.issue(claims.sub, "access", self.access_seconds))
+    }
+
     fn issue(&self, user: String, audience: &str, seconds: u64) -> String {
         let claims =
             Claims { sub: user, aud: audience.to_owned(), exp: get_current_timestamp() + seconds };
@@ -91,9 +98,18 @@ async fn sign_in(State(tokens): State<Tokens>, name: String) -> Answer {
     Ok(tokens.issue(name, "refresh", REFRESH_SECONDS))
 }
 
-/// Returns an access token. Check here that the user still exists.
 async fn renew(State(tokens): State<Tokens>, refresh: String) -> Answer {
-    let claims = tokens.verify(&refresh, "refresh");
-    let claims = claims.ok_or((StatusCode::UNAUTHORIZED, "Please sign in again."))?;
-    Ok(tokens.issue(claims.sub, "access", tokens.access_seconds))
+    tokens.trade(&refresh).ok_or((StatusCode::UNAUTHORIZED, "Please sign in again."))
+}
+
+/// Does the same over a page's connection. Without a load balancer, `/api/token` dies with the page's first node.
+pub(crate) async fn spare_token(
+    tokens: Tokens,
+    session: Session,
+    message: Message,
+) -> Result<(), HandlerError> {
+    let token = tokens.trade(&message.parse_json::<String>()?);
+    let token = token.ok_or_else(|| Refusal::new("Please sign in again."))?;
+    session.answer(json!({ "token": token, "seconds": tokens.access_seconds })).await?;
+    Ok(())
 }

@@ -29,7 +29,7 @@ async fn a_page_shows_a_streamed_answer_exactly_through_a_reload_and_a_kill() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn the_page_of_hello_shows_its_node_and_fits_a_phone() {
+async fn the_page_of_hello_fits_a_phone_and_outlives_its_nodes_in_time() {
     drive("hello", "hello").await;
 }
 

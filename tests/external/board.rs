@@ -39,6 +39,13 @@ async fn people_share_a_board_on_the_embedded_database() {
     drive_board("embedded", &["--shots", shots]).await;
 }
 
+/// Goal: with no proxy and no setting, a page goes on within 3 s of its node's death, and still gets new tokens.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_page_outlives_its_nodes_on_the_embedded_database_in_time() {
+    drive_board("twice", &[]).await;
+}
+
 /// Goal: each move is stored once, and four pages end with the database's board.
 ///
 /// Method: each of `ROUNDS` rounds has 100 moves, and kills one of three nodes behind nginx. In the last round and

@@ -1,7 +1,7 @@
 // Signs in, and connects as that user.
 
-import { ExosphereProvider } from "exosphere/react";
-import { useState } from "react";
+import { ExosphereProvider, useClient, useConnection } from "exosphere/react";
+import { type RefObject, useEffect, useRef, useState } from "react";
 import { Board } from "./Board";
 import { Avatar, Entry } from "./parts";
 
@@ -16,20 +16,45 @@ export function App() {
     setUser(next);
   }
 
+  return user ? <SignedIn user={user} onSignOut={() => become(null)} /> : <SignIn onUser={become} />;
+}
+
+function SignedIn({ user, onSignOut }: { user: User; onSignOut: () => void }) {
+  const tokenRef = useRef("");
+
   /** The client calls this for each connection, and before its token expires. */
   async function parameters() {
-    const response = await fetch("/api/token", { method: "POST", body: user?.refresh });
-    if (response.status === 401) become(null);
-    if (!response.ok) throw new Error(`no access token: status ${response.status}`);
-    return { token: await response.text() };
+    const response = await fetch("/api/token", { method: "POST", body: user.refresh }).catch(() => null);
+    if (response?.status === 401) onSignOut();
+    if (response?.ok) tokenRef.current = await response.text();
+    if (!tokenRef.current) throw new Error("/api/token gives no access token");
+    return { token: tokenRef.current };
   }
 
-  if (!user) return <SignIn onUser={become} />;
   return (
     <ExosphereProvider url="/live" options={{ json: true, parameters }}>
-      <Board topic="/board/launch" user={user.name} onSignOut={() => become(null)} />
+      <SpareToken refresh={user.refresh} tokenRef={tokenRef} />
+      <Board topic="/board/launch" user={user.name} onSignOut={onSignOut} />
     </ExosphereProvider>
   );
+}
+
+/** Keeps a fresh token at hand, because `/api/token` dies with the node that served the page. Behind a load balancer, omit this. */
+function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObject<string> }) {
+  const client = useClient();
+  const connection = useConnection();
+  useEffect(() => {
+    let isWanted = connection === "connected";
+    async function renew() {
+      if (!isWanted) return;
+      const spare = await client?.ask<{ token: string; seconds: number }>(refresh).catch(() => null);
+      if (spare) tokenRef.current = spare.token;
+      setTimeout(renew, spare ? (spare.seconds * 1000) / 4 : 5000);
+    }
+    void renew();
+    return () => void (isWanted = false);
+  }, [client, connection, refresh, tokenRef]);
+  return null;
 }
 
 function SignIn({ onUser }: { onUser: (user: User) => void }) {

@@ -1,7 +1,7 @@
 // Everything that is live: the board, who is here, cursors and notifications.
 
 import { useChannel, useClient, useConnection, usePresence, useSharedState } from "exosphere/react";
-import { useEffect, useRef, useState } from "react";
+import { useCallback, useRef, useState, useSyncExternalStore } from "react";
 import { Columns, type Cursor } from "./Columns";
 import { type Change, reduce } from "./model";
 import { Avatar, Entry } from "./parts";
@@ -14,12 +14,7 @@ export function Board({ topic, user, onSignOut }: { topic: string; user: string;
   const { state: board, version, status, error, change } = useSharedState(topic, reduce);
   const here = usePresence(topic)?.people?.flatMap(({ principal }) => principal ?? []) ?? [];
   const { cursors, point } = useCursors(topic);
-  const connection = useConnection();
   const client = useClient();
-  const [node, setNode] = useState<string>();
-  useEffect(() => {
-    if (connection === "connected") client?.ask<string>("which node?").then(setNode, () => {});
-  }, [client, connection]);
 
   const [notices, setNotices] = useState<string[]>([]);
   const notify = (text: string) => setNotices((old) => [...new Set([...old, text])].slice(-3));
@@ -38,7 +33,7 @@ export function Board({ topic, user, onSignOut }: { topic: string; user: string;
     <div className="app" data-version={version}>
       <header>
         <h1 tabIndex={-1} ref={focus}>Launch board</h1>
-        <output className={`connection ${connection}`}>{connection === "connected" && node ? `live on node ${node}` : connection}</output>
+        <Connection />
         <button onClick={onSignOut}>Sign out {user}</button>
       </header>
       {board ? (
@@ -63,6 +58,20 @@ export function Board({ topic, user, onSignOut }: { topic: string; user: string;
       </aside>
     </div>
   );
+}
+
+/** Shows which node the page is on, and how many there are. */
+function Connection() {
+  const client = useClient();
+  const state = useConnection();
+  const subscribe = useCallback((changed: () => void) => {
+    const stops = [client?.on("move", changed), client?.on("nodes", changed)];
+    return () => stops.forEach((stop) => stop?.());
+  }, [client]);
+  const node = useSyncExternalStore(subscribe, () => client?.node?.slice(0, 8));
+  const nodes = useSyncExternalStore(subscribe, () => client?.nodes);
+  const count = nodes ? ` (${nodes} ${nodes === 1 ? "node" : "nodes"})` : "";
+  return <output className={`connection ${state}`}>{state === "connected" ? `live on node ${node}${count}` : state}</output>;
 }
 
 /** Cursors matter only now, so they are ephemeral messages, and not changes. */

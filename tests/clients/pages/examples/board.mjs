@@ -6,10 +6,11 @@ import net from "node:net";
 import { join } from "node:path";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { listen, readArguments, run, sleep, TIMEOUT } from "../../support/clients.mjs";
+import { outliveNodes } from "../../support/failover.mjs";
 import { eventually, gateway, home, nginx, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
-const usage = "pages/examples/board.mjs embedded|kills PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR] [--chromium /usr/bin/chromium]";
+const usage = "pages/examples/board.mjs embedded|twice|kills PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR] [--chromium /usr/bin/chromium]";
 const { alone: [scene, program], named } = readArguments(usage, 2);
 const execute = promisify(execFile);
 const errors = [];
@@ -18,7 +19,7 @@ let browser;
 await run(1_500_000, async () => {
   browser = await launch(named);
   try {
-    const result = await { embedded, kills }[scene]();
+    const result = await { embedded, twice, kills }[scene]();
     assert.deepEqual(errors, []);
     return result;
   } finally {
@@ -27,6 +28,7 @@ await run(1_500_000, async () => {
 });
 
 async function embedded() {
+  await assert.rejects(execute(program, ["--page", join(home, "missing")]), { stderr: /no page in .*missing.*--page/ });
   const args = ["--http", "127.0.0.1:0", "--page", named.page, "--file", join(home, "board.redb"), "--token-seconds", "10"];
   let node = await startNode(program, args);
   const { url } = await gateway(() => node.port);
@@ -59,10 +61,8 @@ async function embedded() {
   await eve.screenshot({ path: join(named.shots, "sign-in.png") });
 
   // This token is younger than those that the pages have now.
-  const post = async (path, body) => (await fetch(url + path, { method: "POST", body })).text();
-  const isRefused = async (token) => (await fetch(`${url}/live?token=${token}`, { method: "POST", body: "hello" })).status === 401;
-  const refresh = await post("/api/sign-in", "ana");
-  const token = await post("/api/token", refresh);
+  const { refresh, token } = await newTokens(url);
+  const isRefused = (given) => refuses(url, given);
   assert.deepEqual(await Promise.all([token, refresh, token.replace(/[^.]*$/, "A".repeat(43)), ""].map(isRefused)), [false, true, true, true]);
   await eventually("the token expires", () => isRefused(token));
   await enter(ana, "New card", "With a new token");
@@ -75,6 +75,33 @@ async function embedded() {
   await bob.getByText("After a restart").waitFor();
   await ana.getByText("From eve").waitFor();
   await eventually("both show the same", async () => isDeepStrictEqual(await shown(ana), await shown(bob)));
+}
+
+async function twice() {
+  const moves = [];
+  for (const host of ["127.0.0.1", "localhost"]) {
+    const args = ["--http", "127.0.0.1:0", "--page", named.page, "--file", join(home, `${host}.redb`), "--token-seconds", "10"];
+    const write = (page, text) => enter(page, "New card", text);
+    const { page, node, movedMs } = await outliveNodes(host, { start: () => startNode(program, args), open: (url) => signIn(url, "ana"), write });
+    moves.push(...movedMs);
+    const { token } = await newTokens(node.url);
+    await eventually("each token of the dead nodes has expired", () => refuses(node.url, token));
+    await write(page, "With a new token");
+    await page.waitForSelector('.app[data-version="7"]');
+    await page.close();
+    await node.kill();
+  }
+  return { movedMs: moves };
+}
+
+async function newTokens(url) {
+  const post = async (path, body) => (await fetch(url + path, { method: "POST", body })).text();
+  const refresh = await post("/api/sign-in", "ana");
+  return { refresh, token: await post("/api/token", refresh) };
+}
+
+async function refuses(url, token) {
+  return (await fetch(`${url}/live?token=${token}`, { method: "POST", body: '"hello"' })).status === 401;
 }
 
 async function moveInEveryWay(desktop, phone) {

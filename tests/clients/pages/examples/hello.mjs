@@ -1,9 +1,10 @@
-// The page of the example `hello`, on a phone.
+// The page of the example `hello`, on a phone, and through kills of its nodes.
 //
 //   node pages/examples/hello.mjs PROGRAM [--chromium PATH]
 
 import assert from "node:assert/strict";
 import { post, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
+import { outliveNodes } from "../../support/failover.mjs";
 import { gateway, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
@@ -32,5 +33,26 @@ await run(300_000, async () => {
   port = node.port;
   await connected.waitFor();
   await page.getByText("meanwhile").waitFor();
+  await page.close();
+  await node.kill();
+
+  const movedMs = [...await survives(browser, "127.0.0.1"), ...await survives(browser, "localhost")];
   await browser.close();
+  return { movedMs };
 });
+
+async function survives(browser, host) {
+  const { page, node, movedMs } = await outliveNodes(host, {
+    start: () => startNode(process.argv[2]),
+    async open(url) {
+      const opened = await browser.newPage();
+      opened.setDefaultTimeout(TIMEOUT);
+      await opened.goto(url);
+      return opened;
+    },
+    write: (writer, text) => writer.fill("input", text).then(() => writer.keyboard.press("Enter")),
+  });
+  await page.close();
+  await node.kill();
+  return movedMs;
+}
