@@ -64,7 +64,8 @@ export function chart(title, series, say_, { stacked = false } = {}) {
     });
     const at = chosen === null ? samples.length - 1 : Math.min(chosen, samples.length - 1);
     const sample = samples[at];
-    keep(legend, sample === undefined ? [] : series, (it) => it.name, (it) => h("li", { "data-tint": it.tint }, h("span", { class: "swatch", "aria-hidden": "true" }), h("span", {}, it.name), h("b", {})), (line, it) => say(line.lastChild, say_(it.of(sample))));
+    const listed = series.filter((one) => !stacked || samples.some((each) => one.of(each) > 0));
+    keep(legend, sample === undefined ? [] : listed, (it) => it.name, (it) => h("li", { "data-tint": it.tint }, h("span", { class: "swatch", "aria-hidden": "true" }), h("span", {}, it.name), h("b", {})), (line, it) => say(line.lastChild, say_(it.of(sample))));
     const seconds = sample === undefined ? 0 : Math.round((samples.at(-1).at - sample.at) / 1000);
     say(reading, sample === undefined ? "" : chosen === null ? "now" : `${seconds} s before`);
     mark(cursor, "visibility", chosen === null || sample === undefined ? "hidden" : "visible");
@@ -143,10 +144,12 @@ function nice(value) {
 export function shares(title) {
   const bar = h("div", { class: "shares-bar", "aria-hidden": "true" });
   const list = h("ul", { class: "legend shares-legend", "aria-label": title });
-  const element = h("div", { class: "shares" }, bar, list);
+  const none = h("p", { class: "soft", hidden: true }, "None.");
+  const element = h("div", { class: "shares" }, bar, list, none);
   return {
     element,
     update(parts, words) {
+      none.hidden = parts.length > 0;
       const shown = parts.filter((part) => part.value > 0);
       keep(bar, shown, (part) => part.name, (part) => h("span", { "data-tint": part.tint }), (piece, part) => piece.style.setProperty("flex-grow", part.value));
       keep(list, parts, (part) => part.name, (part) => h("li", { "data-tint": part.tint }, h("span", { class: "swatch", "aria-hidden": "true" }), h("span", {}, part.name), h("b", {})), (line, part) => {

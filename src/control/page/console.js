@@ -80,7 +80,8 @@ async function enter() {
   }
   $("sign-in").hidden = true;
   $("shell").hidden = false;
-  say($("whoami"), `${live.who.name ?? "Signed in"}, ${live.who.role}`);
+  const { name, role } = live.who;
+  say($("whoami"), name && name !== role ? `${name}, ${role}` : `Signed in as ${role}`);
   whole?.abort();
   whole = new AbortController();
   watch(whole.signal, follow);

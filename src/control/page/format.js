@@ -108,6 +108,16 @@ const TRANSPORTS = {
 /** All transports, in the order in which they are shown. */
 export const transports = Object.keys(TRANSPORTS);
 
+/**
+ * Returns the entries of a legend for the transports that have connections.
+ * @param {Record<string, number>} counts
+ * @returns {{ name: string, tint: string, value: number }[]}
+ */
+export function transportsInUse(counts) {
+  const names = [...new Set([...transports, ...Object.keys(counts)])];
+  return names.filter((name) => counts[name] > 0).map((name) => ({ name: transport(name), tint: name, value: counts[name] }));
+}
+
 export function transport(name) {
   return TRANSPORTS[name] ?? words(name ?? NONE);
 }

@@ -151,6 +151,7 @@ function take(cluster) {
   cluster.unanswered ??= [];
   const before = live.cluster;
   noteGone(before, cluster, now);
+  noteSharedHosts(before, cluster);
   if (before !== null) measure(before, cluster, (now - live.heardAt) / 1000);
   live.cluster = cluster;
   live.heardAt = now;
@@ -176,6 +177,21 @@ function noteGone(before, cluster, now) {
   for (const [id, node] of live.gone) {
     if (there.has(id) || now - node.goneAt > GHOST_MS) live.gone.delete(id);
   }
+}
+
+/** Marks the nodes whose host does not tell them apart. A mark stays, so that a peer's death renames no node. */
+function noteSharedHosts(before, cluster) {
+  for (const node of [...cluster.nodes, ...live.gone.values()]) {
+    const earlier = before?.nodes.find(({ id }) => id === node.id);
+    // A node that does not answer reports no host.
+    node.host ??= earlier?.host;
+    const isNeighbor = (other) => other.id !== node.id && other.host && hostOf(other) === hostOf(node);
+    node.sharesHost ||= earlier?.sharesHost || cluster.nodes.some(isNeighbor);
+  }
+}
+
+function hostOf(node) {
+  return node?.host?.split(".")[0];
 }
 
 /** Computes rates from the growth of each counter since the previous report. */
@@ -230,14 +246,13 @@ export function sum(items, of) {
 }
 
 /**
- * Returns what operators call a node: its host's name, unless it shares the host or is gone. Then its short id.
+ * Returns what operators call a node: its host's name, unless it has shared the host or is long gone. Then its short id.
  * @param {string} id
  * @returns {string}
  */
 export function nodeName(id) {
-  const nodes = live.cluster?.nodes ?? [];
-  const hostOf = (node) => node?.host?.split(".")[0];
-  const host = hostOf(nodes.find((node) => node.id === id));
-  if (!host || nodes.some((node) => node.id !== id && hostOf(node) === host)) return short(id);
+  const node = live.cluster?.nodes.find((other) => other.id === id) ?? live.gone.get(id);
+  const host = hostOf(node);
+  if (!host || node.sharesHost) return short(id);
   return host.length > 24 ? `${host.slice(0, 14)}\u2026${host.slice(-9)}` : host;
 }

@@ -2,8 +2,8 @@
 // and lines between nodes show link traffic. The same information is also available as text.
 
 import { h, keep, mark, s, say } from "./dom.js";
-import { ago, bytes, plural, rate, roundTrip, transport, transports } from "./format.js";
-import { linkKey, live, nodeName, sum } from "./live.js";
+import { ago, bytes, plural, rate, roundTrip, transport, transports, transportsInUse } from "./format.js";
+import { connections, linkKey, live, nodeName, sum } from "./live.js";
 import { Motes } from "./motes.js";
 import { fresh } from "./parts.js";
 
@@ -25,7 +25,8 @@ export function picture(signal) {
     s("defs", {}, gradient(ids.glow)), orbit, layers.links, layers.motes, layers.nodes, layers.labels);
   const words = h("ul", { class: "picture-words" });
   const summary = h("p", { class: "hidden", id: ids.title });
-  const element = h("figure", { class: "picture-figure" }, summary, svg, legend(), h("details", {}, h("summary", {}, "Text description"), words));
+  const legend = h("ul", { class: "legend picture-legend", "aria-label": "Colors of transports" });
+  const element = h("figure", { class: "picture-figure" }, summary, svg, legend, h("details", {}, h("summary", {}, "Text description"), words));
   const state = { svg, orbit, layers, ids, box: { width: 800, height: 430 }, nodes: new Map(), links: [], motes: new Motes(layers.motes) };
 
   new ResizeObserver(([entry]) => {
@@ -43,6 +44,7 @@ export function picture(signal) {
     arrange(state);
     drawLinks(state);
     drawNodes(state);
+    drawLegend(legend);
     describe(summary, words);
   };
   animate(state, signal);
@@ -54,9 +56,9 @@ function gradient(id) {
     s("stop", { offset: "0%", class: "glow-day" }), s("stop", { offset: "55%", class: "glow-dusk" }), s("stop", { offset: "100%", class: "glow-night" }));
 }
 
-function legend() {
-  const one = (tint, name) => h("li", { "data-tint": tint }, h("span", { class: "swatch", "aria-hidden": "true" }), name);
-  return h("ul", { class: "legend picture-legend", "aria-label": "Colors of transports" }, transports.map((name) => one(name, transport(name))));
+function drawLegend(legend) {
+  const entry = ({ tint, name }) => h("li", { "data-tint": tint }, h("span", { class: "swatch", "aria-hidden": "true" }), name);
+  keep(legend, transportsInUse(connections(live.cluster)), ({ tint }) => tint, entry);
 }
 
 /** Computes each node's target position. Departed nodes keep their place for a while. */

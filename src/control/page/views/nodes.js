@@ -4,7 +4,7 @@ import { get, path, post } from "../api.js";
 import { bridges } from "./bridges.js";
 import { shares, sparkline } from "../chart.js";
 import { fill, h, say } from "../dom.js";
-import { duration, number, plural, rate, roundTrip, short, transport, transports, words } from "../format.js";
+import { duration, number, plural, rate, roundTrip, short, transportsInUse, words } from "../format.js";
 import { ledger } from "../ledger.js";
 import { live, watch } from "../live.js";
 import { linkTable } from "./overview.js";
@@ -87,7 +87,7 @@ export function node({ signal, id }) {
     rates.push(delivered);
     if (rates.length > 90) rates.shift();
     line.update(rates);
-    by.update(transports.map((name) => ({ name: transport(name), tint: name, value: it.connections?.[name] ?? 0 })), number);
+    by.update(transportsInUse(it.connections ?? {}), number);
     links.update((live.cluster?.links ?? []).filter((way) => way.from === id || way.to === id));
     if (seen.drawn !== state) {
       seen.drawn = state;

@@ -3,7 +3,7 @@
 import { shares, sparkline } from "../chart.js";
 import { h } from "../dom.js";
 import { feed, kindOf } from "../events.js";
-import { brief, bytes, number, plural, rate, roundTrip, short, transport, transports } from "../format.js";
+import { brief, bytes, number, plural, rate, roundTrip, short, transportsInUse } from "../format.js";
 import { ledger } from "../ledger.js";
 import { connections, linkKey, live, sum, watch } from "../live.js";
 import { figure, head, nodeLink, panel, showOnce, table } from "../parts.js";
@@ -38,9 +38,7 @@ export function overview({ signal }) {
     for (const [name, line] of Object.entries(lines)) line.update(live.samples.slice(-SPARK).map((sample) => sample[name] ?? 0));
     sky.update();
     books.update(live.cluster.accounting ?? {});
-    const counts = connections(live.cluster);
-    const names = [...new Set([...transports, ...Object.keys(counts)])];
-    by.update(names.map((name) => ({ name: transport(name), tint: name, value: counts[name] ?? 0 })), number);
+    by.update(transportsInUse(connections(live.cluster)), number);
     links.update(live.cluster.links);
   };
   let due = false;

@@ -100,6 +100,7 @@ export function topic({ signal, id: name }) {
     pending: figure("Pending"),
     dropped: figure("Dropped"),
   };
+  const kind = h("p", { class: "soft" }, "Topic");
   const tools = h("div", { class: "row" });
   const books = ledger("Message outcomes");
   const rules = rulesPanels();
@@ -114,6 +115,7 @@ export function topic({ signal, id: name }) {
     figures.bytes.update(bytes(size));
     figures.pending.update(number(count.awaited), count.awaited === 0 ? "nobody waits" : "not yet acknowledged");
     figures.dropped.update(number(dropped), count.expired ? `${number(count.expired)} expired` : "", dropped > 0 ? "warn" : null);
+    say(kind, typeof told.version === "number" ? `Shared state, version ${told.version}` : "Topic");
     rules.update(told);
     if (drawn === told.closed) return;
     drawn = told.closed;
@@ -124,7 +126,7 @@ export function topic({ signal, id: name }) {
   const sessions = sessionsPanel(signal, name);
   const publish = publishForm(name, () => messages.again());
   const element = h("div", {},
-    head(name, { mono: true, note: h("p", { class: "soft" }, "Topic"), tools }),
+    head(name, { mono: true, note: kind, tools }),
     h("div", { class: "figures" }, Object.values(figures).map((it) => it.element)),
     publish === null ? null : panel("Publish", {}, publish).element,
     books.element, people.element, messages.element, sessions.element, rules.element);

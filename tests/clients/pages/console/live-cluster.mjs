@@ -5,6 +5,7 @@
 // - HTML from clients is shown as plain text
 // - the console notices when a node is killed
 
+import assert from "node:assert/strict";
 import fs from "node:fs/promises";
 import path from "node:path";
 import { WebSocket } from "ws";
@@ -174,6 +175,7 @@ async function drive(browser, crowd) {
   check(complaints.length === 0, `the browser says: ${[...new Set(complaints)].slice(0, 5).join("; ")}`);
 
   // From here on requests fail on purpose, which Chromium itself writes to the console.
+  const survivor = page;
   await step("who watches a node that is gone itself is told so, and it goes on trying", async () => {
     page = await open(controlC, { viewport: SIZES.desktop, colorScheme: "light" });
     process.kill(Number(pidC), "SIGKILL");
@@ -184,7 +186,21 @@ async function drive(browser, crowd) {
     await until(() => tries.length >= 2, TIMEOUT, () => `it tried ${tries.length} times`);
     await page.screenshot({ path: path.join(shots, "cut-off.png") });
   });
+  await step("the last node keeps its name, and labels say only what applies", () => checkLabels((page = survivor)));
   return { steps, clients: CLIENTS, heard: crowd.heard, lostMs };
+}
+
+async function checkLabels(page) {
+  await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=gone]").length === 2);
+  const { id } = (await ask(controlA, "cluster")).nodes.find((node) => node.self);
+  assert.equal(await page.getByText("(this one)").textContent(), `${id.slice(0, 8)} (this one)`);
+  assert.doesNotMatch(await page.textContent("#whoami"), /admin.*admin/);
+  const legends = String(await page.locator(".legend").allTextContents());
+  assert.deepEqual([/WebSocket/.test(legends), /gRPC/.test(legends)], [true, false]);
+  // The chat has no shared state.
+  await page.route("**/api/v1/topics/*", async (route) => route.fulfill({ json: { ...await (await route.fetch()).json(), version: 0 } }));
+  await visit(page, `#/topics/${encodeURIComponent(HOSTILE_ROOM)}`, ":text-is('Shared state, version 0')");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
 }
 
 /** Returns the address of every page of the console. */
