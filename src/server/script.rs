@@ -119,7 +119,7 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/listener.js"),
     include_str!("script/parts/state.js"),
     include_str!("script/parts/copy.js"),
-    include_str!("script/parts/rows.js"),
+    include_str!("script/parts/http.js"),
     include_str!("script/parts/errors.js"),
     include_str!("script/parts/outbox.js"),
     include_str!("script/parts/inbox.js"),

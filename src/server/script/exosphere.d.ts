@@ -126,7 +126,7 @@ export interface Presence {
  * - `expired`: the client was away for too long and has a new session. It misses what was published to its path
  *   meanwhile. Its channels come back by themselves.
  * - `unauthorized`: a node answers with 401, so the user must sign in again. The client keeps trying, and `renew`
- *   tries at once. A browser hides the status of a WebSocket, so this needs "sse" or "long-polling" in `transports`.
+ *   tries at once.
  * - `superseded`: another connection took the session over, and this client begins a new one.
  * - `closed`: `close` was called, or the node ended the session. In the second case, `renew` connects again.
  */
@@ -183,12 +183,14 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
   watch?: string[];
   /** Called when the session continues on another node. */
   onMove?(move: { from: string; to: string }): void;
+  /** Called with the number of live nodes, at first and after each change. */
+  onNodes?(count: number): void;
   /**
    * Called when the client has become another user, with that user's key, or with null for `renew({ forget: true })`.
    * Clear what the page shows: the pushes of the user before are rejected, and the channels begin again.
    */
   onUser?(user: string | null): void;
-  /** Called when the state changes. `why` says why the session is closed. */
+  /** Called when the state changes. `why` says why the client is not connected. */
   onState?(state: State, why?: Error): void;
   /** Called when a push is stored. */
   onAckSuccess?(acknowledged: Acknowledged & { message: Outgoing }): void;
@@ -197,13 +199,13 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
   /**
    * Called for all other errors: a callback threw, the node has no route for the path, or the handler has failed
    * for a push, which is then the `message`. Without this, errors go to the console. If there is no `onState`, the reason for which a node ended the session is
-   * such an error, too.
+   * such an error, too. So is each cause for which attempts to connect keep failing, once.
    */
   onError?(error: any, message?: string | Uint8Array): void;
   /**
    * How long the client waits for an acknowledgement before it sends a push again, in ms. Doubles each time, up to a
    * minute. A long push gets a second more for each 4 KB. If the node was silent for the whole interval, the client
-   * also reconnects. Defaults to 5000.
+   * also reconnects. The interval begins again while a long transfer holds up the line. Defaults to 5000.
    */
   ackInterval?: number;
 }
@@ -227,14 +229,19 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
    * The client also tries the next transport if connections repeatedly drop within 3 s. While on a fallback, it
    * retries the better transports at intervals growing from 1 s to 5 minutes.
    *
-   * Browsers hide why a WebSocket was refused. With only "websocket", the client never sees a 401 or 403, and keeps
-   * retrying.
+   * Browsers hide why a WebSocket was refused. With only "websocket", the client asks for the reason by a GET.
    */
   transports?: Transport[];
+  /**
+   * Whether the client goes to the other nodes of the cluster when its own URLs fail. Nodes name their public URLs, and
+   * the client keeps its path and its parameters. It leaves a node that does not recognize its user. Defaults to true.
+   */
+  discover?: boolean;
   /**
    * Whether requests to nodes of another origin send cookies, as in `fetch`. WebSockets always do.
    * Defaults to "same-origin". Use "include" if users sign in by cookie, and with `Builder::browser_cookies`.
    * The nodes must then name the page's origin in `Builder::allow_origin`: "*" is not enough.
+   * A page on a loopback address also sends them to the nodes that it discovers there.
    */
   credentials?: "omit" | "same-origin" | "include";
   /**
@@ -354,6 +361,7 @@ export interface Events<In = Incoming, Fleeting = In> {
   fleeting: PostmanOptions<In, Outgoing, Fleeting>["onFleeting"];
   move: PostmanOptions["onMove"];
   user: PostmanOptions["onUser"];
+  nodes: PostmanOptions["onNodes"];
 }
 
 /** The types are those of messages and of fleeting messages, each as they come in and go out. */
@@ -388,7 +396,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    *
    * Rejects with a `Refusal` if the handler refuses the message, or if a filter or a limit does. Rejects with a
    * `TimeoutError` if no answer comes within `timeout` ms, by default 30,000 plus one second per 4 KB sent. Then the
-   * message may have been handled.
+   * message may have been handled. The default does not run while a long transfer holds up the line, but `timeout` does.
    */
   ask<Answer = In>(message: Out, options?: { timeout?: number }): Promise<Unguessed<Answer> | undefined>;
   /**
@@ -429,6 +437,10 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
   readonly session: string | null;
   /** The id of the current node, or of the last one. */
   readonly node: string | null;
+  /** How many live nodes the cluster had when the client last heard of it. Null if the node has not said so. */
+  readonly nodes: number | null;
+  /** Why the client is not connected. Null while it is, and until an attempt has failed. */
+  readonly error: Error | null;
   /**
    * A key that stands for the user and shows no name. It is "" for a guest, and null until a node names a user. It is
    * an HMAC of the user's name, with a key derived from the cluster's secret, or from the cluster's name if no secret
@@ -472,7 +484,7 @@ export function connect<In, Out, Fleeting>(urls: string | string[], options?: Op
 export function plug(
   atmosphere: unknown,
   request: object,
-  options?: PostmanOptions & Pick<Options, "persist"> & { handlers?: object },
+  options?: PostmanOptions & Pick<Options, "persist" | "discover"> & { handlers?: object },
 ): Plugged;
 
 /** The version of the protocol. */

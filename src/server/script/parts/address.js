@@ -14,7 +14,7 @@ export function toHttpUrl(url) {
 
 /** @type {(url: string) => { scheme: string, host: string, path: string, query: string }} */
 export function partsOf(url) {
-  const [, scheme, host, path, query] = /^(\w*):?\/*([^/?]*)([^?]*)\??(.*)/.exec(url);
+  const [, scheme, host, path, query] = /^(\w*):?\/*(?:[^/?]*@)?([^/?]*)([^?]*)\??(.*)/.exec(url);
   return { scheme, host, path, query };
 }
 
@@ -31,14 +31,36 @@ export function withQuery(url, parameters) {
   return `${url.split("?")[0]}?${[...kept, ...added].join("&")}`;
 }
 
+/** @type {(url: string) => string} Returns the host without its port. */
+export function hostNameOf(url) {
+  return partsOf(url).host.replace(/:\d+$/, "");
+}
+
+/** @type {(url: string) => string} */
+export function originOf(url) {
+  const { scheme, host } = partsOf(url);
+  return `${scheme}://${host}`;
+}
+
+/** @type {(url: string) => boolean} */
+export function isLoopback(url) {
+  return /^((.*\.)?localhost\.?|127[.\d]+|\[::1\])$/i.test(hostNameOf(url));
+}
+
+/** @type {(url: string) => boolean} Returns true if this is a page, and the URL has another host or port. */
+export function isCrossOrigin(url) {
+  const { host } = partsOf(url);
+  return host !== (globalThis.location?.host ?? host);
+}
+
 /**
- * Returns the URL of the same path on the node that a close reason names, or null.
+ * Returns the URL of the same path on another node, or null if the client may not go there.
  * @param {string} url
- * @param {string | undefined} reason
+ * @param {string | undefined} origin
  * @returns {string | null}
  */
-export function destinationOf(url, reason) {
-  const [, scheme, host] = /^go to (https?):\/\/([^\s/?#]+)\/?$/.exec(reason ?? "") ?? [];
+export function destinationOf(url, origin) {
+  const [, scheme, host] = /^(https?):\/\/([^\s/\\?#@]+)\/?$/.exec(origin ?? "") ?? [];
   const own = partsOf(url);
   // A page that uses TLS may not connect without it.
   if (scheme === undefined || (own.scheme === "https" && scheme !== "https")) return null;

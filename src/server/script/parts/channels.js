@@ -234,7 +234,7 @@ export class Channels {
   async #readOlder(channel, listener, { limit = 50, before = undefined } = {}) {
     checkLimit(limit, 1);
     // Its own `onMessage` may ask, and its history waits for that.
-    if (listener.start === null || listener.phase === "ended") await within(listener.ready, this.#limit.ms, channel.name);
+    if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
       for (let wait = 100; ; wait *= 2) {
         const [{ error, again, renew, refused, history }] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] });
@@ -255,6 +255,15 @@ export class Channels {
     });
     listener.paging = page.catch(() => {});
     return page;
+  }
+
+  /** @type {(listener: Listener) => Promise<void>} */
+  #untilReady(listener) {
+    const { ms } = this.#limit;
+    return within(listener.ready, ms, listener.name).catch((error) => {
+      if (error instanceof TimeoutError && this.#postman.outbox.idleMs(true) < ms) return this.#untilReady(listener);
+      throw error;
+    });
   }
 
   /** @type {(request: object) => Promise<any[]>} */

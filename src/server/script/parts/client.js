@@ -8,14 +8,15 @@
 //
 // `renew` leads from `waiting`, `dialing` and `open` to `asking`. Each phase owns its timers and its connection.
 
-import { destinationOf, partsOf, toHttpUrl, withQuery } from "./address.js";
-import { Limit, listen, now, sleep, within } from "./common.js";
+import { isCrossOrigin, partsOf, toHttpUrl, withQuery } from "./address.js";
+import { Limit, listen, now, within } from "./common.js";
 import { Dialing } from "./dialing.js";
-import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
+import { ConnectionError, Outage, TimeoutError } from "./errors.js";
+import { ANSWER_MS, closedWith, readPage, readState, request, unreachable } from "./http.js";
 import { Postman, VERSION, viewed } from "./postman.js";
-import { parsed, States } from "./state.js";
+import { States } from "./state.js";
 import { Slot } from "./storage.js";
-import { ANSWER_MS, fetchText, TRANSPORTS } from "./transports.js";
+import { TRANSPORTS } from "./transports.js";
 
 // The first limits of `parameters`, of the browser's storage, and of an attempt. A node gives a guard 10 s.
 const ASK_LIMIT_MS = 10_000;
@@ -29,6 +30,10 @@ const LOOK_EVERY_MS = 5000;
 const LATER_MS = 1000;
 // How long a request that the client has given up may still arrive, and take the session from the next one.
 const STRAGGLER_MS = 30_000;
+// How long nodes keep a session by default.
+const SESSION_KEPT_MS = 120_000;
+// How many rounds of attempts may fail before `onError` hears of it: about 5 s if the state has told the page already.
+const QUIET_ROUNDS = { connecting: 1, reconnecting: 5 };
 
 // Close codes after which the client does not reconnect, and the one that means that another connection
 // has taken the session over.
@@ -36,7 +41,7 @@ const FINAL = [1000, 1002, 1003, 1007, 1008, 1009, 4403];
 const SUPERSEDED = 4409;
 
 // What `on` accepts.
-const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "move", "user"];
+const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "move", "user", "nodes"];
 
 /**
  * @typedef {object} Phase
@@ -46,6 +51,8 @@ const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "mov
  * @property {import("./transports.js").Wire} [wire]
  * @property {(more: object) => string} [address] Returns the URL of a request of this connection.
  * @property {string | null} [viewed] Whose presence the connection has asked for.
+ * @property {RequestCredentials} [credentials]
+ * @property {string} [stray] A session that the node has begun, and that the client does not want.
  */
 
 export class Client {
@@ -62,12 +69,14 @@ export class Client {
   /** When the node last sent data: by the monotonic clock, and by the wall clock, which runs during system sleep. */
   #heard = 0;
   #heardAt = 0;
+  #lostAt = 0;
   /** When the client last gave up a connection that was not known to be broken. */
   #gaveUp = -Infinity;
   /** The expiry of the last credential that was renewed. */
   #renewed = -Infinity;
-  /** The last error that was reported since the last connection. */
-  #complaint = null;
+  /** When a read has last made the client connect again. */
+  #redialed = -Infinity;
+  #outage = new Outage((error) => this.#postman.fail(error));
   /** @type {Slot | null} */
   #slot = null;
   #unlisten = () => {};
@@ -94,7 +103,9 @@ export class Client {
     postman.wire = {
       send: (text, key) => this.#phase.wire?.send(text, key) ?? false,
       onHello: (hello, expired) => this.#open(hello, expired),
-      onClose: (code, reason) => this.#lose({ code, reason }),
+      onClose: (code, reason) => this.#lose(closedWith(code, reason)),
+      admits: (hello) => this.#admits(hello),
+      onCluster: (origins) => options.discover !== false && this.#dialing.learn(origins),
       onDoubt: (since) => this.#heard < since && this.#checkSilence(SILENCE_LIMIT_MS),
       onStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
@@ -123,7 +134,7 @@ export class Client {
 
   /** @type {import("../exosphere.js").Client<any, any>["follow"]} */
   follow(topic, reduce, options = {}) {
-    this.#states ??= new States(this.#postman, (name, load) => this.#readState(name, load));
+    this.#states ??= new States(this.#postman, (name, load) => readState((query) => this.#get(query), name, load));
     return this.#states.follow(topic, reduce, options);
   }
 
@@ -138,7 +149,7 @@ export class Client {
   /** @type {import("../exosphere.js").Client<any, any>["history"]} */
   async history({ limit = 50, before = this.#postman.liveSince } = {}) {
     if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
-    return this.#postman.channels.path.readOlder((end) => this.#readPage(limit, end), before);
+    return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#get(query), limit, end), before);
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["renew"]} */
@@ -185,6 +196,14 @@ export class Client {
     return this.#postman.node;
   }
 
+  get nodes() {
+    return this.#postman.nodes;
+  }
+
+  get error() {
+    return this.#outage.error;
+  }
+
   get user() {
     return this.#postman.user;
   }
@@ -205,6 +224,7 @@ export class Client {
    */
   #enter(name, kept = {}) {
     const { timers, wire } = this.#phase;
+    if (this.#phase.name === "open") this.#lostAt = this.#heard;
     timers.forEach(clearTimeout);
     if (wire !== kept.wire) {
       wire?.close();
@@ -232,6 +252,7 @@ export class Client {
       pagehide: ({ persisted }) => !persisted && this.#slot === null && this.#phase.wire?.close(1000),
       visibilitychange: () => this.#hurry(),
     });
+    this.#outage.end();
     this.#tell("connecting");
     if (persist !== undefined) {
       const taking = Slot.take(persist);
@@ -246,7 +267,7 @@ export class Client {
     const phase = this.#enter("asking");
     const parameters = this.#options.parameters === undefined ? {} : await this.#parameters(phase);
     if (this.#phase !== phase) return;
-    if (parameters === null) this.#lose({ isShared: true });
+    if (parameters === null) this.#lose({ isShared: true, isClients: true, why: "the function `parameters` has failed" });
     else this.#dial(parameters);
   }
 
@@ -264,39 +285,43 @@ export class Client {
 
   /** @param {object} parameters */
   #dial(parameters) {
-    const { url, transport } = this.#dialing;
+    const { url, transport, isNextDoor, hasOneTransport } = this.#dialing;
+    const { credentials = isNextDoor ? "include" : undefined } = this.#options;
     const postman = this.#postman;
     const wanted = this.#wanted;
     const address = (/** @type {object} */ more) => withQuery(url, {
       ...parameters,
       "X-Exosphere-Postman": VERSION,
-      "X-Atmosphere-tracking-id": postman.session ?? "0",
+      "X-Atmosphere-tracking-id": phase.stray ?? postman.session ?? "0",
+      "X-Exosphere-Cluster": partsOf(url).host,
       "X-Heartbeat-Server": HEARTBEAT_S,
       "X-Exosphere-Position": postman.position,
       "X-Exosphere-Presence": wanted,
       ...more,
     });
-    const phase = this.#enter("dialing", { address, viewed: wanted });
+    const phase = this.#enter("dialing", { address, credentials, viewed: wanted });
     const { connect } = this.#limits;
     const { ms } = connect;
     this.#after(ms, () => {
       if (this.#dialing.better.length === 0) connect.grow();
-      this.#complain(new TimeoutError(`${partsOf(url).path} gives no answer by ${transport}; trying again`));
-      this.#giveUp({ isLate: true });
+      const why = `${partsOf(url).path} gives no answer by ${transport}`;
+      this.#outage.report(new TimeoutError(`${why}; trying again`));
+      this.#giveUp({ isLate: true, why });
     });
     try {
       phase.wire = TRANSPORTS[transport].open(address, {
         heard: () => this.#hear(),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
-        refused: (answer, status) => this.#complain(new ConnectionError(`${partsOf(url).path} is answered with ${answer}${this.#cookieHint(url, status)}; trying again`, { status })),
+        refused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),
+        progress: postman.progress,
+        isAlone: hasOneTransport,
         postLimit: this.#limits.post,
-        credentials: this.#options.credentials,
+        credentials,
       });
     } catch (error) {
       // A browser throws for a WebSocket that the page may not open.
-      this.#complain(new ConnectionError(`${transport} cannot be opened: ${error.message}; trying again`));
-      this.#lose({});
+      this.#lose({ why: `${transport} cannot be opened: ${error.message}`, status: 0 });
     }
   }
 
@@ -312,6 +337,18 @@ export class Client {
     if (this.#postman.inbox.isFull && wire === this.#phase.wire) this.#giveUp({ code: 1013 });
   }
 
+  /** @type {(hello: any) => boolean} Leaves a learned node that does not know the client, as its cookies may not go there. */
+  #admits({ session, resumed, user }) {
+    const { url, isUnproven, sharesCookies } = this.#dialing;
+    const { owner, session: own } = this.#postman;
+    const mayBeBound = !sharesCookies && isCrossOrigin(url) && own !== null && user === owner.key && now() - this.#lostAt < SESSION_KEPT_MS;
+    if (!isUnproven || resumed || (owner.expects(user, sharesCookies) && !mayBeBound)) return true;
+    this.#phase.stray = session;
+    this.#phase.wire.close(1000);
+    this.#lose({ why: `${partsOf(url).host} does not recognize the client` });
+    return false;
+  }
+
   /**
    * Handles a hello. A connection by requests gets another one from each node that takes it over.
    * @param {{ series?: string, expires?: number, closes?: boolean }} hello
@@ -322,7 +359,8 @@ export class Client {
     this.#phase.wire.join(hello);
     if (this.#phase.name === "dialing") {
       this.#enter("open", this.#phase);
-      this.#complaint = null;
+      this.#outage.end();
+      this.#dialing.succeed();
       this.#watchSilence();
       this.#planRenewal(hello.expires);
       if (this.#dialing.better.length > 0) this.#planClimb();
@@ -354,7 +392,8 @@ export class Client {
       dialing.beginClimb();
       for (const transport of dialing.better) {
         const isWorth = await (TRANSPORTS[transport].probe?.(phase.address) ?? dialing.isWorthTrying(transport));
-        if (this.#phase === phase && isWorth) await this.#replace(transport);
+        // A new connection would begin a long transfer again.
+        if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > LOOK_EVERY_MS) await this.#replace(transport);
         if (this.#phase !== phase) return;
       }
       this.#planClimb();
@@ -405,8 +444,9 @@ export class Client {
     const { code, reason, status } = loss;
     const { name, since } = this.#phase;
     const [dialing, postman] = [this.#dialing, this.#postman];
-    if (FINAL.includes(code)) {
-      const why = new ConnectionError(reason || `closed with ${code}`, { code, status: code === 4403 ? 403 : undefined });
+    const { url, isUnproven } = dialing;
+    if (FINAL.includes(code) && !isUnproven) {
+      const why = new ConnectionError(reason || loss.why, { code, status: code === 4403 ? 403 : undefined });
       this.#end("ended", why);
       if (postman.callbacks("onState").length === 0) postman.fail(why);
       return;
@@ -414,16 +454,20 @@ export class Client {
     // The other connection keeps the session. Otherwise both would take it from each other for ever.
     const isSuperseded = code === SUPERSEDED && now() - this.#gaveUp > STRAGGLER_MS;
     if (code === SUPERSEDED) this.#gaveUp = -Infinity;
-    const elsewhere = code === 1001 ? destinationOf(dialing.url, reason) : null;
-    const phase = this.#wait(name === "open" ? dialing.lose(loss, now() - since, elsewhere) : dialing.fail(loss));
+    const error = new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
+    this.#outage.note(error, name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
+    // A series that is broken, or whose credential has expired, is no news for the application.
+    if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
+    const phase = this.#wait(name === "open" ? dialing.lose(loss, now() - since) : dialing.fail(loss));
     if (isSuperseded) postman.forgetSession();
     if (isSuperseded) postman.tell("onState", "superseded");
     // An open connection may only have an old credential.
     if (this.#phase !== phase || (name === "open" && status === 401)) return;
-    if (status === 401) {
+    if (dialing.hasTriedAll) this.#outage.endRound(loss.isClients ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
+    if (status === 401 && !isUnproven) {
       postman.owner.handleUnauthorized();
       this.#settleRenewals();
-      this.#tell("unauthorized", new ConnectionError(`${partsOf(dialing.url).path} is answered with 401${this.#cookieHint(dialing.url, status)}`, { status }));
+      this.#tell("unauthorized", new ConnectionError(loss.why, { status }));
     } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
       if (name !== "open") postman.owner.handleOffline();
       this.#settleRenewals();
@@ -465,7 +509,7 @@ export class Client {
   }
 
   /**
-   * Gives up a connection that is silent for too long. A browser shows nothing of a long message until it is complete,
+   * Gives up a connection that is silent for too long. A node of an earlier version sends a long message in one part,
    * so the next connection gets more time.
    * @param {number} sooner By how much the limit is shorter, because a push waits for its acknowledgement.
    */
@@ -477,67 +521,29 @@ export class Client {
     if (name !== "open") return;
     if (silence >= limit.ms - sooner) {
       limit.grow();
-      this.#giveUp({ reason: "the node is silent" });
+      this.#giveUp({ why: "the node is silent", isLate: true });
     } else if (silence > HEARTBEAT_S * 1500) wire.beat?.();
   }
 
-  /** @type {(limit: number, before: string | null) => Promise<any>} */
-  async #readPage(limit, before) {
-    let why = "the client is not connected";
-    for (let wait = 100; wait < 5000 && this.#state !== "closed"; wait *= 2) {
-      const { name, address } = this.#phase;
-      let told = 0;
-      if (name === "open") {
-        try {
-          const url = address({ "X-Exosphere-History": limit, "X-Exosphere-Position": before });
-          const { ok, status, text, waitMs } = await fetchText(url, this.#options.credentials);
-          if (ok) return JSON.parse(text);
-          [why, told] = [(text.trim() || `status ${status}`) + this.#cookieHint(url, status), waitMs];
-        } catch (error) {
-          why = error.message;
-        }
-      }
-      if (told > STRAGGLER_MS) break;
-      // The node may not yet have replicated the session, or messages that the client already has.
-      await sleep(Math.max(wait, told));
-    }
-    throw new Error(`no older messages can be read: ${why}`);
-  }
-
-  /** @type {import("./state.js").Read} */
-  async #readState(topic, { known, rows }) {
+  /** @type {import("./http.js").Get} */
+  async #get(query) {
     const phase = this.#phase;
-    const url = phase.address({ "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) });
-    const unreachable = (/** @type {Error} */ error) => ({ ok: false, status: undefined, isNodes: false, text: error.message, waitMs: 0 });
-    const { ok, status, isNodes, text, waitMs } = await fetchText(url, this.#options.credentials).catch(unreachable);
-    const loaded = ok && parsed(text);
-    // A node's limit is for reads, but that of a proxy is for connections too.
-    if (!isNodes && phase === this.#phase) this.#dialing.obey(waitMs);
+    const away = { why: this.error?.message ?? "the client is not connected", code: this.#state === "closed" ? 1000 : undefined };
+    if (phase.name !== "open") return away;
+    const asked = now();
+    const answer = await request(phase.address(query), { credentials: phase.credentials, limit: this.#limits.post });
+    const { ok, status, isNodes, isLate, origin } = answer;
     // After `renew`, the answer may be for the user before.
-    if (Number.isSafeInteger(loaded?.version) && this.#postman.isOpen) return loaded;
-    if (status === 403 && isNodes && phase === this.#phase) throw new Refusal(text.trim());
-    // The credential of the connection has expired, or the browser has that of another user.
-    if ((status === 401 || status === 410) && phase === this.#phase && now() - phase.since > LOOK_EVERY_MS) this.#reconnect();
-    const why = ok ? "no node with states has answered" : text.trim().slice(0, 200) || `status ${status}`;
-    throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${why}${this.#cookieHint(url, status)}; trying again`, { status }), { waitMs });
-  }
-
-  /**
-   * Returns advice for an error, if a node may have refused a request because the browser withheld its cookies.
-   * @type {(url: string, status: number | undefined) => string}
-   */
-  #cookieHint(url, status) {
-    const { host } = partsOf(url);
-    const isWithheld = this.#options.credentials === undefined && host !== (globalThis.location?.host ?? host);
-    return isWithheld && (status === 401 || status === 410) ? ` (to send cookies to ${host}, set credentials: "include")` : "";
-  }
-
-  /** @param {Error} error Reported once. The client keeps trying, because the cause may pass. */
-  #complain(error) {
-    const isNew = this.#complaint !== error.message;
-    this.#complaint = error.message;
-    // Later, because the callback may close the client.
-    if (isNew) queueMicrotask(() => this.#postman.fail(error));
+    if (phase !== this.#phase) return ok && !this.#postman.inbox.isPaused ? answer : away;
+    // A node's limit is for reads, but that of a proxy is for connections too.
+    if (!isNodes) this.#dialing.obey(answer.waitMs, status);
+    // With 410, the browser has the cookie of another user. A read that always fails must not keep the client busy.
+    if ((answer.endsConnection || status === 410) && now() - this.#redialed > LOOK_EVERY_MS && !(isLate && this.#heard > asked)) {
+      this.#redialed = now();
+      if (isLate || origin !== undefined) this.#giveUp(answer);
+      else this.#reconnect();
+    }
+    return answer;
   }
 
   #settleRenewals() {
@@ -552,13 +558,14 @@ export class Client {
     this.#slot = null;
     this.#unlisten();
     this.#settleRenewals();
+    this.#outage.error = why;
     this.#postman.close(why);
     slot?.leave();
     if (this.#phase === phase) this.#tell("closed", why);
   }
 
   /** @type {(state: import("../exosphere.js").State, why?: Error) => void} */
-  #tell(state, why) {
+  #tell(state, why = this.error ?? undefined) {
     if (this.#state === state) return;
     this.#state = state;
     this.#postman.tell("onState", state, why);

@@ -10,6 +10,9 @@ export const MS_PER_CHARACTER = 0.25;
 const FIRST_EXTRA_MS = 15_000;
 const LONGEST_EXTRA_MS = 480_000;
 const GROWN_FOR_MS = 600_000;
+// A transfer that lasts longer than this holds up what is behind it. The line counts as busy for a while after its last piece.
+const BACKLOG_MS = 500;
+const BUSY_MS = 5000;
 
 /** A time limit that grows each time that it is hit, so that what is only slow succeeds in the end. */
 export class Limit {
@@ -30,6 +33,30 @@ export class Limit {
   grow() {
     this.#extra = Math.min(LONGEST_EXTRA_MS, (this.ms - this.#ms) * 2 || FIRST_EXTRA_MS);
     this.#until = now() + GROWN_FOR_MS + this.#extra;
+  }
+}
+
+/**
+ * Notices that the line is busy with a long frame, or with a backlog of messages. What waits behind those is not late.
+ * Lively topics on a fast line do not count, because a mark follows their messages at once.
+ */
+export class Progress {
+  /** When a long transfer has last advanced. */
+  at = -Infinity;
+  /** @type {number | undefined} */
+  #since = undefined;
+
+  get isBusy() {
+    return now() - this.at < BUSY_MS;
+  }
+
+  advance() {
+    this.#since ??= now();
+    if (now() - this.#since > BACKLOG_MS) this.at = now();
+  }
+
+  finish() {
+    this.#since = undefined;
   }
 }
 
@@ -112,4 +139,13 @@ export function within(value, ms, what, timers = []) {
 
 export function now() {
   return performance.now();
+}
+
+/** @type {(text: any) => any} Returns what a text says as JSON, or else the text itself. */
+export function parsed(text) {
+  try {
+    return typeof text === "string" ? JSON.parse(text) : text;
+  } catch {
+    return text;
+  }
 }

@@ -1,4 +1,7 @@
-// The errors that an application can tell apart.
+// The errors that an application can tell apart, and why a client is not connected.
+
+// How many causes of one outage are remembered. Beyond that, they are reported again.
+const REPORTED_LIMIT = 64;
 
 /** The node, a guard or a handler has refused something, or the handler has failed. */
 export class Refusal extends Error {
@@ -31,5 +34,50 @@ export class ConnectionError extends Error {
     super(message);
     this.status = facts.status;
     this.code = facts.code;
+  }
+}
+
+/** Why a client is not connected. Reports each cause once: the client keeps trying, because the cause may pass. */
+export class Outage {
+  /** @type {Error | null} */
+  error = null;
+  /** How many rounds of attempts have failed. */
+  #rounds = 0;
+  /** How much `error` says, among the failures of this round. */
+  #rank = -1;
+  #reported = new Set();
+  #fail;
+
+  /** @param {(error: Error) => void} fail */
+  constructor(fail) {
+    this.#fail = fail;
+  }
+
+  /** @type {(error: Error, rank: number) => void} */
+  note(error, rank) {
+    if (rank <= this.#rank) return;
+    this.#rank = rank;
+    if (error.message !== this.error?.message) this.error = error;
+  }
+
+  /** @param {number} patience How many rounds may fail before that is reported. */
+  endRound(patience) {
+    this.#rank = -1;
+    if (++this.#rounds > patience) this.report(this.error);
+  }
+
+  /** @param {Error} error */
+  report(error) {
+    // Later, because the callback may close the client.
+    if (!this.#reported.has(error.message)) queueMicrotask(() => this.#fail(error));
+    if (this.#reported.size >= REPORTED_LIMIT) this.#reported.clear();
+    this.#reported.add(error.message);
+  }
+
+  end() {
+    this.error = null;
+    this.#rounds = 0;
+    this.#rank = -1;
+    this.#reported.clear();
   }
 }

@@ -111,7 +111,7 @@ export class Listener {
       const { messages, start, older } = await read(before);
       if (seen !== this.seen) throw new ConnectionError("the client is another user now");
       const frames = messages.map((/** @type {any} */ frame) => this.#named(frame)).filter((/** @type {any} */ frame) => seen.isOlder(frame));
-      const decoded = frames.map((/** @type {any} */ frame) => ({ message: this.#postman.decode(readMessage(frame)), id: frame.id, topic: frame.topic }));
+      const decoded = frames.flatMap((/** @type {any} */ frame) => this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic })) ?? []);
       if (decoded.length > 0 || older !== "kept" || start === before) return { messages: decoded, start, older };
       before = start;
     }

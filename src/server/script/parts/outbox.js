@@ -12,6 +12,8 @@ const PUSHES_LIMIT = 10_000;
 const ANSWER_LIMIT_MS = 30_000;
 const ACK_INTERVAL_MS = 5000;
 const LONGEST_ACK_INTERVAL_MS = 60_000;
+// Pushes that may take longer than this on a slow line are an upload.
+const UPLOAD_MS = 500;
 
 /** Stands for the message of a push that is the client's own business, so that no callback hears of it. */
 export const SILENT = Symbol("silent");
@@ -38,11 +40,12 @@ export class Outbox {
   #connection = 0;
   #timer = null;
   #closed = null;
+  #uploadedAt = -Infinity;
 
   /**
    * @param {{ ackInterval?: number }} options
    * @param {Owner} owner
-   * @param {{ send: (text: string, key: string) => boolean, doubt: (since: number) => void, tell: (name: string, push: any) => void }} hooks
+   * @param {{ progress: import("./common.js").Progress, send: (text: string, key: string) => boolean, doubt: (since: number) => void, tell: (name: string, push: any) => void }} hooks
    */
   constructor({ ackInterval = ACK_INTERVAL_MS }, owner, hooks) {
     this.#interval = ackInterval;
@@ -58,6 +61,17 @@ export class Outbox {
   /** The writer of new pushes. */
   get writer() {
     return this.#owner.writer;
+  }
+
+  /**
+   * Returns how long ago a long transfer has last held up the line.
+   * @param {boolean} countsUploads False for what the node has already.
+   * @returns {number}
+   */
+  idleMs(countsUploads) {
+    // A POST shows no progress, so an upload counts until it is late.
+    const isUploading = this.pushes.slice(0, WINDOW).some(({ ahead, arrival }) => ahead > UPLOAD_MS && now() < arrival);
+    return countsUploads && isUploading ? 0 : now() - Math.max(this.#hooks.progress.at, countsUploads ? this.#uploadedAt : -Infinity);
   }
 
   /** @type {(message: any, how: How) => Promise<any>} Queues a message for the handler. */
@@ -106,7 +120,7 @@ export class Outbox {
       ahead += push.text.length * MS_PER_CHARACTER;
       push.due ??= now() + this.#interval + ahead;
       if (push.connection !== connection && this.#hooks.send(push.text, push.key)) {
-        Object.assign(push, { connection, sent: now(), ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
+        Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
         if (push.change !== undefined && !push.wasSent) this.#keep(Object.assign(push, { wasSent: true }));
       }
     }
@@ -145,6 +159,7 @@ export class Outbox {
       return key === ack || (!isNamed(ack) && its.epoch === epoch && its.number <= number);
     };
     for (const push of this.#take(has)) {
+      if (push.ahead > UPLOAD_MS) this.#uploadedAt = now();
       const acknowledged = { key: push.key, level, nodes };
       push.resolve?.(acknowledged);
       this.#hooks.tell("onAckSuccess", { ...acknowledged, message: push.message });
@@ -215,6 +230,11 @@ export class Outbox {
 
   /** Sends the pushes again that were not acknowledged in time. */
   #tick() {
+    const { at } = this.#hooks.progress;
+    for (const push of this.pushes.slice(0, WINDOW)) {
+      // Its acknowledgement is behind a transfer, so only the silence since then counts.
+      if (push.due < at + this.#interval) Object.assign(push, { due: at + this.#interval, sent: at + 1 });
+    }
     const late = this.pushes.slice(0, WINDOW).filter((push) => push.due <= now());
     const sent = late.filter((push) => push.connection === this.#connection).map((push) => push.sent);
     for (const push of late) {
@@ -260,7 +280,8 @@ export class Questions {
       return Promise.reject(error);
     }
     const isPatient = timeout === undefined && how.change !== undefined;
-    return this.#await(key, { ...how, ms, isPatient, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
+    const isDeadline = timeout !== undefined && how.shown !== SILENT;
+    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
   }
 
   /** @type {(push: any) => Promise<any>} Waits for the answer to a change of an earlier page load. */
@@ -291,24 +312,30 @@ export class Questions {
   }
 
   /**
-   * The time of a patient question runs only while a node has it, and can answer.
+   * The time of a patient question runs only while a node has it, and can answer. Only a deadline, which is the
+   * application's own, runs while the line is busy.
    * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
    */
   #await(key, question, store) {
     const isRunning = () => !question.isPatient || (question.isStored && this.#isConnected());
-    const wait = () => {
+    const wait = (ms = question.ms) => {
       const wasRunning = isRunning();
-      const end = () => (wasRunning && isRunning() ? this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`)) : wait());
+      const end = () => {
+        const left = question.isDeadline ? 0 : question.ms - this.#outbox.idleMs(!question.isStored && this.#isConnected());
+        if (!wasRunning || !isRunning()) wait();
+        else if (left > 0) wait(Math.ceil(left));
+        else this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`));
+      };
       clearTimeout(question.timer);
       // `setTimeout` fires immediately for a longer delay, such as Infinity.
-      question.timer = setTimeout(end, Math.min(question.ms, 2 ** 31 - 1));
+      question.timer = setTimeout(end, Math.min(ms, 2 ** 31 - 1));
     };
     question.answer = new Promise((resolve, reject) => Object.assign(question, { resolve, reject }));
     this.#open.set(key, question);
     wait();
     store().then(() => {
       question.isStored = true;
-      if (question.isPatient && this.#open.has(key)) wait();
+      if (!question.isDeadline && this.#open.has(key)) wait();
     }, (error) => this.#settle(key, error));
     return question.answer;
   }
@@ -325,7 +352,7 @@ export class Questions {
 }
 
 function newPush(key, message, text, writer) {
-  return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, attempts: 0, due: null, connection: null, sent: null };
+  return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, arrival: 0, attempts: 0, due: null, connection: null, sent: null };
 }
 
 function splitKey(key) {

@@ -74,6 +74,16 @@ export class Owner {
   }
 
   /**
+   * Returns whether a hello that does not resume the session names the user whom the page expects.
+   * @param {string | undefined} user
+   * @param {boolean} hasCookies False if a guest may be a user whose cookie is missing.
+   * @returns {boolean}
+   */
+  expects(user, hasCookies) {
+    return user === (this.key ?? user) || (!this.writer.isInSession && (Boolean(user) || hasCookies));
+  }
+
+  /**
    * Handles a hello. Returns whether the user has changed, and which writers are that user.
    * @param {string | undefined} user Missing if the application authenticates nobody, or if the node is an old one.
    * @param {boolean} resumed

@@ -35,7 +35,7 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
       else if (state === "closed") call("close", response);
       hasOpened ||= state === "connected";
     });
-    client = new Client(request.url, { transports, parameters, persist: options.persist, credentials: request.withCredentials ? "include" : undefined }, postman);
+    client = new Client(request.url, { transports, parameters, persist: options.persist, discover: options.discover, credentials: request.withCredentials ? "include" : undefined }, postman);
   };
 
   const subscribe = () => {

@@ -1,7 +1,7 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
 import { Channels, ENVELOPE, NEWS, NO_CHANNELS } from "./channels.js";
-import { bodyOf, isTooLong, randomEpoch, readMessage } from "./common.js";
+import { bodyOf, isTooLong, Progress, randomEpoch, readMessage } from "./common.js";
 import { ConnectionError, TimeoutError } from "./errors.js";
 import { Inbox, Seen } from "./inbox.js";
 import { isNamed, Outbox, Questions, refusal, SILENT } from "./outbox.js";
@@ -17,6 +17,8 @@ const OTHER_USER = "the client is another user now";
 /**
  * @typedef {object} Connection What the protocol needs of a client.
  * @property {(text: string, key?: string | null) => boolean} send Returns whether there is a connection.
+ * @property {(hello: any) => boolean} [admits] Returns false if it has given the connection up.
+ * @property {(urls: string[]) => void} [onCluster]
  * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
  * @property {(code: number, reason: string) => void} [onClose]
  * @property {(since: number) => void} [onDoubt] A push that was sent then is not acknowledged.
@@ -29,6 +31,8 @@ export class Postman {
   wire = { send: () => false };
   session = null;
   node = null;
+  /** @type {number | null} How many nodes the cluster has. */
+  nodes = null;
   /** The key of the user, once a node has named one to this page. */
   user = null;
   /** The position that was last confirmed to the node. */
@@ -41,6 +45,9 @@ export class Postman {
   /** Whether the node is of a version without channels. */
   lacksChannels = false;
   owner = new Owner();
+  progress = new Progress();
+  /** True while the application holds up a confirmation. Then the node sends no further mark. */
+  #owesConfirmation = false;
   /** The callbacks that were added later, by the name of their option. */
   #listeners = new Map();
   #options;
@@ -59,6 +66,7 @@ export class Postman {
     /** The principals whose presence the application watches. Undefined means everybody. */
     this.watched = options.watch;
     this.outbox = new Outbox(options, this.owner, {
+      progress: this.progress,
       send: (text, key) => this.isOpen && this.wire.send(text, key),
       doubt: (since) => this.isOpen && this.wire.onDoubt?.(since),
       tell: (name, push) => push.message !== SILENT && this.tell(name, push),
@@ -150,7 +158,11 @@ export class Postman {
   /** @param {string} text A frame from a node. Throws if it is none. */
   receive(text) {
     const frame = JSON.parse(text);
+    this.#owesConfirmation ||= frame.mark !== undefined;
+    if ((frame.id ?? frame.answer) !== undefined && !this.#owesConfirmation) this.progress.advance();
+    else this.progress.finish();
     if (frame.hello !== undefined) this.#greet(frame);
+    else if (frame.cluster !== undefined) this.#count(frame.cluster);
     else if (frame.id !== undefined || frame.gap !== undefined) {
       const channel = this.channels.of(frame.topic ?? frame.gap);
       // The session's own topic carries the node's answers.
@@ -181,6 +193,7 @@ export class Postman {
   lost() {
     this.isOpen = false;
     this.connection += 1;
+    this.#owesConfirmation = false;
   }
 
   /** Another connection has taken the session over, or it has ended. */
@@ -254,6 +267,7 @@ export class Postman {
   #greet(hello) {
     const { session, node, resumed, user } = hello;
     if (hello.hello !== VERSION) throw new Error(`the node speaks version ${hello.hello} of postman`);
+    if (this.wire.admits?.(hello) === false) return;
     const { hasChanged, owns } = this.owner.greet(user, resumed);
     const [from, isOther] = [this.node, hasChanged && this.user !== null];
     const expired = this.session !== null && !resumed && !hasChanged;
@@ -284,6 +298,7 @@ export class Postman {
       this.questions.fail(new Error(OLD_NODE));
       this.outbox.forget(isNamed);
     }
+    if (this.connection === connection) this.#count(hello.cluster ?? {});
     // A callback may have closed or renewed the client.
     if (this.connection !== connection) return;
     this.isOpen = true;
@@ -296,6 +311,14 @@ export class Postman {
     if (from !== null && from !== node && !hasChanged) this.tell("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();
     for (const callback of this.#listeners.get("onOpen") ?? []) callback();
+  }
+
+  /** @param {{ size?: number, urls?: string[] }} cluster A node of an earlier version says neither. */
+  #count({ size = null, urls }) {
+    const before = this.nodes;
+    this.nodes = size;
+    if (urls !== undefined) this.wire.onCluster?.(urls);
+    if (size !== before && size !== null) this.tell("onNodes", size);
   }
 
   /** Forgets what the user before has read, or was about to. */
@@ -333,6 +356,7 @@ export class Postman {
       this.liveSince ??= position;
     }
     this.save();
+    this.#owesConfirmation = false;
     if (connection === this.connection) this.wire.send(JSON.stringify({ confirm: mark }));
     return undefined;
   }

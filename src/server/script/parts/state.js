@@ -1,10 +1,9 @@
 // Shared state: connects a copy to its channel, its loads and those who follow it.
 
-import { now } from "./common.js";
-import { Copy } from "./copy.js";
+import { now, parsed } from "./common.js";
+import { checkRows, Copy, WINDOW_ROWS } from "./copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { refusal } from "./outbox.js";
-import { checkRows, WINDOW_ROWS } from "./rows.js";
 
 const PAGE_ROWS = 50;
 
@@ -64,7 +63,7 @@ export class States {
       change: (change, how) => followed.change(change, how),
       // Either may be the handler of a click.
       older: (count) => followed.older(checkRows(typeof count === "number" ? count : rows)),
-      shrink: (count) => followed.shrink(checkRows(typeof count === "number" ? count : rows)),
+      shrink: (count) => void (isOpen() && followed.shrink(checkRows(typeof count === "number" ? count : rows))),
       close: () => {
         ready.resolve();
         if (followed.holders.delete(holder) && followed.holders.size === 0) {
@@ -328,14 +327,5 @@ class Deferred {
 
   constructor() {
     this.promise.catch(() => {});
-  }
-}
-
-/** @type {(text: any) => any} Returns what a text says as JSON, or else the text itself. */
-export function parsed(text) {
-  try {
-    return typeof text === "string" ? JSON.parse(text) : text;
-  } catch {
-    return text;
   }
 }

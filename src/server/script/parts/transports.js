@@ -1,7 +1,8 @@
 // The transports. Each connection object is used once.
 
-import { partsOf } from "./address.js";
-import { MS_PER_CHARACTER, sleep, within } from "./common.js";
+import { isCrossOrigin, partsOf } from "./address.js";
+import { now, sleep, within } from "./common.js";
+import { closedWith, request } from "./http.js";
 import { TURN_S, Turns } from "./turns.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
@@ -11,18 +12,21 @@ const BATCH_LIMIT = 1 << 16;
 const CONFIRM_AFTER_MS = 100;
 const POST_AGAIN_MS = 50;
 const LONGEST_POST_AGAIN_MS = 1000;
-// How long a request may show no progress. A node gives a guard 10 s, and the storing of a push as much.
-export const ANSWER_MS = 25_000;
+// After so many POSTs in a row have failed for a cause that may pass, the application is told.
+const POST_FAILURES = 15;
 const PROBE_LIMIT_MS = 10_000;
-const LONGEST_RETRY_AFTER_MS = 3_600_000;
-
-// The close code for each HTTP status of a node.
-const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
+// Heartbeats that follow each other within this time mean that the node is receiving a long message.
+const RECEIVING_MS = 3000;
+// How often a client shows that it is there while the node's pings are stuck behind a download.
+const BEAT_MS = 10_000;
 
 /**
  * @typedef {object} Loss Why a connection or an attempt has ended.
  * @property {number} [code] The close code, if a node has closed it.
  * @property {string} [reason]
+ * @property {string} [why] What the application is told.
+ * @property {string} [origin] Where the node sends the client.
+ * @property {boolean} [isClients] True if another node would fare no better.
  * @property {number} [status] The HTTP status, of a node or of a proxy.
  * @property {number} [waitMs] What its `Retry-After` asks for.
  * @property {boolean} [isShared] True if another transport would fare no better.
@@ -32,7 +36,9 @@ const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
  * @property {() => void} heard Data has arrived.
  * @property {(frame: string) => void} receive
  * @property {(loss: Loss) => void} lost Called once, unless the client has closed the connection first.
- * @property {(answer: string, status: number) => void} refused
+ * @property {(loss: Loss) => void} refused A POST was refused, and is tried again.
+ * @property {import("./common.js").Progress} progress
+ * @property {boolean} isAlone True if the client has no other transport.
  * @property {import("./common.js").Limit} postLimit
  * @property {RequestCredentials} [credentials]
  *
@@ -49,22 +55,56 @@ class Socket {
   #socket;
   /** True if the node announces its close by a frame. A close without one is then a proxy's. */
   #closes = true;
+  #ending = new AbortController();
+  #beatAt = now();
 
   /**
    * @param {Address} address
    * @param {Hooks} hooks
    */
-  constructor(address, { heard, receive, lost }) {
+  constructor(address, { heard, receive, lost, progress, isAlone }) {
     // With Atmosphere's protocol, the node sends heartbeats on an idle connection.
-    this.#socket = new WebSocket(address({ "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true", "X-Exosphere-Closes": 1 }).replace("http", "ws"));
+    const query = { "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true", "X-Exosphere-Closes": 1, "X-Exosphere-Parts": 1 };
+    let parts = "";
+    let heartbeatAt = -Infinity;
+    let wasOpen = false;
+    this.#socket = new WebSocket(address(query).replace("http", "ws"));
     this.#socket.onmessage = ({ data }) => {
+      wasOpen = true;
       heard();
-      // The handshake and the heartbeats of that protocol are not frames.
-      if (typeof data === "string" && data.startsWith("{")) receive(data);
+      if (progress.isBusy && now() - this.#beatAt > BEAT_MS) this.beat();
+      if (data === "X") {
+        if (now() - heartbeatAt < RECEIVING_MS) progress.advance();
+        heartbeatAt = now();
+      } else if (data[0] === "+") {
+        parts += data.slice(1);
+        progress.advance();
+      } else if (data[0] === "=") {
+        receive(parts + data.slice(1));
+        parts = "";
+      } else if (data[0] === "{") receive(data);
     };
-    // A close event follows, with more detail.
-    this.#socket.onerror = () => {};
-    this.#socket.onclose = ({ code, reason }) => lost(this.#closes || code === 1005 || code === 1006 ? {} : { code, reason });
+    this.#socket.onclose = async ({ code, reason }) => {
+      this.#socket.onclose = null;
+      if (wasOpen || !isAlone) return lost(this.#closes || code === 1005 || code === 1006 ? {} : closedWith(code, reason));
+      const loss = await this.#explain(address({ "X-Atmosphere-Transport": "websocket" }));
+      return this.#ending.signal.aborted || lost(loss);
+    };
+    // In Node.js 22, no close event follows the error of an attempt.
+    this.#socket.onerror = () => wasOpen || this.#socket.onclose?.(/** @type {CloseEvent} */ ({}));
+  }
+
+  /**
+   * Asks again without the upgrade, because a browser hides why a WebSocket was refused. A node that would admit the
+   * client answers with 501, and opens no session.
+   * @type {(url: string) => Promise<Loss>}
+   */
+  async #explain(url) {
+    const { signal } = this.#ending;
+    // The WebSocket has had the cookies. A node that allows all origins answers only without them, which is not final.
+    let answer = await request(url, { signal, credentials: "include" });
+    if (answer.status === undefined && isCrossOrigin(url) && !signal.aborted) answer = { ...(await request(url, { signal, credentials: "omit" })), code: undefined };
+    return answer.ok || answer.status === 501 ? { why: `${partsOf(url).host} answers, but no WebSocket gets through` } : answer;
   }
 
   /** @type {(address: Address) => Promise<boolean>} Returns whether a WebSocket gets through. It opens no session. */
@@ -89,10 +129,12 @@ class Socket {
 
   /** The node's pings may be stuck behind a long message. */
   beat() {
+    this.#beatAt = now();
     this.send("X");
   }
 
   close(code) {
+    this.#ending.abort();
     this.#socket.onmessage = this.#socket.onclose = null;
     this.#socket.close(code);
   }
@@ -121,6 +163,8 @@ class Requests {
   #listening = new AbortController();
   /** Whether that request was aborted before its answer. Then the node begins a new series. */
   #isCut = false;
+  /** The beginning of a line whose end has not arrived. */
+  #rest = "";
   /** The latest fleeting message that is not posted yet. */
   #fleeting = null;
   #isHurrying = false;
@@ -165,7 +209,7 @@ class Requests {
     const farewell = this.#url({ "X-Atmosphere-Transport": "close" });
     // Not all browsers complete a `fetch` of a page that the user leaves.
     if (globalThis.navigator?.sendBeacon?.(farewell)) return;
-    this.#fetch(farewell, { method: "POST", keepalive: true }).catch(() => {});
+    request(farewell, { method: "POST", keepalive: true, credentials: this.#hooks.credentials });
   }
 
   get #isOver() {
@@ -176,80 +220,66 @@ class Requests {
     let keepsTurn = false;
     while (!this.#isOver) {
       if (keepsTurn) this.#turns.extend();
-      else await this.#turns?.take(() => this.#listening.abort());
+      else await this.#turns?.take(() => this.#endTurn());
       keepsTurn = false;
       if (this.#isOver) return;
       this.#listening = new AbortController();
       const isScarce = this.#turns?.isScarce ?? false;
-      try {
-        if (isStreamed && !isScarce && !this.#isCut) await this.#stream();
-        else await this.#poll(isScarce);
-      } catch (error) {
-        if (this.#isOver || !this.#listening.signal.aborted) throw error;
-        // The node takes no pushes until this tab has asked again. It answers that poll without waiting for a message.
-        keepsTurn = !this.#isCut;
-        this.#isCut = true;
-      }
+      const loss = await this.#ask(isStreamed && !isScarce && !this.#isCut ? "sse" : "long-polling", isScarce);
+      if (loss === null) continue;
+      if (!this.#listening.signal.aborted) this.#lose(loss);
+      // The node takes no pushes until this tab has asked again. It answers that poll without waiting for a message.
+      keepsTurn = !this.#isCut;
+      this.#isCut = true;
     }
   }
 
-  async #stream() {
-    const answer = await this.#ask("sse");
-    if (!answer.ok) return this.#refused(answer);
-    let rest = "";
-    await readPieces(answer, (piece) => {
-      const lines = (rest + piece).split("\n");
-      rest = lines.pop();
-      this.#read(lines);
-    });
-    return this.#lose({});
+  /** A download keeps the turn. It would begin again in each turn, and never end. */
+  #endTurn() {
+    if (this.#rest === "" && !this.#hooks.progress.isBusy) this.#listening.abort();
   }
 
-  async #poll(isScarce) {
+  /** @type {(transport: string, isScarce: boolean) => Promise<Loss | null>} Reads a stream or a poll. Null if a poll may follow. */
+  async #ask(transport, isScarce) {
     const series = this.#series;
-    const answer = await this.#ask("long-polling", isScarce ? { "X-Heartbeat-Server": TURN_S } : {});
-    if (!answer.ok) return this.#refused(answer);
-    let text = "";
-    await readPieces(answer, (piece) => ((text += piece), this.#hooks.heard()));
-    if (!this.#read(text.split("\n")) && answer.status === 200) throw new Error("the answer is not from a node");
+    const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isScarce && { "X-Heartbeat-Server": TURN_S }), ...(this.#isCut && { "X-Exosphere-Series": null }) });
+    let frames = 0;
+    const answer = await request(url, { credentials: this.#hooks.credentials, signal: this.#listening.signal, onPiece: (piece) => (frames += this.#read(piece)) });
+    this.#rest = "";
+    if (!answer.ok) return answer;
+    if (frames === 0 && (answer.status === 200 || this.#series === null)) return { why: "the answer is not from a node" };
+    if (transport === "sse") return {};
+    this.#hooks.heard();
     // The node does not count an answer without content.
-    if (answer.status === 200) this.#had += 1;
+    if (frames > 0) this.#had += 1;
     // Another node has answered, and the next poll may reach a third one, which has to know the confirmation.
     const hasMoved = series !== null && series !== this.#series;
     if (hasMoved && this.#confirmation !== null) await Promise.race([this.#post(), sleep(LONGEST_POST_AGAIN_MS)]);
+    return null;
   }
 
-  #ask(transport, more = {}) {
-    const url = this.#url({ "X-Atmosphere-Transport": transport, ...more, ...(this.#isCut && { "X-Exosphere-Series": null }) });
-    return this.#fetch(url, { cache: "no-store", signal: this.#listening.signal });
-  }
-
-  #fetch(url, init) {
-    return fetch(url, { credentials: this.#hooks.credentials ?? "same-origin", ...init });
+  /** @type {(body: string) => Promise<import("./http.js").Answer>} */
+  async #send(body) {
+    const { credentials, postLimit } = this.#hooks;
+    const answer = await request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: this.#ending.signal });
+    if (answer.endsConnection) this.#lose(answer);
+    return answer;
   }
 
   #url(query) {
     return this.#address({ "X-Exosphere-Series": this.#series && `${this.#series}.${this.#had}`, ...query });
   }
 
-  /** Passes each `data:` line on as one frame. Returns whether there were any. */
-  #read(lines) {
+  /** @type {(piece: string) => number} Passes each complete `data:` line on as one frame. Returns how many there were. */
+  #read(piece) {
+    const lines = piece.split("\n");
+    lines[0] = this.#rest + lines[0];
+    this.#rest = lines.pop();
     this.#hooks.heard();
     const events = lines.filter((line) => line.startsWith("data:"));
     for (const event of events) if (!this.#isOver) this.#hooks.receive(event.slice(5));
-    return events.length > 0;
-  }
-
-  /** @param {Response} answer Only a node's refusal is final, and only a node sends its reason in a header. */
-  #refused(answer) {
-    const { status, statusText, headers } = answer;
-    const reason = headers.get("X-Atmosphere-error");
-    const code = reason === null ? undefined : CODE_OF[status];
-    // A series that is broken, or whose credential has expired, is no news for the application.
-    const isRoutine = this.#series !== null && (status === 401 || status === 409);
-    if (this.#isOver) return;
-    if (status < 500 && code === undefined && !isRoutine) this.#hooks.refused(`${status} ${statusText}`.trim(), status);
-    this.#lose({ code, reason, status, waitMs: retryAfter(answer), isShared: status === 401 || (reason !== null && status !== 501) });
+    if (this.#rest.startsWith("data:")) this.#hooks.progress.advance();
+    return events.length;
   }
 
   /** @param {Loss} loss */
@@ -265,9 +295,9 @@ class Requests {
     if (this.#isHurrying) return;
     this.#isHurrying = true;
     while (this.#fleeting !== null && !this.#isOver) {
-      const post = { method: "POST", body: this.#fleeting, signal: this.#ending.signal };
+      const body = this.#fleeting;
       this.#fleeting = null;
-      await within(this.#fetch(this.#url({}), post), ANSWER_MS, "a post").catch(() => {});
+      await this.#send(body);
     }
     this.#isHurrying = false;
   }
@@ -290,15 +320,16 @@ class Requests {
     this.#timer = null;
     let failures = 0;
     do {
-      const refusal = await this.#postSome().catch(() => ({ status: 0, waitMs: 0 }));
+      const refusal = await this.#postSome();
       failures = refusal === null ? 0 : failures + 1;
       // The session is gone, or is another user's. A node that lags behind says so for a moment, too.
       if (refusal?.status === 410 && failures > 2) this.#lose({});
+      if (refusal !== null && failures === POST_FAILURES && !this.#isOver) this.#hooks.refused(refusal);
       if (refusal !== null) await sleep(refusal.waitMs + Math.min(LONGEST_POST_AGAIN_MS, POST_AGAIN_MS * 2 ** failures) * (0.5 + Math.random() / 2));
     } while (!this.#isOver && this.#pushes.length > 0);
   }
 
-  /** @returns {Promise<{ status: number, waitMs: number } | null>} Posts one batch. Null if the node has accepted some. */
+  /** @returns {Promise<Loss | null>} Posts one batch. Null if the node has accepted some. */
   async #postSome() {
     const lines = [];
     let length = 0;
@@ -311,28 +342,19 @@ class Requests {
     const count = lines.length;
     const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
-    const limit = setTimeout(() => (this.#hooks.postLimit.grow(), this.#lose({})), this.#hooks.postLimit.ms + length * MS_PER_CHARACTER);
-    const post = { method: "POST", body: lines.join("\n"), signal: this.#ending.signal };
-    try {
-      const answer = await this.#fetch(this.#url({}), post);
-      const text = await answer.text();
-      const { status, headers } = answer;
-      const isNodes = headers.get("X-Atmosphere-error") !== null;
-      if (this.#isOver) return null;
-      if (status === 413 && count > 0) return this.#shrink(count, length);
-      if ((status === 400 || status === 401) && isNodes) this.#refused(answer);
-      else if (status >= 400 && status < 410) this.#hooks.refused(`${status} to a POST: ${text.trim().slice(0, 200)}`, status);
-      // A node's 503 mostly means that the session is moving, which takes a moment.
-      if (!answer.ok) return { status, waitMs: status === 503 && isNodes && retryAfter(answer) <= LONGEST_POST_AGAIN_MS ? 0 : retryAfter(answer) };
-      this.#hooks.heard();
-      if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
-      const acknowledged = text.split("\n").filter((line) => line !== "");
-      this.#pushes.splice(0, acknowledged.length);
-      for (const line of acknowledged) if (!this.#isOver) this.#hooks.receive(line);
-      return null;
-    } finally {
-      clearTimeout(limit);
-    }
+    const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = await this.#send(lines.join("\n"));
+    if (this.#isOver) return null;
+    if (status === 413 && count > 0) return this.#shrink(count, length);
+    if (code === 1002) this.#lose({ code, why });
+    else if (status >= 400 && status < 410) this.#hooks.refused({ status, why });
+    // A node's 503 mostly means that the session is moving, which takes a moment.
+    if (!ok || /^[^{]/.test(text)) return { status, why, waitMs: code === 1001 && waitMs <= LONGEST_POST_AGAIN_MS ? 0 : waitMs };
+    this.#hooks.heard();
+    if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
+    const acknowledged = text.split("\n").filter((line) => line !== "");
+    this.#pushes.splice(0, acknowledged.length);
+    for (const line of acknowledged) if (!this.#isOver) this.#hooks.receive(line);
+    return null;
   }
 
   /**
@@ -346,45 +368,6 @@ class Requests {
     else this.#hooks.receive(JSON.stringify({ refused: this.#pushes.shift().key, error: "413: the message is longer than a proxy accepts" }));
     return null;
   }
-}
-
-/**
- * Reads the answer to a GET. Rejects if it shows no progress.
- * @param {string} url
- * @param {RequestCredentials} credentials
- * @returns {Promise<{ ok: boolean, status: number, isNodes: boolean, text: string, waitMs: number }>}
- */
-export async function fetchText(url, credentials = "same-origin") {
-  const ending = new AbortController();
-  const inTime = (/** @type {Promise<any>} */ step) => within(step, ANSWER_MS, "the node");
-  try {
-    const answer = await inTime(fetch(url, { cache: "no-store", credentials, signal: ending.signal }));
-    let text = "";
-    await readPieces(answer, (piece) => (text += piece), inTime);
-    return { ok: answer.ok, status: answer.status, isNodes: answer.headers.get("X-Atmosphere-error") !== null, text, waitMs: retryAfter(answer) };
-  } finally {
-    ending.abort();
-  }
-}
-
-/** @type {(answer: Response, use: (piece: string) => void, wait?: (step: Promise<any>) => Promise<any>) => Promise<void>} */
-async function readPieces(answer, use, wait = (step) => step) {
-  // React Native has no streams.
-  if (answer.body?.getReader === undefined || globalThis.TextDecoder === undefined) return use(await wait(answer.text()));
-  const [reader, decoder] = [answer.body.getReader(), new TextDecoder()];
-  for (;;) {
-    const { done, value } = await wait(reader.read());
-    if (done) return undefined;
-    use(decoder.decode(value, { stream: true }));
-  }
-}
-
-/** @type {(answer: Response) => number} Returns how many ms an answer asks the client to wait. */
-function retryAfter({ headers }) {
-  const asked = headers.get("Retry-After");
-  // A date is by the server's clock.
-  const ms = Number(asked) * 1000 || Date.parse(asked) - (Date.parse(headers.get("Date")) || Date.now());
-  return ms > 0 ? Math.min(ms, LONGEST_RETRY_AFTER_MS) : 0;
 }
 
 /**

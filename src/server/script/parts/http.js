@@ -1,0 +1,155 @@
+// HTTP requests. `request` makes each of them, and says what a failure means for the connection.
+
+import { isCrossOrigin, originOf, partsOf } from "./address.js";
+import { MS_PER_CHARACTER, parsed, sleep } from "./common.js";
+import { ConnectionError, Refusal } from "./errors.js";
+
+// How long a request may show no progress. A node gives a guard 10 s, and the storing of a push as much.
+export const ANSWER_MS = 25_000;
+const LONGEST_RETRY_AFTER_MS = 3_600_000;
+// The longest `Retry-After` for which a call of `history` waits.
+const LONGEST_PAGE_WAIT_MS = 30_000;
+
+// The close code for each HTTP status of a node.
+const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
+
+/**
+ * @typedef {import("./transports.js").Loss & { ok?: boolean, text?: string, isNodes?: boolean, endsConnection?: boolean }} Answer
+ * `isNodes` is true for a node's refusal. `endsConnection` is true if only another credential or another node helps.
+ *
+ * @typedef {RequestInit & { body?: string, limit?: import("./common.js").Limit, onPiece?: (piece: string) => void }} Asking
+ * `limit` is for silence. `onPiece` gets the body of a success as it arrives, in place of `text`.
+ *
+ * @typedef {(query: object) => Promise<Answer>} Get Makes a GET in the client's session.
+ */
+
+/** @type {(url: string, how: Asking) => Promise<Answer>} Never rejects. */
+export async function request(url, { limit, onPiece, signal, ...init }) {
+  const ending = new AbortController();
+  const abort = () => ending.abort();
+  let text = "";
+  let isLate = false;
+  let timer;
+  const watch = (moreMs = 0) => {
+    clearTimeout(timer);
+    if (limit !== undefined) timer = setTimeout(() => ((isLate = true), limit.grow(), abort()), limit.ms + moreMs);
+  };
+  signal?.addEventListener("abort", abort);
+  // A browser shows no progress of an upload.
+  watch((init.body?.length ?? 0) * MS_PER_CHARACTER);
+  try {
+    const response = await fetchWithinOrigin(url, { cache: "no-store", ...init, credentials: init.credentials ?? "same-origin", signal: ending.signal });
+    watch();
+    if (!response.ok || isWebPage(response)) return await failureOf(url, response, init);
+    await readPieces(response, (piece) => {
+      watch();
+      if (onPiece === undefined) text += piece;
+      else onPiece(piece);
+    });
+    return { ok: true, status: response.status, text };
+  } catch {
+    abort();
+    return { why: unreachable(url), isLate, endsConnection: isLate };
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  }
+}
+
+/** @type {(url: string) => string} A browser does not tell a page which of the two it is. */
+export function unreachable(url) {
+  return `${partsOf(url).host} cannot be reached${isCrossOrigin(url) ? ", or does not allow the page's origin (see Builder::allow_origin)" : ""}`;
+}
+
+/** @type {(code: number | undefined, reason: string | undefined) => import("./transports.js").Loss} */
+export function closedWith(code, reason) {
+  return { code, reason, why: reason || `closed with ${code}`, origin: code === 1001 ? /^go to (.*)/.exec(reason)?.[1] : undefined };
+}
+
+/** @type {(get: Get, limit: number, before: string | null) => Promise<any>} Reads a page of the history of the client's path. */
+export async function readPage(get, limit, before) {
+  for (let wait = 100; ; wait *= 2) {
+    const { text, status, code, reason, why = "the answer is not from a node", waitMs = 0 } = await get({ "X-Exosphere-History": limit, "X-Exosphere-Position": before });
+    const page = parsed(text);
+    if (page?.messages !== undefined) return page;
+    // The node may not yet have replicated the session, or messages that the client already has.
+    if (code === 4403 && !reason.startsWith("only a session")) throw new Refusal(reason);
+    if (code === 1000 || code === 1002 || wait > 5000 || waitMs > LONGEST_PAGE_WAIT_MS) throw new ConnectionError(`no older messages can be read: ${why}`, { status });
+    await sleep(Math.max(wait, waitMs));
+  }
+}
+
+/** @type {(get: Get, topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} */
+export async function readState(get, topic, { known, rows }) {
+  const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
+  const { text, status, code, reason, why = "no node with states has answered", waitMs } = await get(query);
+  const loaded = parsed(text);
+  if (Number.isSafeInteger(loaded?.version)) return loaded;
+  if (code === 4403) throw new Refusal(reason);
+  throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${why}; trying again`, { status }), { waitMs });
+}
+
+/** @type {(url: string, init: RequestInit) => Promise<Response>} Follows a redirect only to a node of the same origin. */
+async function fetchWithinOrigin(url, init) {
+  const response = await fetch(url, { ...init, redirect: "manual" });
+  // A browser hides the target from a page, but can be told to stay within the page's origin.
+  const isHidden = response.type === "opaqueredirect";
+  const target = isRedirect(response) && new URL(response.headers.get("Location") ?? url, url).href;
+  if (!target || originOf(target) !== originOf(url)) return response;
+  const next = await fetch(target, { ...init, ...(isHidden ? { mode: "same-origin" } : { redirect: "manual" }) }).catch(() => response);
+  return (next.ok && !isWebPage(next)) || next.headers.has("X-Atmosphere-error") ? next : response;
+}
+
+/** @type {(url: string, response: Response, init: RequestInit) => Promise<Answer>} */
+async function failureOf(url, response, { method, credentials }) {
+  const { host, path } = partsOf(url);
+  const { status, headers } = response;
+  const text = (await response.text()).trim();
+  // Only a node's refusal is final, and only a node sends this header.
+  const isNodes = headers.has("X-Atmosphere-error");
+  const reason = isNodes ? text || headers.get("X-Atmosphere-error") : response.statusText;
+  const closed = closedWith(isNodes ? CODE_OF[status] : undefined, reason);
+  const isDiverted = response.ok || isRedirect(response);
+  const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : `${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
+  const lacksCookies = credentials === undefined && isCrossOrigin(url) && (status === 401 || status === 410);
+  return {
+    ...closed,
+    status,
+    isNodes,
+    why: `${path} is answered with ${what}${lacksCookies ? ` (to send cookies to ${host}, set credentials: "include")` : ""}`,
+    waitMs: retryAfter(response),
+    isClients: status === 401,
+    isShared: status === 401 || (isNodes && status !== 501),
+    endsConnection: status === 401 || isDiverted || closed.origin !== undefined,
+  };
+}
+
+/** @type {(response: Response) => boolean} */
+function isRedirect({ type, status }) {
+  return type === "opaqueredirect" || (status >= 300 && status < 400);
+}
+
+/** @type {(response: Response) => boolean} */
+function isWebPage({ status, headers }) {
+  return status === 200 && /^text\/html/.test(headers.get("Content-Type"));
+}
+
+/** @type {(response: Response, use: (piece: string) => void) => Promise<void>} */
+async function readPieces(response, use) {
+  // React Native has no streams.
+  if (response.body?.getReader === undefined || globalThis.TextDecoder === undefined) return use(await response.text());
+  const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
+  for (;;) {
+    const { done, value } = await reader.read();
+    if (done) return undefined;
+    use(decoder.decode(value, { stream: true }));
+  }
+}
+
+/** @type {(response: Response) => number} Returns how many ms an answer asks the client to wait. */
+function retryAfter({ headers }) {
+  const asked = headers.get("Retry-After");
+  // A date is by the server's clock.
+  const ms = Number(asked) * 1000 || Date.parse(asked) - (Date.parse(headers.get("Date")) || Date.now());
+  return ms > 0 ? Math.min(ms, LONGEST_RETRY_AFTER_MS) : 0;
+}
