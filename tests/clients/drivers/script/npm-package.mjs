@@ -1,17 +1,17 @@
 // Packs the npm package of `exosphere.js` and installs it into an empty folder. Then JavaScript imports it there,
-// and TypeScript checks programs that use it as a module and as a global.
+// and TypeScript checks programs that use it as a module and as a global. A copy of the page of `board` builds with it.
 //
 //   node drivers/script/npm-package.mjs VERSION URL_OF_A_NODE
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
+import { execFileSync, spawnSync } from "node:child_process";
+import { cp, mkdtemp, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
 
 const here = (path) => fileURLToPath(new URL(path, import.meta.url));
-const SOURCE = here("../../../../src/server/script");
+const ROOT = here("../../../..");
 const TSC = here("../../node_modules/typescript/bin/tsc");
 
 const AS_MODULE = `
@@ -44,16 +44,19 @@ exosphere.disconnect();
 
 const [version, node] = process.argv.slice(2);
 const home = await mkdtemp(join(tmpdir(), "exosphere-package-"));
+const source = join(home, "checkout/src/server/script");
 try {
+  for (const path of ["src/server/script", "src/server/script.rs", "LICENSE-APACHE", "LICENSE-MIT"]) await cp(join(ROOT, path), join(home, "checkout", path), { recursive: true });
   const npm = (...args) => execFileSync("npm", [...args, "--offline", "--loglevel=error"], { cwd: home, encoding: "utf8" });
   // Before the name of the archive, npm prints which scripts it runs.
-  const archive = npm("pack", SOURCE).trim().split("\n").at(-1);
+  const archive = npm("pack", source).trim().split("\n").at(-1);
   assert.equal(archive, `exosphere-${version}.tgz`, "the npm package has the version of the crate");
-  npm("install", "--prefix", home, `./${archive}`);
+  npm("install", "--ignore-scripts", "--prefix", home, `./${archive}`);
 
   const installed = join(home, "node_modules/exosphere");
   assert.deepEqual((await readdir(installed)).sort(), [
-    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "package.json", "parts", "react.d.ts", "react.mjs",
+    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "join.mjs", "package.json", "parts",
+    "react.boundary.mjs", "react.d.ts", "react.mjs", "wrapper.js",
   ]);
 
   const program = join(home, "program.mjs");
@@ -65,23 +68,45 @@ try {
   const { default: exosphere, connect, plug, script } = await import(pathToFileURL(program).href);
   assert.deepEqual([exosphere.connect, exosphere.plug], [connect, plug]);
   assert.throws(() => connect([]), /no URL to connect to/);
-  const served = await fetch(new URL("/exosphere.js", node));
-  assert.equal(await readFile(new URL(script), "utf8"), await served.text(), "the package has the script that nodes serve");
+  const served = await (await fetch(new URL("/exosphere.js", node))).text();
+  assert.equal(await readFile(new URL(script), "utf8"), served, "the package has the script that nodes serve");
 
   await writeFile(join(home, "module.mts"), AS_MODULE);
   await writeFile(join(home, "global.ts"), AS_GLOBAL);
   const options = ["--noEmit", "--strict", "--module", "nodenext", "--target", "es2022", "--moduleDetection", "auto"];
   execFileSync(process.execPath, [TSC, ...options, "module.mts", "global.ts"], { cwd: home, stdio: "inherit" });
 
-  // The manual's command, in a project of Vite.
-  const [, flags] = /^npm install(.*) \/path\/to\/exosphere\/src\/server\/script$/m.exec(await readFile(here("../../../../docs/clients.md"), "utf8"));
-  const project = join(home, "project");
-  await mkdir(project);
-  await writeFile(join(project, "package.json"), "{}");
-  await writeFile(join(project, "index.html"), '<script type="module">import * as hooks from "exosphere/react"; console.log(hooks);</script>');
-  npm("install", ...flags.split(" ").filter(Boolean), "--prefix", project, SOURCE);
-  await symlink(here("../../node_modules/react-19"), join(project, "node_modules/react"));
-  execFileSync(process.execPath, [here("../../node_modules/vite/bin/vite.js"), "build", "--logLevel", "error"], { cwd: project, stdio: "inherit" });
+  const before = await timesOfSource();
+  await buildCopyOfBoard(served);
+  const linked = join(home, "linked");
+  npm("install", "--prefix", linked, source);
+  assert.equal(evaluate(linked, 'await import("exosphere/exosphere.js"), typeof exosphere.connect'), "function");
+  assert.deepEqual(await timesOfSource(), before, "installing writes nothing into the checkout");
 } finally {
   await rm(home, { recursive: true });
+}
+
+async function buildCopyOfBoard(served) {
+  const cwd = join(home, "page");
+  await cp(join(ROOT, "examples/board/page"), cwd, { recursive: true, filter: (path) => !["node_modules", "dist"].includes(basename(path)) });
+  const [, command] = /^npm (install.*) \/path\/to\/exosphere\/src\/server\/script$/m.exec(await readFile(join(ROOT, "docs/clients.md"), "utf8"));
+  execFileSync("npm", [...command.split(" "), source, "--prefer-offline", "--loglevel=error"], { cwd });
+  assert.equal(await readFile(join(cwd, "node_modules/exosphere/exosphere.js"), "utf8"), served);
+  const { status, stdout, stderr } = spawnSync("npm", ["run", "--silent", "build", "--", "--logLevel", "warn"], { cwd, encoding: "utf8" });
+  assert.deepEqual([status, stdout, stderr], [0, "", ""], "Vite builds without a warning");
+
+  const boundary = evaluate(cwd, 'import.meta.resolve("exosphere/react")', "--conditions=react-server");
+  assert.match(await readFile(new URL(boundary), "utf8"), /^"use client";$/m);
+  const exportsOf = (module) => evaluate(cwd, `Object.keys(await import("${module}"))`);
+  assert.equal(exportsOf(boundary), exportsOf("exosphere/react"));
+}
+
+/** Returns the value of an expression in a module of the project at `cwd`, as text. */
+function evaluate(cwd, expression, ...flags) {
+  return execFileSync(process.execPath, [...flags, "--input-type=module", "--eval", `console.log((${expression}))`], { cwd, encoding: "utf8" }).trim();
+}
+
+async function timesOfSource() {
+  const names = [".", ...await readdir(source, { recursive: true })];
+  return Promise.all(names.map(async (name) => [name, (await stat(join(source, name))).mtimeMs]));
 }
