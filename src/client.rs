@@ -1,13 +1,14 @@
-//! The Rust client of a cluster. Each push is handled once unless a node fails, and it receives each
-//! message once.
+//! The Rust client of a cluster. It resends each push until a node has stored it, and drops messages that come twice.
+//! A handler can run twice for one push, such as when its node dies: `docs/guarantees.md` lists the cases.
 //!
 //! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
 //! for answers (`questions`). It tracks what the application has consumed (`inbox`), and detects duplicates
-//! (`seen`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next (`backoff`). A task supplies the time and a connection
+//! (`seen`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next (`nodes`).
+//! A task supplies the time and a connection
 //! (`connector`): a WebSocket, or else `polls`, which use HTTP `requests`.
 //!
 //! ```text
-//! Client, Pusher -> shared -> machine -> outbox, inbox, backoff
+//! Client, Pusher -> shared -> machine -> outbox, inbox, nodes
 //!                     ^
 //!             task <--+    a connection to one node, and then to another
 //! ```
@@ -21,10 +22,12 @@ mod handle;
 mod history;
 mod inbox;
 mod machine;
+mod nodes;
 mod outbox;
 mod owner;
 mod polls;
 mod presence;
+mod progress;
 mod questions;
 mod requests;
 mod seen;
@@ -34,7 +37,7 @@ mod subscribing;
 mod task;
 
 pub use errors::{ConnectError, PushError, SubscribeError};
-pub use handle::{Client, ClientBuilder, Pusher};
+pub use handle::{Client, ClientBuilder, ConnectionState, Pusher};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Person, Received};
 pub use outbox::Acknowledgement;

@@ -9,11 +9,13 @@ use super::{
 use crate::message::{AnswerError, Message};
 
 impl Client {
-    /// Pushes a message to the handler, and waits for its answer for `within` at most. Returns `None` if the handler has
+    /// Pushes a message to the handler, and waits for its answer for `within`. Returns `None` if the handler has
     /// accepted the message and answered nothing.
     ///
-    /// The handler receives the message once, as with [`push`](Self::push), and the answer arrives even if the
+    /// The handler receives the message as with [`push`](Self::push), and the answer arrives even if the
     /// node dies. A question can overtake pushes that are not acknowledged yet.
+    ///
+    /// The time in which a long message occupies the line does not count. For a fixed deadline, drop the future.
     ///
     /// # Errors
     ///

@@ -112,6 +112,10 @@ impl Renewal {
         self.is_under_way = true;
     }
 
+    pub(super) const fn is_under_way(&self) -> bool {
+        self.is_under_way
+    }
+
     /// Ends a renewal, with or without success. Returns whether one was under way.
     pub(super) const fn finish(&mut self) -> bool {
         std::mem::replace(&mut self.is_under_way, false)

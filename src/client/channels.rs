@@ -9,9 +9,13 @@
 //!    +------------------ Leaving <-----------------+
 //! ```
 //!
+//! Each call of `subscribe` or `follow` has a [`Hold`] on its channel. The client leaves the topic with the last one.
+//!
 //! A channel only decides when its frames go on. All messages then take one way, whether they belong to the path of the
 //! connection, to a topic that the application has joined, or to a channel: the inbox drops duplicates and queues
 //! them. One request at a time tells the node what has changed, so none overtakes another.
+
+mod holds;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,9 +23,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use self::holds::Holds;
+pub(super) use self::holds::{Hold, Holder};
 use super::{
     errors::SubscribeError,
-    inbox::{Event, ReceiveQueue, Received},
+    inbox::{Event, ReceiveQueue},
     questions::ClientQuestions,
     seen::Seen,
 };
@@ -66,6 +72,7 @@ pub(super) struct Channels {
 #[derive(Debug)]
 struct Channel {
     state: State,
+    holds: Holds,
     /// The topic of its messages. That of `@me` is unknown until a node names it.
     topic: Option<TopicName>,
     /// True if the node must hear of it.
@@ -101,13 +108,16 @@ struct Open {
     start: String,
     /// Why the client may not push.
     readonly: Option<String>,
+    /// True until the node has said whether that still holds.
+    is_outdated: bool,
 }
 
 /// What the application asks for.
 impl Channels {
-    pub(super) fn subscribe(&mut self, name: &str, history: usize, presence: bool) {
+    pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
         let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel {
             state: State::Leaving,
+            holds: Holds::default(),
             topic: TopicName::parse(name).ok().filter(|_| name != OWN_USER),
             is_due: true,
             is_joined: false,
@@ -116,17 +126,39 @@ impl Channels {
             has_renewed: false,
         });
         if matches!(channel.state, State::Leaving) {
-            channel.state = State::Opening { history, held: Vec::new() };
+            channel.state = State::Opening { history: 0, held: Vec::new() };
+            channel.holds = Holds::default();
             channel.wants_presence = false;
             channel.accepted = None;
             channel.has_renewed = false;
         }
-        channel.wants_presence |= presence;
+        if let Holder::Subscriber { history, presence } = holder {
+            channel.wants_presence |= presence;
+            if history > 0 && !channel.holds.has_subscriber() {
+                channel.state = State::Opening { history, held: Vec::new() };
+            }
+        }
         channel.is_due = true;
         self.may_differ = true;
+        channel.holds.add(holder)
     }
 
-    pub(super) fn unsubscribe(&mut self, name: &str) {
+    /// Ends one hold on a channel, and the channel with its last one.
+    pub(super) fn release(&mut self, name: &str, hold: &Hold) {
+        let holds = self.all.get_mut(name).map(|channel| &mut channel.holds);
+        if hold.release(holds) {
+            self.unsubscribe(name);
+        }
+    }
+
+    /// Asks again for all channels, because the client's rights may have changed.
+    pub(super) fn handle_renewal(&mut self) {
+        for channel in self.all.values_mut() {
+            channel.doubt_rights();
+        }
+    }
+
+    fn unsubscribe(&mut self, name: &str) {
         if let Some(channel) = self.all.get_mut(name) {
             channel.state = State::Leaving;
             channel.is_due = true;
@@ -134,11 +166,18 @@ impl Channels {
         }
     }
 
-    /// Gives up a channel that the node has not accepted yet.
-    pub(super) fn cancel(&mut self, name: &str) {
-        if self.open(name).is_none() {
-            self.unsubscribe(name);
-        }
+    /// Returns whether the node has said for all open channels what the client may do now.
+    pub(super) fn knows_rights(&self) -> bool {
+        self.all.keys().filter_map(|name| self.open(name)).all(|open| !open.is_outdated)
+    }
+
+    /// Returns whether a channel was read-only, and the node has yet to say if it still is.
+    pub(super) fn may_become_writable(&self, name: &str) -> bool {
+        self.open(name).is_some_and(|open| open.is_outdated && open.readonly.is_some())
+    }
+
+    pub(super) fn is_opening(&self, name: &str) -> bool {
+        self.all.get(name).is_some_and(|channel| matches!(channel.state, State::Opening { .. }))
     }
 
     /// Returns why the client may not push to a channel, if it knows a reason.
@@ -162,8 +201,13 @@ impl Channels {
 
 /// What the node says.
 impl Channels {
-    pub(super) fn handle_hello(&mut self, is_new_session: bool) {
+    pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
         (self.may_differ, self.retry_at) = (true, None);
+        for channel in self.all.values_mut().filter(|_| is_new_connection) {
+            if matches!(channel.state, State::Open(Open { readonly: Some(_), .. })) {
+                channel.doubt_rights();
+            }
+        }
         for channel in self.all.values_mut().filter(|_| is_new_session) {
             channel.drop_held();
             channel.is_due = true;
@@ -195,7 +239,9 @@ impl Channels {
         };
         let channel = self.all.get_mut(if topic.starts_with(USERS) { OWN_USER } else { topic });
         let is_its = |channel: &&mut Channel| channel.topic.as_ref().is_none_or(|own| own == topic);
-        if let Some(Channel { state, is_joined, .. }) = channel.filter(is_its) {
+        let mut has_subscriber = false;
+        if let Some(Channel { state, is_joined, holds, .. }) = channel.filter(is_its) {
+            has_subscriber = holds.has_subscriber();
             match (state, &frame) {
                 (State::Open(open), FromNode::Gap { to, .. }) => open.position.clone_from(to),
                 _ if *is_joined => {}
@@ -207,7 +253,7 @@ impl Channels {
                 _ => {}
             }
         }
-        inbox.handle_frame(frame);
+        inbox.share_frame(frame, has_subscriber);
     }
 
     /// Returns whether an answer is that to the request of these channels.
@@ -420,10 +466,17 @@ impl Channel {
                     return None;
                 }
                 waiting = mem::take(held);
-                self.accepted = Some(*history);
+                if self.accepted.replace(*history).is_some()
+                    && let Some(topic) = self.topic.clone()
+                {
+                    // A state has held the channel before its first subscriber, and may have missed changes since.
+                    let gap = Event::Gap { topic, from: position.clone(), to: position.clone() };
+                    inbox.tell_followers(&name, &gap);
+                }
                 let page = page.filter(|_| *history > 0);
                 let start = page.as_ref().map_or(&position, |page| &page.start).clone();
-                self.state = State::Open(Open { session, position, start, readonly });
+                let is_outdated = self.is_due;
+                self.state = State::Open(Open { session, position, start, readonly, is_outdated });
                 self.forget(&mut inbox.seen);
                 if let Some(page) = page {
                     self.deliver_history(&page, inbox);
@@ -431,6 +484,7 @@ impl Channel {
             }
             State::Open(open) => {
                 open.readonly = readonly;
+                open.is_outdated &= self.is_due;
                 // If messages follow the gap, the node has sent it before them.
                 if mem::replace(&mut open.session, session) != session
                     && !kept
@@ -438,7 +492,8 @@ impl Channel {
                 {
                     let from = mem::replace(&mut open.position, position.clone());
                     let topic = self.topic.clone().or_else(|| TopicName::parse(&name).ok())?;
-                    inbox.handle_event(Event::Gap { topic, from, to: position });
+                    let gap = FromNode::Gap { topic, from, to: position };
+                    inbox.share_frame(gap, self.holds.has_subscriber());
                 }
             }
         }
@@ -448,7 +503,6 @@ impl Channel {
     /// Delivers a channel's first page. What lies before its end is no news afterwards.
     fn deliver_history(&self, page: &OlderPage, inbox: &mut ReceiveQueue) {
         let messages = inbox.accept_page(page.messages.iter().map(|frame| frame.get()));
-        let messages: Vec<Received> = messages.unwrap_or_default();
         let topic = self.topic.as_ref().or_else(|| Some(&messages.first()?.topic));
         if let Some(topic) = topic.filter(|_| !self.is_joined) {
             for next in page.next.iter().filter_map(|id| id.parse::<MessageId>().ok()) {
@@ -457,6 +511,13 @@ impl Channel {
         }
         for message in messages {
             inbox.queue(message);
+        }
+    }
+
+    fn doubt_rights(&mut self) {
+        self.is_due = true;
+        if let State::Open(open) = &mut self.state {
+            open.is_outdated = true;
         }
     }
 

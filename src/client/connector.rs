@@ -2,18 +2,23 @@
 
 use std::{
     fmt, io,
-    net::SocketAddr,
-    panic::{AssertUnwindSafe, catch_unwind},
+    net::{IpAddr, SocketAddr},
+    panic::AssertUnwindSafe,
     path::{Path, PathBuf},
     sync::{Arc, LazyLock, OnceLock},
+    time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, pki_types::ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::{
     WebSocketStream, client_async_with_config,
@@ -29,7 +34,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{errors::ConnectError, machine::Dial};
+use super::{errors::ConnectError, machine::Dial, progress::Metered, shared::Shared};
 use crate::{
     base::{dial, pem},
     proto::wire::postman,
@@ -43,6 +48,9 @@ pub(super) const MAX_FRAME_BYTES: usize = 8 << 20;
 
 /// How much is buffered before the client waits for the socket.
 const WRITE_BUFFER_BYTES: usize = 64 << 10;
+
+/// How long the application may take to return the value of a header.
+const HEADER_WITHIN: Duration = Duration::from_secs(30);
 
 /// A WebSocket to a node.
 pub(super) type Socket = WebSocketStream<Box<dyn Stream>>;
@@ -106,11 +114,53 @@ impl Address {
     /// Returns the address of the same path at the redirect target `url`. `None` if that would downgrade from
     /// TLS: the client's session id and headers are secrets.
     pub(super) fn at(&self, url: &str) -> Option<Self> {
-        let authority = url.strip_prefix("http")?;
+        let (scheme, host) = url.strip_prefix("http")?.trim_end_matches('/').split_once("://")?;
+        if host.contains(['@', '/', '?', '#']) {
+            return None;
+        }
         let path = self.uri.path_and_query()?.as_str();
-        let address = Self::parse(&format!("ws{authority}{path}")).ok()?;
+        let address = Self::parse(&format!("ws{scheme}://{host}{path}")).ok()?;
         (address.is_secure() || !self.is_secure())
             .then(|| Self { basic: self.basic.clone(), ..address })
+    }
+
+    /// Returns the address that a `Location` header names, if it has the same origin. No other one may get the
+    /// client's credentials.
+    pub(super) fn moved_to(&self, location: &str) -> Option<Self> {
+        let scheme = self.uri.scheme_str()?;
+        let url = match location.as_bytes() {
+            [b'/', b'/', ..] => format!("{scheme}:{location}"),
+            [b'/', ..] => format!("{scheme}://{}{location}", self.host()),
+            _ => format!("ws{}", location.strip_prefix("http")?),
+        };
+        let moved = Self::parse(&url).ok().filter(|moved| moved.has_origin_of(self))?;
+        Some(Self { uri: moved.uri, ..self.clone() })
+    }
+
+    pub(super) fn has_origin_of(&self, other: &Self) -> bool {
+        self.authority.eq_ignore_ascii_case(&other.authority)
+            && self.is_secure() == other.is_secure()
+    }
+
+    /// Returns whether the host is this machine, whichever machine that is.
+    pub(super) fn is_loopback(&self) -> bool {
+        let host = self.uri.host().unwrap_or_default().trim_matches(['[', ']', '.']);
+        match host.parse::<IpAddr>() {
+            Ok(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+            Err(_) => {
+                host.rsplit('.').next().is_some_and(|top| top.eq_ignore_ascii_case("localhost"))
+            }
+        }
+    }
+
+    /// Returns the header that asks a node for the others.
+    pub(super) fn cluster_header(&self) -> OwnHeader {
+        ("X-Exosphere-Cluster", Some(self.host().to_owned()))
+    }
+
+    /// Returns the host, and the port if the URL has one.
+    fn host(&self) -> &str {
+        self.uri.authority().map_or("", |authority| authority.as_str())
     }
 
     /// Returns whether connections to this address use TLS.
@@ -145,17 +195,27 @@ pub(super) enum Value {
     Fixed(String),
     /// A function that returns a fresh value for each request.
     Renewed(Arc<dyn Fn() -> String + Send + Sync>),
+    /// A function whose value lasts for a connection, or until a node refuses it.
+    Awaited(Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>),
 }
 
 impl Header {
     /// Returns the value for the next connection.
-    fn value(&self) -> io::Result<HeaderValue> {
-        let text = match &self.value {
-            Value::Fixed(value) => value.clone(),
-            Value::Renewed(value) => catch_unwind(AssertUnwindSafe(|| value())).map_err(|_| {
-                io::Error::other(format!("the function for the header {:?} panicked", self.name))
-            })?,
-        };
+    async fn value(&self) -> io::Result<HeaderValue> {
+        let asking = AssertUnwindSafe(async {
+            match &self.value {
+                Value::Fixed(value) => Ok(value.clone()),
+                Value::Renewed(value) => Ok(value()),
+                Value::Awaited(value) => match timeout(HEADER_WITHIN, value()).await {
+                    Ok(value) => value.map_err(|error| format!("failed: {error}")),
+                    Err(_) => Err("timed out".to_owned()),
+                },
+            }
+        });
+        let text = asking.catch_unwind().await.unwrap_or_else(|_| Err("panicked".to_owned()));
+        let text = text.map_err(|what| {
+            io::Error::other(format!("the function for the header {:?} {what}", self.name))
+        })?;
         let mut value = HeaderValue::try_from(text).map_err(|_| {
             io::Error::other(format!("the value of the header {:?} is invalid", self.name))
         })?;
@@ -228,37 +288,55 @@ impl Connector {
         self.tls.get_or_init(|| client_config(self.ca_file.as_deref())).clone()
     }
 
-    /// Opens a connection to a node, whose host has these addresses.
+    /// Asks the application for its headers. It does not await a value again that `earlier` has.
+    pub(super) async fn credentials(&self, earlier: &HeaderMap) -> io::Result<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        for (name, header) in &self.headers {
+            let value = match (&header.value, earlier.get(name)) {
+                (Value::Awaited(_), Some(value)) => value.clone(),
+                _ => header.value().await?,
+            };
+            headers.insert(name, value);
+        }
+        Ok(headers)
+    }
+
+    /// Opens a connection to a node, whose host has these addresses. It reports its progress to `watcher`.
     pub(super) async fn open(
         &self,
         address: &Address,
         found: &[SocketAddr],
+        watcher: Option<&Arc<Shared>>,
     ) -> io::Result<Box<dyn Stream>> {
-        if let (Some(dialer), Some(addr)) = (&self.dialer, found.first()) {
-            return dialer.0(addr.port());
+        let mut stream: Box<dyn Stream> = match (&self.dialer, found.first()) {
+            (Some(dialer), Some(addr)) => dialer.0(addr.port())?,
+            _ => Box::new(dial::connect(found).await?),
+        };
+        if let Some(shared) = watcher {
+            stream = Box::new(Metered::new(stream, Arc::clone(shared)));
         }
-        let stream = dial::connect(found).await?;
-        Ok(match &address.certified {
+        Ok(match address.certified.as_ref().filter(|_| self.dialer.is_none()) {
             Some(name) => {
                 let connector = TlsConnector::from(self.tls().map_err(io::Error::other)?);
                 Box::new(connector.connect(name.clone(), stream).await.map_err(dial::explained)?)
             }
-            None => Box::new(stream),
+            None => stream,
         })
     }
 
     /// Opens a WebSocket to a node. Returns `None` if the client should poll instead.
     pub(super) async fn connect(
         &self,
-        address: &Address,
-        found: &[SocketAddr],
         dial: &Dial,
+        found: &[SocketAddr],
+        credentials: &HeaderMap,
+        shared: &Arc<Shared>,
     ) -> Result<Option<Socket>, tungstenite::Error> {
         if self.only_polls {
             return Ok(None);
         }
-        let stream = self.open(address, found).await?;
-        let request = self.upgrade(address, dial)?;
+        let stream = self.open(&dial.address, found, Some(shared)).await?;
+        let request = Self::upgrade(dial, credentials)?;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(WRITE_BUFFER_BYTES)
@@ -272,30 +350,31 @@ impl Connector {
     }
 
     /// Returns the request for a WebSocket, with the session and the position to continue from.
-    fn upgrade(&self, address: &Address, dial: &Dial) -> Result<Request, tungstenite::Error> {
+    fn upgrade(dial: &Dial, credentials: &HeaderMap) -> Result<Request, tungstenite::Error> {
+        let address = &dial.address;
         let mut request = address.uri.clone().into_client_request()?;
         let session = dial.session.map(|session| session.to_string());
-        let own = [(TRACKING_ID, session), (POSITION, dial.position.clone())];
-        request.headers_mut().extend(self.headers(address, &own)?);
+        let own =
+            [(TRACKING_ID, session), (POSITION, dial.position.clone()), address.cluster_header()];
+        request.headers_mut().extend(Self::headers(address, credentials, &own)?);
         Ok(request)
     }
 
     /// Returns a request that needs no WebSocket: a POST if it has a body, else a GET.
     pub(super) fn request(
-        &self,
         address: &Address,
+        credentials: &HeaderMap,
         own: &[OwnHeader],
-        body: Option<String>,
+        body: Option<Bytes>,
     ) -> io::Result<http::Request<Full<Bytes>>> {
         let target = address.uri.path_and_query().map_or("/", |target| target.as_str());
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let length = body.as_ref().map(String::len);
+        let length = body.as_ref().map(Bytes::len);
         let request = http::Request::builder().method(method).uri(target);
         let body = Full::from(body.unwrap_or_default());
         let mut request = request.body(body).map_err(io::Error::other)?;
-        *request.headers_mut() = self.headers(address, own)?;
-        let host = address.uri.authority().map_or("", |authority| authority.as_str());
-        let host = HeaderValue::from_str(host).map_err(io::Error::other)?;
+        *request.headers_mut() = Self::headers(address, credentials, own)?;
+        let host = HeaderValue::from_str(address.host()).map_err(io::Error::other)?;
         request.headers_mut().insert(HOST, host);
         if let Some(length) = length {
             // Some proxies refuse a POST without `Content-Length`, and hyper adds none for an empty body.
@@ -305,12 +384,14 @@ impl Connector {
     }
 
     /// Returns the headers of the application, and the client's own.
-    fn headers(&self, address: &Address, own: &[OwnHeader]) -> io::Result<HeaderMap> {
+    fn headers(
+        address: &Address,
+        credentials: &HeaderMap,
+        own: &[OwnHeader],
+    ) -> io::Result<HeaderMap> {
         let mut headers =
             HeaderMap::from_iter(address.basic.clone().map(|basic| (AUTHORIZATION, basic)));
-        for (name, header) in &self.headers {
-            headers.insert(name, header.value()?);
-        }
+        headers.extend(credentials.clone());
         headers.insert(postman::HEADER, HeaderValue::from(u16::from(postman::VERSION)));
         for (name, value) in own {
             if let Some(value) = value {
@@ -364,7 +445,12 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectErr
 mod tests {
     use super::*;
 
-    const DIAL: Dial = Dial { node: 0, destination: None, session: None, position: None };
+    fn upgrade(address: &Address, headers: Vec<Header>) -> io::Result<Request> {
+        let connector = Connector::new(&[], headers, None).unwrap();
+        let credentials = connector.credentials(&HeaderMap::new()).now_or_never().unwrap()?;
+        let dial = Dial { address: address.clone(), session: None, position: None };
+        Ok(Connector::upgrade(&dial, &credentials).unwrap())
+    }
 
     fn header(name: &str, value: &str) -> Header {
         Header { name: name.to_owned(), value: Value::Fixed(value.to_owned()) }
@@ -385,8 +471,7 @@ mod tests {
     #[test]
     fn a_url_may_have_credentials_but_no_invalid_port() {
         let address = Address::parse("ws://me:p%40ss@chat.example/chat").unwrap();
-        let request =
-            Connector::new(&[], Vec::new(), None).unwrap().upgrade(&address, &DIAL).unwrap();
+        let request = upgrade(&address, Vec::new()).unwrap();
         assert_eq!(request.headers()["authorization"], "Basic bWU6cEBzcw==");
         assert_eq!(request.headers()["host"], "chat.example");
         let error =
@@ -417,8 +502,7 @@ mod tests {
         let headers = vec![header("X-Device", "secret"), renewed(|| "Bearer new".to_owned())];
         assert!(!format!("{headers:?}").contains("secret"), "values may be secrets");
         let address = Address::parse("ws://chat.example/chat").unwrap();
-        let connector = Connector::new(&[], headers, None).unwrap();
-        let request = connector.upgrade(&address, &DIAL).unwrap();
+        let request = upgrade(&address, headers).unwrap();
         assert_eq!(request.headers()["x-device"], "secret");
         assert_eq!(request.headers()["authorization"], "Bearer new");
         let tracking = header("x-atmosphere-tracking-id", "1");
@@ -427,8 +511,7 @@ mod tests {
             assert!(matches!(refused, ConnectError::InvalidHeader { .. }), "{refused}");
         }
         for value in [|| panic!("a test asked for this panic"), || "two\nlines".to_owned()] {
-            let connector = Connector::new(&[], vec![renewed(value)], None).unwrap();
-            let failed = connector.upgrade(&address, &DIAL).unwrap_err().to_string();
+            let failed = upgrade(&address, vec![renewed(value)]).unwrap_err().to_string();
             assert!(failed.contains("authorization"), "{failed}");
         }
     }

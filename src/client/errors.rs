@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-/// The reason why a client did not connect. No session was left behind.
+/// The reason why a client did not connect.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -29,6 +29,14 @@ pub enum ConnectError {
     /// No URL was given. Trying again does not help.
     #[error("there is no URL to connect to")]
     NoUrl,
+    /// A node has refused the client's credentials, and none has accepted them. Trying again needs other ones.
+    #[error("{reason}")]
+    Refused {
+        /// The HTTP status: 401 or 403.
+        status: u16,
+        /// A human-readable reason.
+        reason: String,
+    },
     /// No node answered, or none that understands this client. Trying again may help.
     #[error("no node can be reached; the last one tried: {reason}")]
     Unreachable {

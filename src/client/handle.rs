@@ -1,9 +1,10 @@
 //! The public API of the client: [`Client`], [`ClientBuilder`] and [`Pusher`], and their errors.
 
+mod connection;
+
 use std::{
     fmt,
     future::poll_fn,
-    num::NonZeroUsize,
     panic::{RefUnwindSafe, UnwindSafe},
     path::PathBuf,
     pin::Pin,
@@ -16,6 +17,7 @@ use futures_core::Stream;
 use tokio::{sync::oneshot, time::timeout};
 use uuid::Uuid;
 
+pub use self::connection::ConnectionState;
 use super::{
     connector::{Address, Connector, Dialer, Header, Value},
     errors::{ConnectError, PushError},
@@ -32,10 +34,10 @@ use crate::{
     message::Message,
 };
 
-/// A client of a cluster. Each message that it pushes is handled once, and it receives each message once.
+/// A client of a cluster. It resends each push until a node has stored it, and drops messages that come twice.
 ///
-/// It connects to one of the nodes that it was given, and to another one when that node is gone.
-/// The session continues there: no push is lost, and no message comes twice.
+/// It connects to one of the nodes that it was given. When that node is gone, the session continues on another one,
+/// which may be one that the cluster has named. A handler can then run twice for one push.
 ///
 /// It is also a [`Stream`] of its events, which ends when [`next`](Self::next) returns `None`.
 ///
@@ -88,6 +90,7 @@ impl Client {
             heartbeat: Duration::from_secs(5),
             is_push_only: false,
             only_polls: false,
+            discovers: true,
             reports_failures: false,
             dialer: None,
             headers: Vec::new(),
@@ -98,8 +101,8 @@ impl Client {
 
     /// Pushes a message to the handler, and waits until the cluster has stored it.
     ///
-    /// Messages are handled in the order in which they were pushed. Each is handled at least once,
-    /// and what the handler publishes is published once.
+    /// Messages are handled in the order in which they were pushed. If a node fails, the handler can run twice
+    /// for one of them. Within one session, this client receives only once what both runs publish.
     ///
     /// The client keeps each push until it is acknowledged. It sends the push again after
     /// [`ack_interval`](ClientBuilder::ack_interval), and on each new connection. It keeps at most
@@ -176,21 +179,6 @@ impl Client {
     /// Confirms the last event, without waiting for the next.
     pub fn done(&mut self) {
         self.shared.command(|machine| machine.inbox.done());
-    }
-
-    /// Connects again at once, with new values for the headers that [`ClientBuilder::header_with`] has set.
-    ///
-    /// Call this when the application has a new credential and should not wait until the old one expires. The session
-    /// continues, no message is lost, and no event is emitted unless the client cannot connect. This cannot revive a
-    /// client after `Event::Ended`.
-    ///
-    /// Call it also when another user has signed in, and before you push for that user. Then the event is
-    /// [`Event::UserChanged`], and the pushes that were made before this call fail.
-    ///
-    /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
-    /// before that time by itself.
-    pub fn renew(&self) {
-        self.shared.handle(|machine, now| machine.renew(now));
     }
 
     /// Returns the id of the session. Keep it secret: anybody who knows it can take over the session.
@@ -297,6 +285,7 @@ pub struct ClientBuilder {
     heartbeat: Duration,
     is_push_only: bool,
     only_polls: bool,
+    discovers: bool,
     reports_failures: bool,
     dialer: Option<Dialer>,
     headers: Vec<Header>,
@@ -349,6 +338,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Makes a client that dials only its own URLs, and the node to which a draining one sends it.
+    ///
+    /// By default, a client learns the public URLs of the other nodes, and tries those when its own fail. It sends its
+    /// headers there too.
+    pub const fn without_discovery(mut self) -> Self {
+        self.discovers = false;
+        self
+    }
+
     /// Makes `ask` return [`AnswerError::Failed`](crate::AnswerError::Failed) if the handler has failed, so that asking
     /// again may help. By default that is [`AnswerError::Refused`](crate::AnswerError::Refused), as a refusal is.
     pub const fn report_failures(mut self) -> Self {
@@ -374,6 +372,23 @@ impl ClientBuilder {
         F: Fn() -> String + Send + Sync + 'static,
     {
         self.add(name.into(), Value::Renewed(Arc::new(value)))
+    }
+
+    /// Sends a header whose value takes time to get, such as a token from another service.
+    ///
+    /// The client awaits `value` before each connection, and when a request gets 401. If it fails, panics or takes more
+    /// than 30 s, that attempt fails.
+    pub fn header_with_async<F, Fut, E>(self, name: impl Into<String>, value: F) -> Self
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let value = Value::Awaited(Arc::new(move || {
+            let asking = value();
+            Box::pin(async { asking.await.map_err(|error| error.to_string()) })
+        }));
+        self.add(name.into(), value)
     }
 
     /// Connects through this function, which gets the port of a URL, to the nodes of a simulation.
@@ -404,15 +419,15 @@ impl ClientBuilder {
 
     /// Connects to the first node that answers, and begins a session there.
     ///
-    /// Each node is tried once, for 3 s at most. After that has succeeded, the client reconnects by
+    /// Each node is tried once, until it is silent for 3 s. After that has succeeded, the client reconnects by
     /// itself, however long that takes.
     ///
     /// # Errors
     ///
     /// - [`ConnectError::InvalidUrl`], [`ConnectError::NoUrl`], [`ConnectError::InvalidHeader`],
     ///   [`ConnectError::NoCertificates`]: trying again does not help.
-    /// - [`ConnectError::Unreachable`]: no node answered, or every node refused the client. The error has the reason.
-    ///   Trying again may help.
+    /// - [`ConnectError::Refused`]: a node answered with 401 or 403, and none accepted the client.
+    /// - [`ConnectError::Unreachable`]: all nodes failed for other reasons. Trying again may help.
     ///
     /// # Cancel safety
     ///
@@ -420,33 +435,33 @@ impl ClientBuilder {
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let addresses =
             self.urls.iter().map(|url| Address::parse(url)).collect::<Result<Vec<_>, _>>()?;
-        let nodes = NonZeroUsize::new(addresses.len()).ok_or(ConnectError::NoUrl)?;
+        if addresses.is_empty() {
+            return Err(ConnectError::NoUrl);
+        }
         let mut connector = Connector::new(&addresses, self.headers, self.ca_file)?;
         connector.only_polls = self.only_polls;
         connector.dialer = self.dialer;
         let config = Config {
-            nodes,
+            nodes: addresses,
             ack_interval: self.ack_interval,
             heartbeat: self.heartbeat,
             is_push_only: self.is_push_only,
             seed: seed(),
         };
         let mut machine = Machine::new(&config, clock::now());
+        machine.nodes.discovers = self.discovers;
         machine.takes_questions = self.answering.is_some();
         machine.reports_failures = self.reports_failures;
         let shared = Arc::new(Shared::new(machine));
         let (task, ended) = oneshot::channel();
         let client = Client { shared: Arc::clone(&shared), ended };
         let connector = Arc::new(connector);
-        Task { shared: Arc::clone(&shared), addresses, connector }.spawn(self.answering, task);
+        Task { shared: Arc::clone(&shared), connector }.spawn(self.answering, task);
         let reached = |machine: &Machine| match machine.session() {
             Some(_) => Some(Ok(())),
-            None => machine.unreachable().map(|reason| Err(reason.to_owned())),
+            None => machine.outcome(),
         };
-        match poll_fn(|cx| shared.poll_news(cx, |shared| shared.look(reached))).await {
-            Ok(()) => Ok(client),
-            Err(reason) => Err(ConnectError::Unreachable { reason }),
-        }
+        shared.until(reached).await.map(|()| client)
     }
 }
 

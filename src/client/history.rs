@@ -1,6 +1,6 @@
 //! Pages of older messages, which a client fetches with HTTP requests, separately from its connection.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -11,22 +11,26 @@ use tokio_tungstenite::tungstenite::http::StatusCode;
 
 use super::{
     channels::ENDED,
-    connector::{POSITION, TRACKING_ID},
+    connector::POSITION,
     handle::Client,
     inbox::Received,
-    requests::Requests,
+    requests::{HttpResponse, Reading},
     shared::Shared,
     subscribing::Channel,
 };
 use crate::proto::{Older, wire::channels::HEADER as CHANNEL};
 
-/// How long a node may take to answer.
+/// How long a node may be silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How often the client retries a page, and the first delay, which then doubles. The session, or messages
-/// that the client has, may not be replicated to the node yet.
+/// How often the client retries a page, and the first delay, which then doubles.
 const RETRIES: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// How a node's 403 begins if it does not know the session as a member, and how often the client retries then. Behind a
+/// balancer, the session may not be replicated to that node yet.
+const NO_MEMBER: &str = "only a session";
+const NO_MEMBER_RETRIES: u32 = 3;
 
 /// Some older messages of a topic: see [`Client::history`] and [`Channel::history`].
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -119,9 +123,13 @@ impl Channel {
         before: Option<&str>,
         at_most: usize,
     ) -> Result<OlderMessages, HistoryError> {
+        // It begins again for another user.
+        self.shared.wait_for_channels(|machine| !machine.channels.is_opening(&self.name)).await;
         let start =
             self.shared.look(|machine| machine.channels.start(&self.name).map(str::to_owned));
-        let start = start.ok_or_else(|| HistoryError::Refused { reason: ENDED.to_owned() })?;
+        let start = start
+            .filter(|_| !self.hold.is_released())
+            .ok_or_else(|| HistoryError::Refused { reason: ENDED.to_owned() })?;
         let end = before.map_or(start, str::to_owned);
         Pages { shared: &self.shared, channel: Some(&self.name), at_most }.read(Some(end)).await
     }
@@ -146,21 +154,7 @@ impl Pages<'_> {
     }
 
     async fn read_page(&self, end: Option<String>) -> PageResult {
-        for attempt in 0..RETRIES {
-            if let Ok(page) = self.try_page(end.clone()).await {
-                return Ok(page);
-            }
-            sleep(FIRST_PAUSE * (1 << attempt)).await;
-        }
-        self.try_page(end).await
-    }
-
-    async fn try_page(&self, end: Option<String>) -> PageResult {
-        let last_node = self.shared.last_node.lock().clone();
-        let (connector, address) = last_node.ok_or_else(|| unreachable("not connected"))?;
-        let session = self.shared.look(|machine| machine.session());
         let own = [
-            (TRACKING_ID, session.map(|(session, _)| session.to_string())),
             (POSITION, end),
             (HISTORY, Some(self.at_most.to_string())),
             (
@@ -168,13 +162,36 @@ impl Pages<'_> {
                 self.channel.map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()),
             ),
         ];
-        let mut requests = Requests::new(&connector, &address);
-        let answer = requests.send(&own, None, ANSWER_WITHIN).await;
-        let answer = answer.map_err(|error| unreachable(&error.to_string()))?;
-        if answer.status != StatusCode::OK {
-            return Err(HistoryError::Refused { reason: answer.reason().to_owned() });
+        let writer = self.shared.look(|machine| machine.owner.writer());
+        let mut attempt = 0;
+        loop {
+            let answer = Reading::new(self.shared).get(&own, ANSWER_WITHIN).await;
+            if self.shared.look(|machine| machine.owner.is_still(writer)) == Some(false) {
+                return Err(unreachable("the client is another user now"));
+            }
+            let mut pause = FIRST_PAUSE * (1 << attempt);
+            let (page, retries) = match answer {
+                Ok(answer) if answer.status == StatusCode::OK => {
+                    (self.accept_page(&answer.body), RETRIES)
+                }
+                Ok(answer) => {
+                    pause = pause.max(answer.retry_after.unwrap_or_default());
+                    (
+                        Err(HistoryError::Refused { reason: answer.reason().to_owned() }),
+                        retries_after(&answer),
+                    )
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => {
+                    (Err(unreachable("not connected")), 0)
+                }
+                Err(error) => (Err(unreachable(&error.to_string())), RETRIES),
+            };
+            if page.is_ok() || attempt >= retries || pause > ANSWER_WITHIN {
+                return page;
+            }
+            sleep(pause).await;
+            attempt += 1;
         }
-        self.accept_page(&answer.body)
     }
 
     /// Parses a page, and leaves out the messages that the connection delivers.
@@ -203,7 +220,16 @@ impl Pages<'_> {
             "dropped" => Older::Dropped,
             _ => Older::None,
         };
-        Ok(OlderMessages { messages: messages.ok_or_else(invalid)?, start, older })
+        Ok(OlderMessages { messages, start, older })
+    }
+}
+
+/// Returns how often a page is worth asking for again after this refusal.
+fn retries_after(answer: &HttpResponse) -> u32 {
+    match answer.status.as_u16() {
+        408 | 410 | 429 | 500.. => RETRIES,
+        403 if answer.reason().starts_with(NO_MEMBER) => NO_MEMBER_RETRIES,
+        _ => 0,
     }
 }
 

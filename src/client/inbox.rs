@@ -45,7 +45,7 @@ pub(super) struct ReceiveQueue {
     /// Fleeting messages that the application has not received.
     fleeting: VecDeque<Event>,
     pub(super) seen: Seen,
-    /// The shared states, which get the changes and gaps of their topics in place of the application.
+    /// The shared states, which get the changes and gaps of their topics.
     pub(super) followers: Vec<(String, mpsc::Sender<Event>)>,
     /// True if the application wants no messages.
     is_push_only: bool,
@@ -89,9 +89,8 @@ impl ReceiveQueue {
     }
 
     /// Drops all that the user before has not read, and forgets what that user has seen.
-    pub(super) fn handle_new_user(&mut self, event: Event) {
+    pub(super) fn clear(&mut self) {
         *self = Self::new(self.is_push_only);
-        self.add(event, 0);
     }
 
     /// Returns the position of the session's first mark in the route's topic, which is shortly after the
@@ -100,8 +99,33 @@ impl ReceiveQueue {
         self.live_since.as_deref()
     }
 
+    /// Passes a change or a gap to the states of its topic. The application gets all other frames, and with
+    /// `has_subscribed` these too.
+    pub(super) fn share_frame(&mut self, frame: FromNode, has_subscribed: bool) {
+        let has_version = |json: serde_json::Value| json["version"].is_u64();
+        match &frame {
+            FromNode::Message { id, topic, message, .. }
+                if self.is_followed(topic) && message.parse_json().is_ok_and(has_version) =>
+            {
+                let received = Received { id: *id, topic: topic.clone(), message: message.clone() };
+                self.tell_followers(topic, &Event::Message(received));
+                if !has_subscribed || self.is_push_only {
+                    self.seen.record(topic, *id, None);
+                }
+            }
+            FromNode::Gap { topic, from, to } if self.is_followed(topic) => {
+                let gap = Event::Gap { topic: topic.clone(), from: from.clone(), to: to.clone() };
+                self.tell_followers(topic, &gap);
+            }
+            _ => return self.handle_frame(frame),
+        }
+        if has_subscribed {
+            self.handle_frame(frame);
+        }
+    }
+
     /// Queues a message, a gap, a fleeting message or presence.
-    pub(super) fn handle_frame(&mut self, frame: FromNode) {
+    fn handle_frame(&mut self, frame: FromNode) {
         match frame {
             FromNode::Message { id, topic, cause, message, .. } => {
                 self.handle_message(Received { id, topic, message }, cause);
@@ -119,33 +143,27 @@ impl ReceiveQueue {
 
     /// Queues a received message, unless it is a duplicate.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
-        let has_version = |json: serde_json::Value| json["version"].is_u64();
-        if self.is_followed(&received.topic) && received.message.parse_json().is_ok_and(has_version)
-        {
-            self.seen.record(&received.topic, received.id, None);
-            self.tell_followers(&received.topic.clone(), &Event::Message(received));
-        } else if !self.is_push_only && self.seen.record(&received.topic, received.id, cause) {
+        if !self.is_push_only && self.seen.record(&received.topic, received.id, cause) {
             self.queue(received);
         }
     }
 
-    /// Reads the frames of a page of history, and returns the messages that the connection does not deliver. `None` if
-    /// a frame is no message.
+    /// Reads the frames of a page of history, and returns the messages that the connection does not deliver. It skips
+    /// a frame that it cannot read.
     pub(super) fn accept_page<'a>(
         &mut self,
         frames: impl Iterator<Item = &'a str>,
-    ) -> Option<Vec<Received>> {
+    ) -> Vec<Received> {
         let decode = |frame| match FromNode::decode(frame) {
             Ok(Some(FromNode::Message { id, topic, cause, message, .. })) => {
                 Some((Received { id, topic, message }, cause))
             }
             _ => None,
         };
-        let messages: Vec<_> = frames.map(decode).collect::<Option<_>>()?;
-        let unseen = messages.into_iter().filter_map(|(received, cause)| {
+        let unseen = frames.filter_map(decode).filter_map(|(received, cause)| {
             self.seen.record_older(&received.topic, received.id, cause).then_some(received)
         });
-        Some(unseen.collect())
+        unseen.collect()
     }
 
     /// Queues a message that is known to be new, unless the client is push-only.
@@ -162,9 +180,6 @@ impl ReceiveQueue {
             self.tell_followers(channel, &event);
         }
         match &event {
-            Event::Gap { topic, .. } if self.is_followed(topic) => {
-                self.tell_followers(topic, &event)
-            }
             Event::Gap { .. } | Event::Fleeting { .. } if self.is_push_only => {}
             Event::Fleeting { .. } => {
                 self.fleeting.push_back(event);
@@ -257,11 +272,11 @@ impl ReceiveQueue {
         self.messages >= Self::MAX_MESSAGES || self.bytes >= Self::MAX_BYTES
     }
 
-    pub(super) fn is_followed(&self, topic: &str) -> bool {
+    fn is_followed(&self, topic: &str) -> bool {
         self.followers.iter().any(|(followed, _)| followed == topic)
     }
 
-    fn tell_followers(&self, topic: &str, event: &Event) {
+    pub(super) fn tell_followers(&self, topic: &str, event: &Event) {
         for (_, follower) in self.followers.iter().filter(|(followed, _)| followed == topic) {
             let _ = follower.try_send(event.clone()); // The next version shows the hole.
         }

@@ -19,27 +19,28 @@
 //! A second hello may arrive if the connection continues on another node.
 
 mod frames;
+mod losses;
 
-use std::{
-    fmt::Display,
-    num::NonZeroUsize,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{
-    backoff::{Backoff, Renewal},
+    backoff::Renewal,
     channels::Channels,
-    errors::SubscribeError,
+    connector::Address,
+    errors::{ConnectError, SubscribeError},
+    handle::ConnectionState,
     inbox::{ConnectionNumber, Event, ReceiveQueue},
+    nodes::Nodes,
     outbox::{Outbox, Ticket},
     owner::{Owner, Written},
+    progress::WaitClock,
     questions::ClientQuestions,
 };
 use crate::{
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
     proto::{
-        Close, CloseCode, Position,
+        CloseCode, Position,
         dice::Dice,
         wire::{
             channels::Envelope,
@@ -52,8 +53,10 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Machine {
     state: State,
-    connection: ConnectionNumber,
+    pub(super) connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
+    /// True if the application has given that session up.
+    is_forgotten: bool,
     pub(super) owner: Owner,
     pub(super) outbox: Outbox,
     pub(super) questions: ClientQuestions,
@@ -67,14 +70,15 @@ pub(super) struct Machine {
     /// True if the node is of a version without channels.
     lacks_channels: bool,
     pub(super) inbox: ReceiveQueue,
-    backoff: Backoff,
-    /// How many nodes there are in the list.
-    listed: NonZeroUsize,
-    /// The URL of the last redirect. The client tries it in rotation with the listed nodes.
-    destination: Option<String>,
+    pub(super) nodes: Nodes,
+    pub(super) wait_clock: WaitClock,
     pub(super) heartbeat: Duration,
     /// The reason why the last connection was lost.
     lost: String,
+    /// How many connections and attempts have failed.
+    pub(super) losses: u64,
+    /// The status and the reason with which a node has refused the latest credential.
+    refusal: Option<(u16, String)>,
     /// True once the refusal of the credentials has been reported to the application.
     is_refused: bool,
     renewal: Renewal,
@@ -115,7 +119,7 @@ enum Ping {
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub(super) struct Config {
-    pub(super) nodes: NonZeroUsize,
+    pub(super) nodes: Vec<Address>,
     pub(super) ack_interval: Duration,
     pub(super) heartbeat: Duration,
     pub(super) is_push_only: bool,
@@ -123,12 +127,9 @@ pub(super) struct Config {
 }
 
 /// An attempt to connect: to which node, and with which session.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug)]
 pub(super) struct Dial {
-    /// The node's place in the list.
-    pub(super) node: usize,
-    /// The URL of the node to connect to instead, if there is one.
-    pub(super) destination: Option<String>,
+    pub(super) address: Address,
     /// The session to continue.
     pub(super) session: Option<SessionId>,
     /// The application's position in the route's topic.
@@ -143,7 +144,7 @@ pub(super) enum Transmit {
 }
 
 impl Machine {
-    /// The timeout for connecting to a node, including the wait for its hello.
+    /// How long a node may be silent before its hello.
     pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
     /// How long a connection must last to count as a success.
@@ -152,12 +153,16 @@ impl Machine {
     /// How long a connection that was given up may still take the session from the next one.
     const STRAGGLES_FOR: Duration = Duration::from_secs(30);
 
+    /// How old a connection must be before a refused read replaces it.
+    const STALE_AFTER: Duration = Duration::from_secs(5);
+
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
         Self {
             state: State::Waiting { until: now },
             connection: 0,
             session: None,
+            is_forgotten: false,
             owner: Owner::default(),
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
@@ -167,11 +172,12 @@ impl Machine {
             channels: Channels::default(),
             lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
-            backoff: Backoff::new(config.nodes),
-            listed: config.nodes,
-            destination: None,
+            nodes: Nodes::new(config.nodes.clone()),
+            wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
             lost: String::new(),
+            losses: 0,
+            refusal: None,
             is_refused: false,
             renewal: Renewal::default(),
             is_outdated: false,
@@ -202,15 +208,35 @@ impl Machine {
             *heard = now;
             *ping = Ping::NotNeeded;
             if now.duration_since(*since) >= Self::STABLE_AFTER {
-                self.backoff.handle_success();
+                self.nodes.reset();
             }
         }
+    }
+
+    /// Handles bytes of a frame that may not be complete yet.
+    pub(super) fn handle_bytes(&mut self, now: Instant) {
+        if let State::Dialing { until } | State::Greeting { until } = &mut self.state {
+            *until = now + Self::CONNECT_WITHIN;
+        }
+        self.handle_heard(now);
+        self.wait_clock.handle_receiving(true, now);
+    }
+
+    /// Handles the end of a frame, or of the answer to a poll.
+    pub(super) fn handle_complete(&mut self, now: Instant) {
+        self.handle_heard(now);
+        self.wait_clock.handle_receiving(false, now);
     }
 
     /// Handles a text frame of the node.
     pub(super) fn handle_text(&mut self, text: &str, now: Instant) {
         self.handle_heard(now);
         match (FromNode::decode(text), &self.state) {
+            (Ok(Some(FromNode::Hello { user, resumed: false, .. })), State::Greeting { .. })
+                if self.nodes.is_unproven() && !self.owner.expects(user.as_deref()) =>
+            {
+                self.handle_lost(&"a learned node takes the client for another user", now);
+            }
             (Ok(Some(hello @ FromNode::Hello { .. })), State::Greeting { .. }) => {
                 if self.is_outdated && self.session.is_some() {
                     // What was pushed since may be another user's.
@@ -224,72 +250,16 @@ impl Machine {
             }
             (Ok(Some(frame)), State::Live { .. }) => self.handle_frame(frame, now),
             (Ok(None), State::Live { .. }) => {}
+            // It would come again on each connection, and nothing behind it ever would.
+            (Err(error), State::Live { .. }) if frames::is_content(text) => {
+                tracing::warn!(%error, "skipped a message that cannot be read");
+            }
             (_, State::Waiting { .. } | State::Dialing { .. } | State::Ended | State::Closed) => {}
             (Err(err), _) => self.handle_lost(&err, now),
             (Ok(_), State::Greeting { .. }) => {
                 self.handle_lost(&"the node did not identify itself", now);
             }
         }
-    }
-
-    /// Handles a close frame of the node.
-    pub(super) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
-        let lost = format!("closed with {code} {reason}");
-        let may_be_own = self.gave_up.is_some_and(|at| now < at + Self::STRAGGLES_FOR);
-        if code == CloseCode::Superseded.get() && may_be_own {
-            self.handle_lost(&lost, now);
-            self.gave_up = None; // Otherwise two clients would take the session from each other for ever.
-            return;
-        }
-        if FINAL_CODES.contains(&code) {
-            self.lost = lost;
-            return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
-        }
-        self.handle_lost(&lost, now);
-        // The close frame may redirect. Dial its target at once, then the listed nodes, then the target again.
-        if let Some(url) = Close::destination(code, reason)
-            && let State::Waiting { until } = &mut self.state
-        {
-            *until = now;
-            self.destination = Some(url.to_owned());
-            self.backoff.add_next(self.listed);
-        }
-    }
-
-    /// Handles a connection that is lost, or could not be made.
-    pub(super) fn handle_lost(&mut self, reason: &dyn Display, now: Instant) {
-        self.lose(reason, Backoff::LONGEST, now);
-    }
-
-    /// Handles a node that refuses the client's credentials, with this HTTP status.
-    pub(super) fn handle_refused(&mut self, status: u16, reason: &dyn Display, now: Instant) {
-        let is_lost = self.lose(reason, Backoff::LONGEST_REFUSED, now);
-        if !self.is_outdated {
-            self.owner.handle_refusal();
-        }
-        // Before there is a session, `connect` reports the refusal instead.
-        if is_lost && self.session.is_some() && !self.is_refused {
-            self.is_refused = true;
-            self.inbox.handle_event(Event::Refused { status, reason: self.lost.clone() });
-        }
-    }
-
-    /// Records a lost connection, and schedules the next attempt within `longest`. Returns whether the client was
-    /// connected or connecting.
-    fn lose(&mut self, reason: &dyn Display, longest: Duration, now: Instant) -> bool {
-        if !self.is_connected() {
-            return false;
-        }
-        self.note_giving_up(now);
-        self.lost = reason.to_string();
-        self.fleeting = None;
-        self.owner.handle_failure();
-        if self.renewal.finish() || matches!(self.state, State::Live { .. }) {
-            self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
-        }
-        let wait = self.backoff.handle_failure(longest, &mut self.dice);
-        self.state = State::Waiting { until: now + wait };
-        true
     }
 
     /// Handles the timeout that [`poll_timeout`](Self::poll_timeout) named.
@@ -313,8 +283,8 @@ impl Machine {
             }
             _ => {}
         }
-        if matches!(self.state, State::Live { .. }) {
-            self.outbox.handle_timeout(&mut self.dice, now);
+        if self.is_live() {
+            self.outbox.handle_timeout(&mut self.dice, self.wait_clock.read(now));
             self.sync_channels(now);
             if self.renewal.take_due(now) {
                 self.reconnect(now);
@@ -322,24 +292,35 @@ impl Machine {
         }
     }
 
-    /// Delays the next attempt as a node or a proxy has asked, unless there is another node to try.
-    pub(super) fn handle_retry_after(&mut self, wait: Duration, now: Instant) {
-        let is_last =
-            self.listed.get() == 1 && self.destination.is_none() || self.backoff.has_tried_all();
-        if let State::Waiting { until } = &mut self.state
-            && is_last
-        {
-            *until = (*until).max(now + wait);
+    /// Handles a read whose credential has expired, or is not that of the session's user.
+    pub(super) fn handle_stale(&mut self, now: Instant) {
+        if self.is_live_for(Self::STALE_AFTER, now) {
+            self.reconnect(now);
         }
     }
 
     /// Connects again at once, as whoever the application's credentials name now.
     pub(super) fn renew(&mut self, now: Instant) {
-        let written = self.written();
-        if let Some(from) = self.owner.renew(written) {
-            self.disown(from, written, now);
-        }
+        self.owner.renew(self.written());
+        self.channels.handle_renewal();
+        self.nodes.reset();
+        self.refusal = None;
         self.reconnect(now);
+    }
+
+    /// Gives up the session and all else of its user, and connects again.
+    pub(super) fn forget(&mut self, now: Instant) {
+        if self.is_ended() {
+            return;
+        }
+        self.owner.forget();
+        self.disown(self.written(), now);
+        self.inbox.clear();
+        self.is_forgotten = true;
+        self.is_refused = false;
+        self.renewal = Renewal::default();
+        self.state = State::Waiting { until: now };
+        self.renew(now);
     }
 
     /// Redials at once with a new credential. A client that is still connecting does so after the node's hello.
@@ -356,21 +337,16 @@ impl Machine {
         }
     }
 
-    fn note_giving_up(&mut self, now: Instant) {
-        let is_stable =
-            matches!(self.state, State::Live { since, .. } if since + Self::STABLE_AFTER <= now);
-        if self.session.is_some() && !is_stable {
-            self.gave_up = Some(now);
-        }
-    }
-
     fn written(&self) -> Written {
         Written { pushes: self.outbox.tickets(), questions: self.questions.asked() }
     }
 
-    fn disown(&mut self, from: Written, to: Written, now: Instant) {
-        self.outbox.disown(from.pushes..to.pushes, now);
-        self.questions.disown(from.questions..to.questions);
+    /// Gives up what the user before has written.
+    fn disown(&mut self, written: Written, now: Instant) {
+        self.channels.handle_new_user(&mut self.questions);
+        self.outbox.disown(written.pushes, self.wait_clock.read(now));
+        self.questions.disown(written.questions);
+        self.fleeting = None;
     }
 
     /// Sends all unacknowledged pushes again, before any others: on a new connection, and after each post.
@@ -395,7 +371,7 @@ impl Machine {
 
     /// Sends a message once, if there is a connection. It replaces one that is not sent yet.
     pub(super) fn push_fleeting(&mut self, message: Message) {
-        if matches!(self.state, State::Live { .. }) {
+        if self.is_live() {
             self.fleeting = Some(message);
         }
     }
@@ -412,12 +388,9 @@ impl Machine {
             State::Waiting { until } if until <= now => {
                 self.state = State::Dialing { until: now + Self::CONNECT_WITHIN };
                 self.is_outdated = false;
-                let node = self.backoff.node();
-                let is_listed = node < self.listed.get();
                 Some(Dial {
-                    node: node % self.listed,
-                    destination: self.destination.clone().filter(|_| !is_listed),
-                    session: self.session.map(|(session, _)| session),
+                    address: self.nodes.current().clone(),
+                    session: self.session_to_continue(),
                     position: self.position(),
                 })
             }
@@ -458,7 +431,7 @@ impl Machine {
 
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
-        let pushed = passed.or_else(|| self.outbox.poll_transmit(now));
+        let pushed = passed.or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)));
         let asked = pushed.or_else(|| self.questions.poll_transmit());
         asked.or_else(|| self.poll_fleeting())
     }
@@ -483,7 +456,8 @@ impl Machine {
             State::Live { heard, ping, .. } => {
                 let beats = if ping == Ping::NotNeeded { 1 } else { 2 };
                 let silent = heard + self.heartbeat * beats;
-                let others = self.outbox.poll_timeout().into_iter().chain(self.renewal.due());
+                let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
+                let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);
                 others.chain(retry).chain([silent]).min()
             }
@@ -496,13 +470,35 @@ impl Machine {
         matches!(self.state, State::Dialing { .. } | State::Greeting { .. } | State::Live { .. })
     }
 
+    /// Returns whether a node has accepted the current connection.
+    pub(super) const fn is_live(&self) -> bool {
+        matches!(self.state, State::Live { .. })
+    }
+
+    pub(super) const fn connection_state(&self) -> ConnectionState {
+        if self.is_ended() {
+            ConnectionState::Closed
+        } else if self.is_live() || self.renewal.is_under_way() {
+            ConnectionState::Connected
+        } else if self.is_refused {
+            ConnectionState::Unauthorized
+        } else {
+            ConnectionState::Reconnecting
+        }
+    }
+
     pub(super) const fn is_ended(&self) -> bool {
         matches!(self.state, State::Ended | State::Closed)
     }
 
-    /// Returns whether the application has ended the session, so that the node has to be notified.
-    pub(super) const fn is_closed(&self) -> bool {
-        matches!(self.state, State::Closed)
+    /// Returns the session if the application has given it up, so that a node has to be notified.
+    pub(super) fn session_to_end(&self) -> Option<SessionId> {
+        let is_given_up = self.is_forgotten || matches!(self.state, State::Closed);
+        self.session.filter(|_| is_given_up).map(|(session, _)| session)
+    }
+
+    pub(super) fn session_to_continue(&self) -> Option<SessionId> {
+        self.session.filter(|_| !self.is_forgotten).map(|(session, _)| session)
     }
 
     /// Returns whether the client should read from the node.
@@ -521,9 +517,19 @@ impl Machine {
         position.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS).map(str::to_owned)
     }
 
-    /// Returns why the last node could not be reached, once all have been tried.
-    pub(super) fn unreachable(&self) -> Option<&str> {
-        (self.backoff.has_tried_all() || self.is_ended()).then_some(self.lost.as_str())
+    /// Returns whether the client has connected, once that is so or all nodes have failed.
+    pub(super) fn outcome(&self) -> Option<Result<(), ConnectError>> {
+        if self.is_live() {
+            return Some(Ok(()));
+        }
+        (self.nodes.has_tried_all() || self.is_ended()).then(|| match self.refusal.clone() {
+            Some((status, reason)) => Err(ConnectError::Refused { status, reason }),
+            None => Err(ConnectError::Unreachable { reason: self.lost.clone() }),
+        })
+    }
+
+    fn is_live_for(&self, time: Duration, now: Instant) -> bool {
+        matches!(self.state, State::Live { since, .. } if since + time <= now)
     }
 
     fn end(&mut self, state: State, event: Event) {
@@ -533,10 +539,6 @@ impl Machine {
         }
     }
 }
-
-/// The close codes after which the client does not reconnect.
-const FINAL_CODES: [u16; 3] =
-    [CloseCode::Normal.get(), CloseCode::Forbidden.get(), CloseCode::Superseded.get()];
 
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ pub(super) struct Owner {
     /// True if a connection has failed since then.
     has_failed: bool,
     changes: u64,
+    renewals: u64,
 }
 
 /// How many pushes and questions an application has made.
@@ -21,14 +22,27 @@ pub(super) struct Written {
     pub(super) questions: u64,
 }
 
+/// Whoever has begun a call: the user of that time, or the one whom a renewal was about to name.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Writer {
+    changes: u64,
+    renewal: Option<u64>,
+}
+
 impl Owner {
-    /// Handles a call of `renew`. Returns where the writes begin whose user will never be known, if there are such.
-    pub(super) fn renew(&mut self, written: Written) -> Option<Written> {
-        if !std::mem::take(&mut self.has_failed) {
-            self.renewed_at.get_or_insert(written);
-            return None;
+    /// Handles a call of `renew`. What was written since a renewal that failed stays with the user before.
+    pub(super) fn renew(&mut self, written: Written) {
+        if std::mem::take(&mut self.has_failed) || self.renewed_at.is_none() {
+            self.renewed_at = Some(written);
+            self.renewals += 1;
         }
-        self.renewed_at.replace(written).filter(|_| self.key.is_some())
+    }
+
+    /// Forgets the user, whose writes the caller has given up.
+    pub(super) fn forget(&mut self) {
+        self.key = None;
+        self.renewed_at = None;
+        self.changes += 1;
     }
 
     pub(super) fn handle_failure(&mut self) {
@@ -38,6 +52,7 @@ impl Owner {
     /// Handles a refused credential: nobody else has signed in, so the user is still the one before.
     pub(super) fn handle_refusal(&mut self) {
         self.renewed_at = None;
+        self.renewals += 1;
     }
 
     /// Handles a hello. If the user has changed, returns where the writes of the user before end.
@@ -53,6 +68,32 @@ impl Owner {
         let has_changed = !resumed && Some(before) != self.key;
         self.changes += u64::from(has_changed);
         has_changed.then_some(end)
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
+    /// Returns whether a hello may name this user: the same one, or one who may just have signed in.
+    pub(super) fn expects(&self, key: Option<&str>) -> bool {
+        let has_signed_in = self.renewed_at.is_some() && key.is_some_and(|key| !key.is_empty());
+        self.key.is_none() || self.key() == key || has_signed_in
+    }
+
+    /// Returns who writes now, for a call that waits before it writes.
+    pub(super) fn writer(&self) -> Writer {
+        Writer { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
+    }
+
+    /// Returns whether a write of `writer` would still be sent for the right user. `None` until a renewal has shown that.
+    pub(super) fn is_still(&self, writer: Writer) -> Option<bool> {
+        if writer.renewal == Some(self.renewals) {
+            Some(self.changes <= writer.changes + 1)
+        } else if writer.changes == self.changes {
+            self.renewed_at.is_none().then_some(true)
+        } else {
+            Some(false)
+        }
     }
 
     /// Returns how often the user has changed.
@@ -86,12 +127,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_between_two_renewals_without_a_connection_is_nobodys() {
-        let mut owner = Owner::default();
-        hello(&mut owner, "ana", 0);
-        assert_eq!(owner.renew(written(1)), None);
-        owner.handle_failure();
-        assert_eq!(owner.renew(written(2)), Some(written(1)));
+    fn what_is_written_between_two_renewals_without_a_connection_stays_with_the_user_before() {
+        for (user, given_up) in [("ana", None), ("bob", Some(written(2)))] {
+            let mut owner = Owner::default();
+            hello(&mut owner, "ana", 0);
+            owner.renew(written(1));
+            let between = owner.writer();
+            owner.handle_failure();
+            owner.renew(written(2));
+            let after = owner.writer();
+            assert_eq!(owner.is_still(between), None);
+            assert_eq!(hello(&mut owner, user, 3), given_up);
+            assert_eq!(owner.is_still(between), Some(user == "ana"));
+            assert_eq!(owner.is_still(after), Some(true));
+        }
     }
 
     #[test]

@@ -18,11 +18,11 @@ use tokio::{
 use tokio_tungstenite::tungstenite::http::StatusCode;
 
 use super::{
-    connector::{Address, Connector, OwnHeader, POSITION, TRACKING_ID},
+    connector::{OwnHeader, POSITION, TRACKING_ID},
     machine::Transmit,
-    requests::{HttpResponse, Requests},
+    requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
-    task::{CLOSE_WITHIN, Lost},
+    task::Lost,
 };
 use crate::{
     id::PushKey,
@@ -35,11 +35,11 @@ use crate::{
 /// The longest time that the client asks a node to hold a poll open. Proxy timeouts are longer.
 const LONGEST_POLL_SECONDS: u64 = 25;
 
-/// How long a response may take, on top of the time that a poll is held open.
+/// How long a node may be silent, on top of the time that a poll is held open.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How much longer a post may take for each of its bytes.
-const TIME_PER_BYTE: Duration = Duration::from_micros(250);
+/// The size from which a post may occupy a slow line for long.
+const LONG_POST_BYTES: usize = 16 << 10;
 
 /// How long the next poll waits for the client's confirmation to be accepted, after a switch of nodes.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
@@ -53,14 +53,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 const HEARTBEAT: &str = "X-Heartbeat-Server";
 const SERIES: &str = "X-Exosphere-Series";
-const TRANSPORT: &str = "X-Atmosphere-Transport";
+pub(super) const TRANSPORT: &str = "X-Atmosphere-Transport";
 
 /// The polls and posts that form one connection.
 #[derive(Debug)]
 pub(super) struct Polls<'a> {
     shared: &'a Shared,
-    connector: &'a Connector,
-    address: &'a Address,
+    endpoint: &'a Endpoint,
     series: Mutex<Option<Series>>,
     /// Notified when a node has accepted a confirmation.
     confirmed: Notify,
@@ -101,11 +100,10 @@ impl Post {
 }
 
 impl<'a> Polls<'a> {
-    pub(super) fn new(shared: &'a Shared, connector: &'a Connector, address: &'a Address) -> Self {
+    pub(super) fn new(shared: &'a Shared, endpoint: &'a Endpoint) -> Self {
         Self {
             shared,
-            connector,
-            address,
+            endpoint,
             series: Mutex::new(None),
             confirmed: Notify::new(),
             batch_bytes: BATCH_BYTES.into(),
@@ -114,7 +112,7 @@ impl<'a> Polls<'a> {
 
     /// Polls, and passes the received frames to the machine. Pauses while the inbox is full.
     pub(super) async fn read(&self) -> Lost {
-        let mut requests = Requests::new(self.connector, self.address);
+        let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Poll);
         // A bit less than the heartbeat, so that an idle connection needs no pings.
         let heartbeat = self.shared.look(|machine| machine.heartbeat).as_secs();
         let seconds = heartbeat.saturating_sub(1).clamp(1, LONGEST_POLL_SECONDS);
@@ -127,6 +125,7 @@ impl<'a> Polls<'a> {
                 (TRANSPORT, Some("long-polling".to_owned())),
                 (HEARTBEAT, Some(seconds.to_string())),
                 (SERIES, self.series()),
+                self.endpoint.address.cluster_header(),
             ];
             let answer = match requests.send(&own, None, within).await {
                 Ok(answer) => answer,
@@ -145,7 +144,7 @@ impl<'a> Polls<'a> {
 
     /// Posts all that the machine has to send, whenever there is something.
     pub(super) async fn write(&self) -> Lost {
-        let mut requests = Requests::new(self.connector, self.address);
+        let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
         let mut unconfirmed = None;
         let mut pause = FIRST_PAUSE;
         loop {
@@ -155,10 +154,14 @@ impl<'a> Polls<'a> {
             };
             let (is_confirming, bytes) = (series.is_some(), body.len());
             let own = [self.session(), (SERIES, series)];
-            match requests
-                .send(&own, Some(body), ANSWER_WITHIN + TIME_PER_BYTE * bytes as u32)
-                .await
-            {
+            let posting = |is_long| {
+                self.shared
+                    .with_quietly(|machine, now| machine.wait_clock.handle_posting(is_long, now))
+            };
+            posting(bytes >= LONG_POST_BYTES);
+            let answer = requests.send(&own, Some(body.into()), ANSWER_WITHIN).await;
+            posting(false);
+            match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     if is_confirming {
                         unconfirmed = None;
@@ -182,7 +185,13 @@ impl<'a> Polls<'a> {
                     self.batch_bytes.store(bytes / 2, Ordering::Relaxed);
                     self.handle_posted([""; 0]);
                 }
-                Ok(answer) if !answer.status.is_server_error() => return Lost::Refused(answer),
+                // A fleeting message that is too large is only dropped.
+                Ok(answer)
+                    if !answer.status.is_server_error()
+                        && answer.status != StatusCode::PAYLOAD_TOO_LARGE =>
+                {
+                    return Lost::Refused(answer);
+                }
                 Ok(_) | Err(_) => {
                     self.handle_posted([""; 0]);
                     sleep(pause).await;
@@ -192,21 +201,14 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Ends the session, on whichever node it is.
-    pub(super) async fn close(&self) {
-        let own = [self.session(), (TRANSPORT, Some("close".to_owned()))];
-        let mut requests = Requests::new(self.connector, self.address);
-        let _ = requests.send(&own, Some(String::new()), CLOSE_WITHIN).await; // The node may be gone.
-    }
-
     /// Returns the value of the header [`SERIES`], once there is a series.
     fn series(&self) -> Option<String> {
         self.series.lock().as_ref().map(|Series { name, answers }| format!("{name}.{answers}"))
     }
 
     fn session(&self) -> OwnHeader {
-        let session = self.shared.look(|machine| machine.session());
-        (TRACKING_ID, session.map(|(session, _)| session.to_string()))
+        let session = self.shared.look(|machine| machine.session_to_continue());
+        (TRACKING_ID, session.map(|session| session.to_string()))
     }
 
     /// Handles a poll response. Returns true if it has messages and also switches to a new series.
@@ -216,23 +218,18 @@ impl<'a> Polls<'a> {
         match answer.status {
             StatusCode::OK if !frames.is_empty() => {}
             StatusCode::NO_CONTENT if self.series.lock().is_some() => {}
-            status => {
-                // Treat these statuses as the close codes that a node would have sent on a WebSocket.
-                let code = match status {
-                    StatusCode::GONE if answer.is_from_node => Some(CloseCode::Normal),
-                    StatusCode::SERVICE_UNAVAILABLE => Some(CloseCode::GoingAway),
-                    _ => None,
-                };
-                if let Some(code) = code.map(CloseCode::get) {
-                    let reason = answer.reason();
-                    self.shared.handle(|machine, now| machine.handle_closed(code, reason, now));
-                }
+            // A node would have closed a WebSocket with this code.
+            StatusCode::GONE if answer.is_from_node => {
+                let code = CloseCode::Normal.get();
+                self.shared
+                    .handle(|machine, now| machine.handle_closed(code, answer.reason(), now));
                 return Err(Lost::Refused(answer));
             }
+            _ => return Err(Lost::Refused(answer)),
         }
         let is_next_series = frames.first().is_some_and(|first| self.count(first));
         let is_connected = self.shared.handle(|machine, now| {
-            machine.handle_heard(now);
+            machine.handle_complete(now);
             frames.iter().for_each(|frame| machine.handle_text(frame, now));
             machine.is_connected()
         });
@@ -270,6 +267,9 @@ impl<'a> Polls<'a> {
                 FromClient::Confirm(_) => {
                     *unconfirmed = self.series().map(|series| Confirmation { series, frame });
                 }
+                // A push must not be refused for the size of a fleeting message.
+                FromClient::Fleeting { .. }
+                    if !post.pushes.is_empty() && post.body.len() + frame.len() > batch_bytes => {}
                 FromClient::Fleeting { .. } => post.add(&frame),
                 FromClient::Push { .. }
                     if !post.pushes.is_empty() && post.body.len() + frame.len() > batch_bytes =>
@@ -306,6 +306,7 @@ impl<'a> Polls<'a> {
 mod tests {
     use super::*;
     use crate::{
+        client::connector::{Address, Connector},
         id::{NodeId, SessionId},
         proto::Level,
     };
@@ -319,7 +320,9 @@ mod tests {
         let shared = Shared::dialing();
         let connector = Connector::new(&[], Vec::new(), None).unwrap();
         let address = Address::parse("ws://chat.example/chat").unwrap();
-        let polls = Polls::new(&shared, &connector, &address);
+        let endpoint =
+            Endpoint { connector: connector.into(), address, credentials: Mutex::default() };
+        let polls = Polls::new(&shared, &endpoint);
         shared.handle(|machine, _| machine.handle_open());
         let (session, node) = (SessionId::from_bits(7), NodeId::from_bits(1));
         let series = Some("00000000000000ab".to_owned());

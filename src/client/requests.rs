@@ -1,20 +1,122 @@
-//! Sends HTTP requests to a node, one after the other, over one connection.
+//! All HTTP requests of a client: polls, posts, reads of pages and states, and the close.
+//!
+//! | what happens | what [`Requests::send`] does |
+//! |---|---|
+//! | 401 | it asks the application for its headers again, and repeats the request once if they have changed |
+//! | a redirect of HTTP | it follows within the same origin |
+//! | a draining node names another | it follows. A poll leaves that to the machine, because the whole connection moves |
+//! | silence | it fails after the caller's limit, or sooner if the client has lost the node. Each byte renews the limit |
 
-use std::{io, pin::pin, time::Duration};
+use std::{
+    io, mem,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
+use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
-use tokio::time::timeout;
-use tokio_tungstenite::tungstenite::http::{HeaderMap, Request, StatusCode, header::RETRY_AFTER};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_tungstenite::tungstenite::http::{
+    HeaderMap, Request, StatusCode,
+    header::{LOCATION, RETRY_AFTER},
+};
 
-use super::connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream};
+use super::{
+    connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream, TRACKING_ID},
+    machine::Machine,
+    shared::Shared,
+};
+use crate::{
+    base::clock,
+    proto::{Close, CloseCode},
+};
 
-/// A sender of requests to one node, or to a proxy in front of several.
+/// How many redirects a request follows.
+const MAX_REDIRECTS: usize = 5;
+
+/// How much longer the answer to a post may take for each byte. Buffers hide how far a body has come.
+const TIME_PER_BYTE: Duration = Duration::from_micros(250);
+
+/// How long a request may be silent once the client has lost its node.
+const AFTER_LOSS: Duration = Duration::from_secs(1);
+
+/// How long a read waits for a connection.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(4);
+
+/// A node, or a proxy in front of several, and what the client shows there.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    pub(super) connector: Arc<Connector>,
+    pub(super) address: Address,
+    /// The application's headers, as a node has last accepted them.
+    pub(super) credentials: Mutex<HeaderMap>,
+}
+
+/// What a request is for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Purpose {
+    Poll,
+    Post,
+    Read,
+    Close,
+}
+
+/// Reads a page or a state, from whichever node the client is connected to.
+pub(super) struct Reading<'a> {
+    shared: &'a Shared,
+    /// When this began, or when an answer that was on its way broke off.
+    pub(super) progressed: Instant,
+}
+
+impl<'a> Reading<'a> {
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        Self { shared, progressed: clock::now() }
+    }
+
+    /// Makes one attempt. The error is `NotConnected` if the client has found no node.
+    pub(super) async fn get(
+        &mut self,
+        own: &[OwnHeader],
+        within: Duration,
+    ) -> io::Result<HttpResponse> {
+        let shared = self.shared;
+        let live_session = shared.until(|machine| {
+            let session = machine.session_to_continue().filter(|_| machine.is_live());
+            (session.is_some() || machine.is_ended())
+                .then(|| session.zip(shared.endpoint.lock().clone()))
+        });
+        let (session, endpoint) = shared
+            .within(CONNECTED_WITHIN, live_session)
+            .await
+            .flatten()
+            .ok_or(io::ErrorKind::NotConnected)?;
+        let own = [own, &[(TRACKING_ID, Some(session.to_string()))]].concat();
+        let mut requests = Requests::new(shared, &endpoint, Purpose::Read);
+        let answer = requests.send(&own, None, within).await;
+        let answer = answer
+            .inspect_err(|_| self.progressed = requests.progressed.unwrap_or(self.progressed))?;
+        if shared.look(Machine::session_to_continue) != Some(session) {
+            return Err(io::Error::other("the session has changed"));
+        }
+        if matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::GONE) {
+            shared.handle(Machine::handle_stale);
+        }
+        Ok(answer)
+    }
+}
+
+/// A sender of requests to one endpoint, one after the other, over one connection.
 pub(super) struct Requests<'a> {
-    connector: &'a Connector,
-    address: &'a Address,
+    shared: &'a Shared,
+    endpoint: &'a Endpoint,
+    purpose: Purpose,
+    /// How many connections the client had lost at the beginning.
+    losses: u64,
+    progressed: Option<Instant>,
     /// The connection, while no request uses it. So dropping a request closes its connection.
     idle: Option<Connection>,
 }
@@ -26,30 +128,70 @@ struct Connection {
 }
 
 impl<'a> Requests<'a> {
-    pub(super) const fn new(connector: &'a Connector, address: &'a Address) -> Self {
-        Self { connector, address, idle: None }
+    pub(super) fn new(shared: &'a Shared, endpoint: &'a Endpoint, purpose: Purpose) -> Self {
+        let losses = shared.look(|machine| machine.losses);
+        Self { shared, endpoint, purpose, losses, progressed: None, idle: None }
     }
 
-    /// Sends a request, which is a POST if it has a body. Waits until all of the answer has come.
+    /// Sends a request, which is a POST if it has a body. Waits until all of the answer has come, or the node has
+    /// been silent for `within`.
     pub(super) async fn send(
         &mut self,
         own: &[OwnHeader],
-        body: Option<String>,
+        body: Option<Bytes>,
         within: Duration,
     ) -> io::Result<HttpResponse> {
-        let request = self.connector.request(self.address, own, body)?;
-        let answer = timeout(within, self.exchange(request)).await;
-        answer.unwrap_or_else(|_| Err(io::Error::other("the request timed out")))
+        let Endpoint { connector, address, credentials: accepted } = self.endpoint;
+        let within = within + TIME_PER_BYTE * body.as_ref().map_or(0, Bytes::len) as u32;
+        let mut credentials = accepted.lock().clone();
+        // After a sign-out, only the credentials from before can end the session.
+        if self.purpose != Purpose::Close {
+            credentials = connector.credentials(&credentials).await?;
+        }
+        let mut address = address.clone();
+        let mut may_renew = true;
+        for _ in 0..=MAX_REDIRECTS {
+            let request = Connector::request(&address, &credentials, own, body.clone())?;
+            let answer = self.exchange(&address, request, within).await?;
+            if answer.status == StatusCode::UNAUTHORIZED && mem::take(&mut may_renew) {
+                let renewed = connector.credentials(&HeaderMap::new()).await?;
+                if mem::replace(&mut credentials, renewed) == credentials {
+                    return Ok(answer);
+                }
+            } else if let Some(location) = &answer.location {
+                let elsewhere = || {
+                    io::Error::other("redirected to another origin: connect to that URL instead")
+                };
+                address = address.moved_to(location).ok_or_else(elsewhere)?;
+            } else if let Some(target) = answer.drain_target(&address)
+                && self.purpose != Purpose::Poll
+            {
+                address = target;
+            } else {
+                if answer.status.is_success() {
+                    *accepted.lock() = credentials;
+                }
+                return Ok(answer);
+            }
+        }
+        Err(io::Error::other("too many redirects"))
     }
 
-    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> io::Result<HttpResponse> {
-        let Connection { mut sender, mut io } = self.connection().await?;
+    async fn exchange(
+        &mut self,
+        address: &Address,
+        request: Request<Full<Bytes>>,
+        within: Duration,
+    ) -> io::Result<HttpResponse> {
+        let is_home = address.has_origin_of(&self.endpoint.address);
+        let idle = self.idle.take_if(|_| is_home);
+        let connecting = Connection::reuse_or_open(idle, &self.endpoint.connector, address);
+        let Connection { mut sender, mut io } = self.unless_silent(within, connecting).await??;
         let (answer, is_open) = {
             let answer = async {
-                let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-                let (head, body) = answer.into_parts();
-                let body = Limited::new(body, MAX_FRAME_BYTES).collect().await;
-                let body = body.map_err(io::Error::other)?.to_bytes();
+                let answer = self.unless_silent(within, sender.send_request(request)).await?;
+                let (head, body) = answer.map_err(io::Error::other)?.into_parts();
+                let body = self.receive(body, head.status, within).await?;
                 Ok(HttpResponse::new(head.status, &head.headers, &body))
             };
             let mut answer = pin!(answer);
@@ -59,27 +201,71 @@ impl<'a> Requests<'a> {
                 _ = &mut io => (answer.await, false),
             }
         };
-        if is_open && answer.is_ok() {
+        if is_home && is_open && answer.is_ok() {
             self.idle = Some(Connection { sender, io });
         }
         answer
     }
 
-    /// Returns the connection of the last request if it is still open, or else another.
-    async fn connection(&mut self) -> io::Result<Connection> {
-        if let Some(mut idle) = self.idle.take()
-            && idle.is_open().await
-        {
-            return Ok(idle);
+    async fn receive(
+        &mut self,
+        body: Incoming,
+        status: StatusCode,
+        within: Duration,
+    ) -> io::Result<Vec<u8>> {
+        let mut body = Limited::new(body, MAX_FRAME_BYTES);
+        let mut whole = Vec::new();
+        while let Some(frame) = self.unless_silent(within, body.frame()).await? {
+            let Ok(bytes) = frame.map_err(io::Error::other)?.into_data() else { continue };
+            if self.purpose == Purpose::Poll {
+                self.shared.with_quietly(Machine::handle_bytes);
+            } else if status.is_success() && !whole.is_empty() {
+                // A long answer fills the line, so the connection's own signs of life come late.
+                self.shared.with_quietly(Machine::handle_heard);
+                self.progressed = Some(clock::now());
+            }
+            whole.extend_from_slice(&bytes);
         }
-        let stream = self.connector.open(self.address, &self.address.look_up().await?).await?;
-        let (sender, io) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Connection { sender, io })
+        Ok(whole)
+    }
+
+    /// Waits for the next step of a request.
+    async fn unless_silent<T>(
+        &mut self,
+        within: Duration,
+        step: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        let Self { shared, losses, .. } = *self;
+        let lost = async {
+            shared.until(|machine| (machine.losses != losses).then_some(())).await;
+            sleep(AFTER_LOSS).await;
+        };
+        tokio::select! {
+            biased;
+            done = timeout(within, step) => done.map_err(|_| io::Error::other("the request timed out")),
+            // Polls and posts end with their connection.
+            () = lost, if self.purpose == Purpose::Read => Err(io::Error::other("the node is gone")),
+        }
     }
 }
 
 impl Connection {
+    async fn reuse_or_open(
+        idle: Option<Self>,
+        connector: &Connector,
+        address: &Address,
+    ) -> io::Result<Self> {
+        if let Some(mut idle) = idle
+            && idle.is_open().await
+        {
+            return Ok(idle);
+        }
+        let stream = connector.open(address, &address.look_up().await?, None).await?;
+        let (sender, io) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        Ok(Self { sender, io })
+    }
+
     async fn is_open(&mut self) -> bool {
         tokio::select! {
             biased;
@@ -98,6 +284,8 @@ pub(super) struct HttpResponse {
     pub(super) is_from_node: bool,
     /// How long the client should wait before it asks again.
     pub(super) retry_after: Option<Duration>,
+    /// Where a redirect leads.
+    location: Option<String>,
 }
 
 impl HttpResponse {
@@ -109,13 +297,21 @@ impl HttpResponse {
 
     pub(super) fn new(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
         let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let location = headers.get(LOCATION).filter(|_| status.is_redirection());
         Self {
             status,
+            location: location.and_then(|value| value.to_str().ok()).map(str::to_owned),
             body: String::from_utf8_lossy(body).into_owned(),
             is_from_node: headers.contains_key("x-atmosphere-error"),
             retry_after: seconds
                 .map(|asked| Duration::from_secs(Self::MAX_WAIT_SECONDS.min(asked))),
         }
+    }
+
+    /// Returns the node to which the draining node at `from` sends the client.
+    pub(super) fn drain_target(&self, from: &Address) -> Option<Address> {
+        let url = Close::destination(CloseCode::GoingAway.get(), self.reason());
+        from.at(url.filter(|_| self.status == StatusCode::SERVICE_UNAVAILABLE)?)
     }
 
     /// Returns the sentence with which a node explains a refusal.

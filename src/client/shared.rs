@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -14,15 +14,16 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
-    time::timeout,
+    time::sleep,
 };
 
 use super::{
-    connector::{Address, Connector},
+    channels::{Hold, Holder},
     errors::{PushError, SubscribeError},
     machine::Machine,
     outbox::{Acknowledgement, Ticket},
     questions::Answer,
+    requests::Endpoint,
 };
 use crate::{
     base::{OnDrop, clock},
@@ -45,8 +46,10 @@ pub(super) struct Shared {
     pub(super) reading: Notify,
     /// Notified when the application on the node has asked something.
     asked: Notify,
-    /// The node that the client is or was last connected to. History requests go there.
-    pub(super) last_node: Mutex<Option<(Arc<Connector>, Address)>>,
+    /// Notified when the machine may have changed: see [`until`](Self::until).
+    changed: Notify,
+    /// The node of the last connection. Reads of pages and states go there.
+    pub(super) endpoint: Mutex<Option<Arc<Endpoint>>>,
     /// Wakes the application, which waits in one place only: see [`poll_news`](Self::poll_news).
     pub(super) news: AtomicWaker,
 }
@@ -92,7 +95,8 @@ impl Shared {
             timer: Notify::new(),
             reading: Notify::new(),
             asked: Notify::new(),
-            last_node: Mutex::new(None),
+            changed: Notify::new(),
+            endpoint: Mutex::new(None),
             news: AtomicWaker::new(),
         }
     }
@@ -123,6 +127,45 @@ impl Shared {
     ) -> Poll<T> {
         self.news.register(cx.waker()); // Register before checking, so that no wakeup is lost.
         look(self).map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Waits until `look` returns something.
+    pub(super) async fn until<T>(&self, look: impl Fn(&Machine) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(found) = self.look(&look) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits for `work`, for `limit` by the machine's `WaitClock`.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let read = || self.with_quietly(|machine, now| machine.wait_clock.read(now));
+        let since = read();
+        let mut work = pin!(work);
+        let mut left = limit;
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return Some(done),
+                () = sleep(left) => {}
+            }
+            left =
+                limit.checked_sub(read() - since).filter(|left| !left.is_zero())?.max(LEAST_SLEEP);
+        }
+    }
+
+    /// Waits until `is_done` holds or the client ends, for as long as a node may take to accept a channel. Returns
+    /// false if that time is over.
+    pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&Machine) -> bool) -> bool {
+        let done = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
+        self.within(SUBSCRIBE_TIMEOUT, done).await.is_some()
     }
 
     /// Waits until the client should read from the node.
@@ -171,13 +214,15 @@ impl Shared {
             state.subscribing.clear();
             self.room.close();
         }
+        drop(state);
+        self.changed.notify_waiters();
         done
     }
 
     /// Queues `message` once there is room.
     pub(super) async fn push(&self, message: Message) -> Result<Pushed, PushError> {
         check_length(&message)?;
-        let room = self.take_room_as_one_user(&message).await?;
+        let room = self.take_room(&message).await?;
         let (result, settled) = oneshot::channel();
         {
             let mut state = self.state.lock();
@@ -188,77 +233,77 @@ impl Shared {
         Ok(Pushed(settled))
     }
 
-    async fn take_room_as_one_user(
+    /// Waits for `work` before a write. Fails if the write would then be sent for another user.
+    pub(super) async fn as_one_user<T>(
         &self,
-        message: &Message,
-    ) -> Result<OwnedSemaphorePermit, PushError> {
-        let changes = || self.look(|machine| machine.owner.changes());
-        let before = changes();
-        let room = self.take_room(message).await.ok_or(PushError::Ended)?;
-        if changes() == before { Ok(room) } else { Err(PushError::UserChanged) }
+        work: impl Future<Output = T>,
+    ) -> Result<T, PushError> {
+        let writer = self.look(|machine| machine.owner.writer());
+        let done = work.await;
+        let is_same = |machine: &Machine| {
+            machine.owner.is_still(writer).or_else(|| machine.is_ended().then_some(true))
+        };
+        if self.until(is_same).await { Ok(done) } else { Err(PushError::UserChanged) }
     }
 
     /// Asks the handler, and waits for its answer.
     pub(super) async fn ask_handler(&self, message: Message, within: Duration) -> Answer {
-        self.ask(message, within, false).await
+        let answer = self.within(within, self.ask(message, false)).await;
+        answer.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
-    /// Does the same. With `is_once`, a question that may have arrived fails with its session.
-    pub(super) async fn ask(&self, message: Message, within: Duration, is_once: bool) -> Answer {
+    /// Does the same without a time limit. With `is_once`, a question that may have arrived fails with its session.
+    pub(super) async fn ask(&self, message: Message, is_once: bool) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => AnswerError::TooLarge { bytes, limit },
             _ => AnswerError::SessionOver,
         };
         check_length(&message).map_err(too_large)?;
-        let answered = async {
-            let _room =
-                self.take_room_as_one_user(&message).await.or(Err(AnswerError::SessionOver))?;
-            let (caller, answer) = oneshot::channel();
-            let key = {
-                let mut state = self.state.lock();
-                let key = state.machine.ask(message)?;
-                if is_once {
-                    state.machine.questions.once.insert(key.clone());
-                }
-                state.asking.insert(key.clone(), caller);
-                key
-            };
-            let _cancel = OnDrop::new(|| {
-                let mut state = self.state.lock();
-                state.machine.questions.forget(&key);
-                state.asking.remove(&key);
-            });
-            self.transmit.notify_one();
-            answer.await.unwrap_or(Err(AnswerError::SessionOver))
+        let _room = self.take_room(&message).await.or(Err(AnswerError::SessionOver))?;
+        let (caller, answer) = oneshot::channel();
+        let key = {
+            let mut state = self.state.lock();
+            let key = state.machine.ask(message)?;
+            if is_once {
+                state.machine.questions.once.insert(key.clone());
+            }
+            state.asking.insert(key.clone(), caller);
+            key
         };
-        timeout(within, answered).await.unwrap_or(Err(AnswerError::TimedOut { within }))
+        let _cancel = OnDrop::new(|| {
+            let mut state = self.state.lock();
+            state.machine.questions.forget(&key);
+            state.asking.remove(&key);
+        });
+        self.transmit.notify_one();
+        answer.await.unwrap_or(Err(AnswerError::SessionOver))
     }
 
     /// Subscribes to a channel, and waits for the node's answer.
     pub(super) async fn subscribe(
         &self,
         name: &str,
-        history: usize,
-        presence: bool,
-    ) -> Result<(), SubscribeError> {
+        holder: Holder,
+    ) -> Result<Hold, SubscribeError> {
         let (caller, result) = oneshot::channel();
-        {
+        let hold = {
             let mut state = self.state.lock();
             state.subscribing.entry(name.to_owned()).or_default().push(caller);
-            state.machine.channels.subscribe(name, history, presence);
-        }
+            state.machine.channels.subscribe(name, holder)
+        };
         self.handle(Machine::sync_channels);
-        let _cancel = OnDrop::new(|| {
-            let mut state = self.state.lock();
-            let Some(callers) = state.subscribing.get_mut(name) else { return };
-            callers.retain(|caller| !caller.is_closed());
-            if callers.is_empty() {
-                state.subscribing.remove(name);
-                state.machine.channels.cancel(name);
-            }
+        let cancel = OnDrop::new(|| {
+            self.state.lock().subscribing.retain(|_, callers| {
+                callers.retain(|caller| !caller.is_closed());
+                !callers.is_empty()
+            });
+            self.command(|machine| machine.channels.release(name, &hold));
         });
-        let result = timeout(SUBSCRIBE_TIMEOUT, result).await.map_err(|_| SubscribeError::TimedOut);
-        result?.unwrap_or(Err(SubscribeError::Ended))
+        let result =
+            self.within(SUBSCRIBE_TIMEOUT, result).await.ok_or(SubscribeError::TimedOut)?;
+        result.unwrap_or(Err(SubscribeError::Ended))?;
+        std::mem::forget(cancel);
+        Ok(hold)
     }
 
     /// Waits for a question of the application on the node. Returns its id and the question.
@@ -273,15 +318,19 @@ impl Shared {
         }
     }
 
-    async fn take_room(&self, message: &Message) -> Option<OwnedSemaphorePermit> {
+    async fn take_room(&self, message: &Message) -> Result<OwnedSemaphorePermit, PushError> {
         let bytes = message.len().max(Self::LEAST_ROOM);
         let room = u32::try_from(bytes).expect("a push has at most 1 MiB");
-        Arc::clone(&self.room).acquire_many_owned(room).await.ok()
+        let taking = Arc::clone(&self.room).acquire_many_owned(room);
+        self.as_one_user(taking).await?.or(Err(PushError::Ended))
     }
 }
 
 /// How long a node may take to accept a channel.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a wait that is nearly over looks at a clock that stands still.
+const LEAST_SLEEP: Duration = Duration::from_millis(20);
 
 /// The maximum size of one message byte after JSON escaping, in bytes.
 const MAX_ESCAPED_BYTES: usize = 6;
@@ -305,7 +354,7 @@ impl Shared {
     /// Returns the state of a client that connects to its only node.
     pub(super) fn dialing() -> Self {
         let config = super::machine::Config {
-            nodes: std::num::NonZeroUsize::MIN,
+            nodes: vec![super::connector::Address::parse("ws://chat.example/chat").unwrap()],
             ack_interval: std::time::Duration::from_secs(5),
             heartbeat: std::time::Duration::from_secs(5),
             is_push_only: false,

@@ -2,6 +2,7 @@
 
 mod follower;
 mod lineage;
+mod loading;
 mod window;
 
 use std::{
@@ -14,40 +15,35 @@ use std::{
 
 use futures_util::{FutureExt, future::Fuse};
 use parking_lot::Mutex;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
     sync::{Notify, mpsc, watch},
-    time::{sleep, sleep_until, timeout},
+    time::sleep_until,
 };
-use tracing::debug;
 
 use self::{
     follower::{Apply, Arrival, Follower, Loaded, Request},
+    loading::{load, spread},
     window::Window,
 };
 use super::{
-    connector::TRACKING_ID, errors::SubscribeError, handle::Client, inbox::Event,
-    requests::Requests, subscribing::Channel,
+    channels::Holder, errors::SubscribeError, handle::Client, inbox::Event, machine::Machine,
+    shared::Shared, subscribing::Channel,
 };
 use crate::{
     base::{OnDrop, clock},
     message::{AnswerError, Message},
-    proto::wire::{
-        channels::{HEADER, STATE_HEADER},
-        rows::{ROWS_HEADER, Rows, WINDOW_ROWS},
-    },
+    proto::wire::rows::{Rows, WINDOW_ROWS},
 };
 
-/// How long a node may take to answer a change or a load.
+/// How long a node may be silent about a change or a load.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a client waits for a missing change or after a failed load, before that is spread and doubled.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long a client tries to load an older page. Changes wait meanwhile.
+/// How long a client tries to load an older page while nothing of it comes. Changes wait meanwhile.
 const PAGE_WITHIN: Duration = Duration::from_secs(25);
 
 /// How many changes may wait for the task. A later load brings further ones.
@@ -65,6 +61,8 @@ struct Inner<S, C> {
     /// How often the client's user had changed when the state was loaded.
     user: u64,
     follower: Mutex<Follower<S, C>>,
+    /// Returns a state without data, if the type has one.
+    empty: fn() -> Option<S>,
     touched: Notify,
     /// Why the last older page was not loaded.
     page_error: Mutex<Option<SubscribeError>>,
@@ -74,7 +72,8 @@ impl Client {
     /// Loads the state of a topic that has a `Builder::state`, and follows it. `apply` gets each change in the order of
     /// the versions. If one is missing, the client loads the state again.
     ///
-    /// The changes and gaps of the topic no longer come from [`next`](Self::next). All other messages do, and hold the
+    /// The changes and gaps of the topic come from [`next`](Self::next) only if the client also [subscribes](Self::subscribe)
+    /// to it. All other messages do, and hold the
     /// state up if nobody reads them. A client that wants none uses [`push_only`](super::ClientBuilder::push_only).
     ///
     /// # Errors
@@ -156,25 +155,21 @@ impl Client {
         S: Clone + DeserializeOwned + Send + 'static,
         C: DeserializeOwned + Send + 'static,
     {
-        let subscribe = self.subscribe(topic);
-        let channel = Channel { shared: Arc::clone(&self.shared), name: topic.to_owned() };
+        let shared = Arc::clone(&self.shared);
+        let topic = topic.to_owned();
         async move {
-            let mut events = Tap::new(channel.clone());
-            let user = channel.shared.look(|machine| machine.owner.changes());
-            subscribe.await?;
             let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-            let loaded = timeout(2 * ANSWER_WITHIN, load(&channel, first)).await;
-            let Loaded { version, state: Some(state), start } =
-                loaded.or(Err(SubscribeError::TimedOut))??
-            else {
+            let (mut tap, loaded) = Tap::with_first_load(&shared, &topic, first).await?;
+            let Loaded { version, state: Some(state), start } = loaded else {
                 return Err(SubscribeError::TimedOut);
             };
             window.start = start;
             let follower = Follower::new(version, state, window, apply, spread(FIRST_PAUSE));
             let (teller, news) = watch::channel(Ok(follower.revision()));
             let inner = Arc::new(Inner {
-                channel,
-                user,
+                channel: tap.channel.clone(),
+                user: tap.user,
+                empty: empty::<S>,
                 follower: Mutex::new(follower),
                 touched: Notify::new(),
                 page_error: Mutex::default(),
@@ -189,7 +184,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     () = teller.closed() => {}
-                    why = inner.run(&mut events, |revision| tell(Ok(revision))) => tell(Err(why)),
+                    why = inner.run(&mut tap, |revision| tell(Ok(revision))) => tell(Err(why)),
                 }
             });
             Ok(state)
@@ -225,14 +220,40 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     ///
     /// Dropping the future is as a timeout.
     pub async fn change(&self, change: C) -> Result<Option<Message>, AnswerError> {
-        let Inner { channel, user, follower, touched, .. } = &*self.inner;
-        if channel.shared.look(|machine| machine.owner.changes()) != *user {
-            return Err(AnswerError::SessionOver);
+        tokio::select! {
+            biased;
+            answer = self.send_change(change) => answer,
+            () = connected_for(&self.inner.channel.shared, ANSWER_WITHIN) => Err(AnswerError::TimedOut { within: ANSWER_WITHIN }),
         }
+    }
+
+    /// Does the same as [`change`](Self::change), with the time limit of [`Client::ask`], which also runs offline.
+    ///
+    /// # Errors
+    ///
+    /// As for [`change`](Self::change).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is as a timeout.
+    pub async fn change_within(
+        &self,
+        change: C,
+        within: Duration,
+    ) -> Result<Option<Message>, AnswerError> {
+        let answer = self.inner.channel.shared.within(within, self.send_change(change)).await;
+        answer.unwrap_or(Err(AnswerError::TimedOut { within }))
+    }
+
+    async fn send_change(&self, change: C) -> Result<Option<Message>, AnswerError> {
+        let Inner { channel, follower, touched, .. } = &*self.inner;
         let message = Message::json(&change)
             .map_err(|error| AnswerError::Refused { reason: error.to_string() })?;
-        let envelope =
-            channel.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
+        let envelope = channel.question(message).await;
+        if self.inner.is_of_another_user() {
+            return Err(AnswerError::SessionOver);
+        }
+        let envelope = envelope?;
         let number = follower.lock().make(change);
         touched.notify_one();
         let settle = |version| {
@@ -240,11 +261,7 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
             touched.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = tokio::select! {
-            biased;
-            answer = channel.shared.ask(envelope, Duration::MAX, true) => answer?,
-            () = connected_for(channel, ANSWER_WITHIN) => return Err(AnswerError::TimedOut { within: ANSWER_WITHIN }),
-        };
+        let answer = channel.shared.ask(envelope, true).await?;
         settle(
             answer
                 .as_ref()
@@ -254,14 +271,38 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     }
 
     /// Returns the state with this client's changes that are not confirmed yet.
-    pub fn state(&self) -> S {
-        self.inner.follower.lock().shown()
+    ///
+    /// # Errors
+    ///
+    /// As for [`changed`](Self::changed).
+    pub fn current(&self) -> Result<S, SubscribeError> {
+        self.news.borrow().clone()?;
+        if self.inner.is_of_another_user() {
+            return Err(SubscribeError::Ended);
+        }
+        Ok(self.inner.follower.lock().shown())
     }
 
-    /// Returns the latest version, and the state that the database had then.
+    /// Returns the same as [`current`](Self::current), without an error.
+    ///
+    /// Once the user has lost the channel or given way to another, the state is empty: what `S` makes of `null`, `[]`,
+    /// `{}`, `""` or `0`. A type that takes none of these keeps its last value, so prefer `current`.
+    pub fn state(&self) -> S {
+        self.cleared().unwrap_or_else(|| self.inner.follower.lock().shown())
+    }
+
+    /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state) is.
     pub fn confirmed(&self) -> (u64, S) {
+        if let Some(empty) = self.cleared() {
+            return (0, empty);
+        }
         let follower = self.inner.follower.lock();
         (follower.version, follower.confirmed.clone())
+    }
+
+    fn cleared(&self) -> Option<S> {
+        let is_refused = matches!(*self.news.borrow(), Err(SubscribeError::Refused { .. }));
+        if is_refused || self.inner.is_of_another_user() { (self.inner.empty)() } else { None }
     }
 }
 
@@ -322,6 +363,12 @@ impl<S, C> fmt::Debug for SharedState<S, C> {
     }
 }
 
+impl<S, C> Inner<S, C> {
+    fn is_of_another_user(&self) -> bool {
+        self.channel.shared.look(|machine| machine.owner.changes()) != self.user
+    }
+}
+
 impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
     /// Follows the state, and returns why that has ended.
     async fn run(&self, tap: &mut Tap, tell: impl Fn((u64, u64, usize))) -> SubscribeError {
@@ -357,25 +404,28 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
 
     /// Loads the state or an older page. The error ends the state.
     async fn fetch(&self, request: Request) -> Result<Arrival<S, C>, SubscribeError> {
-        let loading = load(&self.channel, request);
         if !request.rows.is_page() {
-            return loading.await.map(Arrival::Loaded);
+            return load(&self.channel, request, Duration::MAX).await.map(Arrival::Loaded);
         }
-        let page = timeout(PAGE_WITHIN, loading).await.unwrap_or(Err(SubscribeError::TimedOut));
+        let page = load(&self.channel, request, PAGE_WITHIN).await;
         *self.page_error.lock() = page.as_ref().err().cloned();
         Ok(page.map_or(Arrival::NoPage, Arrival::Loaded))
     }
 }
 
-/// Waits until the client has been connected for so long, as far as a look each second shows.
-async fn connected_for(channel: &Channel, time: Duration) {
-    let mut seconds = 0;
-    while seconds < time.as_secs() {
-        sleep(Duration::from_secs(1)).await;
-        let is_connected =
-            channel.shared.look(|machine| machine.session().is_some() && machine.is_connected());
-        seconds = if is_connected { seconds + 1 } else { 0 };
+/// Waits until the client has been connected for so long, without a loss.
+async fn connected_for(shared: &Shared, time: Duration) {
+    loop {
+        let losses = shared.until(|machine| machine.is_live().then_some(machine.losses)).await;
+        let lost = shared.until(|machine| (machine.losses != losses).then_some(()));
+        if shared.within(time, lost).await.is_none() {
+            return;
+        }
     }
+}
+
+fn empty<S: DeserializeOwned>() -> Option<S> {
+    ["null", "[]", "{}", "\"\"", "0"].into_iter().find_map(|json| serde_json::from_str(json).ok())
 }
 
 /// Reads a change. One of another type counts as missing.
@@ -390,91 +440,56 @@ fn read_change<S, C: DeserializeOwned>(message: &Message) -> Arrival<S, C> {
     Arrival::Change(json["version"].as_u64().unwrap_or(0), change)
 }
 
-/// The events of a channel. Dropping the last one leaves the channel, unless the application had subscribed before.
+/// A state's hold on its channel, and the events of that channel.
 struct Tap {
     channel: Channel,
     events: mpsc::Receiver<Event>,
-    leaves: bool,
+    /// How often the client's user had changed at the beginning.
+    user: u64,
 }
 
 impl Tap {
-    fn new(channel: Channel) -> Self {
+    /// Opens the channel and loads its state, both for the same user.
+    async fn with_first_load<S: DeserializeOwned>(
+        shared: &Arc<Shared>,
+        topic: &str,
+        request: Request,
+    ) -> Result<(Self, Loaded<S>), SubscribeError> {
+        loop {
+            // During a renewal, nobody knows yet whose state this is.
+            if !shared.wait_for_channels(Machine::is_live).await {
+                return Err(SubscribeError::TimedOut);
+            }
+            let tap = Self::open(shared, topic).await?;
+            let loaded = load(&tap.channel, request, 2 * ANSWER_WITHIN).await;
+            if shared.look(|machine| machine.owner.changes()) == tap.user {
+                return Ok((tap, loaded?));
+            }
+        }
+    }
+
+    async fn open(shared: &Arc<Shared>, topic: &str) -> Result<Self, SubscribeError> {
+        let _on_failure = OnDrop::new(|| Self::sweep(shared));
         let (sender, events) = mpsc::channel(MAX_WAITING);
-        let name = &channel.name;
-        let leaves = channel.shared.command(|machine| {
-            let leaves = machine.inbox.is_followed(name) || machine.channels.start(name).is_none();
-            machine.inbox.followers.push((name.clone(), sender));
-            leaves
+        let user = shared.command(|machine| {
+            machine.inbox.followers.push((topic.to_owned(), sender));
+            machine.owner.changes()
         });
-        Self { channel, events, leaves }
+        let channel = Channel::open(Arc::clone(shared), topic.to_owned(), Holder::State).await?;
+        Ok(Self { channel, events, user })
+    }
+
+    fn sweep(shared: &Shared) {
+        shared.command(|machine| {
+            machine.inbox.followers.retain(|(_, follower)| !follower.is_closed())
+        });
     }
 }
 
 impl Drop for Tap {
     fn drop(&mut self) {
+        self.channel.unsubscribe();
         self.events.close();
-        self.channel.shared.command(|machine| {
-            machine.inbox.followers.retain(|(_, follower)| !follower.is_closed());
-            if self.leaves && !machine.inbox.is_followed(&self.channel.name) {
-                machine.channels.unsubscribe(&self.channel.name);
-            }
-        });
+        Self::sweep(&self.channel.shared);
     }
-}
-
-/// Asks for the version, and for the state unless it has the version `known`. Tries until a node answers or refuses.
-async fn load<S: DeserializeOwned>(
-    channel: &Channel,
-    Request { known, rows }: Request,
-) -> Result<Loaded<S>, SubscribeError> {
-    let mut pause = FIRST_PAUSE / 4;
-    while !channel.shared.look(|machine| machine.is_ended()) {
-        let Some((connector, address)) = channel.shared.last_node.lock().clone() else { break };
-        let own = [
-            (ROWS_HEADER, Some(rows.header())),
-            (
-                TRACKING_ID,
-                channel
-                    .shared
-                    .look(|machine| machine.session())
-                    .map(|(session, _)| session.to_string()),
-            ),
-            (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
-            (
-                STATE_HEADER,
-                Some(known.map_or_else(|| "none".to_owned(), |version| version.to_string())),
-            ),
-        ];
-        let mut wait = pause;
-        if let Ok(answer) =
-            Requests::new(&connector, &address).send(&own, None, ANSWER_WITHIN).await
-        {
-            let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
-            if let Some(version) = json["version"].as_u64().filter(|_| answer.status.is_success()) {
-                let invalid = |error| SubscribeError::Refused {
-                    reason: format!("the state has another type: {error}"),
-                };
-                if rows.is_page() && !json["cursor"].is_string() {
-                    return Err(SubscribeError::Refused {
-                        reason: "on this node, the state is no list".to_owned(),
-                    });
-                }
-                let state = json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
-                return Ok(Loaded { version, state, start: json["start"].as_i64() });
-            }
-            if answer.status == 403 && answer.is_from_node {
-                return Err(SubscribeError::Refused { reason: answer.reason().to_owned() });
-            }
-            debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
-            wait = wait.max(answer.retry_after.unwrap_or_default());
-        }
-        sleep(spread(wait)).await;
-        pause = LONGEST_PAUSE.min(pause * 2);
-    }
-    Err(SubscribeError::Ended)
-}
-
-/// Returns up to twice a time, so that clients do not act together.
-fn spread(time: Duration) -> Duration {
-    time + time * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 256
 }

@@ -3,6 +3,7 @@
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
+    channels::{ENDED, Hold, Holder},
     errors::{PushError, SubscribeError},
     handle::Client,
     outbox::Acknowledgement,
@@ -20,7 +21,8 @@ impl Client {
     ///
     /// Its messages come from [`next`](Self::next), with their topic. The channel comes back by itself after a lost
     /// connection and after an expired session: with what it has missed, or with a [gap](super::Event::Gap).
-    /// Subscribing to it again is harmless, and brings no history.
+    /// Any number of channels and [states](Self::follow) may hold one topic. Each message still comes once, so only
+    /// the first channel brings a history.
     ///
     /// # Examples
     ///
@@ -36,17 +38,21 @@ impl Client {
     /// ```
     #[doc(alias = "join", alias = "channel")]
     pub fn subscribe(&self, topic: impl Into<String>) -> Subscribe {
-        let channel = Channel { shared: Arc::clone(&self.shared), name: topic.into() };
-        Subscribe { channel, history: 0, presence: false }
+        Subscribe {
+            shared: Arc::clone(&self.shared),
+            name: topic.into(),
+            history: 0,
+            presence: false,
+        }
     }
 }
 
 /// A subscription that begins once it is awaited: see [`Client::subscribe`]. It fails with a [`SubscribeError`].
 /// Dropping its future gives the channel up.
-#[derive(Debug)]
 #[must_use = "nothing is subscribed until this is awaited"]
 pub struct Subscribe {
-    channel: Channel,
+    shared: Arc<Shared>,
+    name: String,
     history: usize,
     presence: bool,
 }
@@ -71,13 +77,14 @@ impl IntoFuture for Subscribe {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { channel, history, presence } = self;
-        Box::pin(async move {
-            TopicName::parse(&channel.name)
-                .map_err(|error| SubscribeError::Refused { reason: error.to_string() })?;
-            channel.shared.subscribe(&channel.name, history, presence).await?;
-            Ok(channel)
-        })
+        let Self { shared, name, history, presence } = self;
+        Box::pin(Channel::open(shared, name, Holder::Subscriber { history, presence }))
+    }
+}
+
+impl fmt::Debug for Subscribe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Subscribe").field(&self.name).finish()
     }
 }
 
@@ -87,9 +94,21 @@ impl IntoFuture for Subscribe {
 pub struct Channel {
     pub(super) shared: Arc<Shared>,
     pub(super) name: String,
+    pub(super) hold: Hold,
 }
 
 impl Channel {
+    pub(super) async fn open(
+        shared: Arc<Shared>,
+        name: String,
+        holder: Holder,
+    ) -> Result<Self, SubscribeError> {
+        TopicName::parse(&name)
+            .map_err(|error| SubscribeError::Refused { reason: error.to_string() })?;
+        let hold = shared.subscribe(&name, holder).await?;
+        Ok(Self { shared, name, hold })
+    }
+
     /// Does the same as [`Client::push`], in the order of all pushes of the client.
     ///
     /// # Errors
@@ -113,8 +132,9 @@ impl Channel {
     ///
     /// As for [`Client::begin_push`].
     pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
-        let envelope =
-            self.envelope(message.into()).map_err(|reason| PushError::Refused { reason })?;
+        let message = message.into();
+        self.learn_rights().await?;
+        let envelope = self.envelope(message).map_err(|reason| PushError::Refused { reason })?;
         self.shared.push(envelope).await
     }
 
@@ -145,17 +165,35 @@ impl Channel {
         message: impl Into<Message>,
         within: Duration,
     ) -> Result<Option<Message>, AnswerError> {
-        let envelope =
-            self.envelope(message.into()).map_err(|reason| AnswerError::Refused { reason })?;
-        self.shared.ask_handler(envelope, within).await
+        let message = message.into();
+        let asking = async { self.shared.ask(self.question(message).await?, false).await };
+        self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
-    /// Leaves the topic. Its messages that the client has queued still come.
+    /// Ends this channel and its clones. The client leaves the topic, unless another channel or a state holds it.
+    /// Its messages that the client has queued still come.
     pub fn unsubscribe(&self) {
-        self.shared.command(|machine| machine.channels.unsubscribe(&self.name));
+        self.shared.command(|machine| machine.channels.release(&self.name, &self.hold));
     }
 
-    pub(super) fn envelope(&self, message: Message) -> Result<Message, String> {
+    /// Returns the envelope for a question.
+    pub(super) async fn question(&self, message: Message) -> Result<Message, AnswerError> {
+        self.learn_rights().await.or(Err(AnswerError::SessionOver))?;
+        self.envelope(message).map_err(|reason| AnswerError::Refused { reason })
+    }
+
+    /// Waits while the node decides whether a read-only channel has become writable.
+    async fn learn_rights(&self) -> Result<(), PushError> {
+        let shared = &self.shared;
+        let decided =
+            shared.wait_for_channels(|machine| !machine.channels.may_become_writable(&self.name));
+        shared.as_one_user(decided).await.map(drop)
+    }
+
+    fn envelope(&self, message: Message) -> Result<Message, String> {
+        if self.hold.is_released() {
+            return Err(ENDED.to_owned());
+        }
         match self.shared.look(|machine| machine.channels.refusal(&self.name)) {
             Some(reason) => Err(reason),
             None => Ok(Envelope::Push { topic: self.name.clone(), message }.encode()),

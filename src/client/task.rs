@@ -2,6 +2,7 @@
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
+use bytes::Bytes;
 use futures_util::{
     FutureExt, SinkExt, StreamExt,
     stream::{FuturesUnordered, SplitSink, SplitStream},
@@ -12,22 +13,30 @@ use tokio::{
 };
 use tokio_tungstenite::tungstenite::{
     self, Message,
+    http::HeaderMap,
     protocol::{CloseFrame, frame::coding::CloseCode},
 };
 use tracing::{Instrument, debug, debug_span};
 
 use super::{
-    connector::{Address, Connector, Socket},
+    connector::{Connector, Socket, TRACKING_ID},
     machine::{Dial, Machine, Transmit},
-    polls::Polls,
+    nodes::Rejection,
+    polls::{Polls, TRANSPORT},
     questions::Answering,
-    requests::HttpResponse,
+    requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
 };
-use crate::base::{clock, dial::LOOKUP_TIMEOUT};
+use crate::{base::clock, id::SessionId};
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a client that receives may send nothing. The node's pings wait behind a long message.
+const SPEAK_WITHIN: Duration = Duration::from_secs(15);
+
+/// The payload of the client's pings. With any other pong, a node reports that a long frame is arriving.
+const PING: Bytes = Bytes::from_static(b"client");
 
 /// How many questions the application answers at the same time. Others wait.
 const MAX_ANSWERED: usize = 16;
@@ -36,7 +45,6 @@ const MAX_ANSWERED: usize = 16;
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) shared: Arc<Shared>,
-    pub(super) addresses: Vec<Address>,
     pub(super) connector: Arc<Connector>,
 }
 
@@ -58,11 +66,46 @@ impl Task {
     }
 
     async fn run(&self) {
-        while !self.shared.look(|machine| machine.is_ended()) {
-            if let Some(dial) = self.shared.with_quietly(|m, now| m.poll_dial(now)) {
-                self.attach(&dial).await;
-            } else {
+        // Where the session was last connected, until the cluster knows of its end.
+        let mut home: Option<Arc<Endpoint>> = None;
+        loop {
+            let (given_up, is_ended) =
+                self.shared.look(|machine| (machine.session_to_end(), machine.is_ended()));
+            if let Some(session) = given_up
+                && let Some(home) = home.take()
+            {
+                let _ = timeout(CLOSE_WITHIN, self.end_session(session, &home)).await; // It expires anyway.
+            }
+            if is_ended {
+                return;
+            }
+            let Some(dial) = self.shared.with_quietly(Machine::poll_dial) else {
                 self.wait().await;
+                continue;
+            };
+            let hellos = self.shared.look(|machine| machine.connection);
+            let lost = self.attach(&dial).await;
+            if self.shared.look(|machine| machine.connection) != hellos {
+                home = self.shared.endpoint.lock().clone().filter(|_| !matches!(lost, Lost::Ended));
+            }
+            self.handle_lost(&dial, &lost);
+        }
+    }
+
+    /// Ends a session by a request, at the first node that answers.
+    async fn end_session(&self, session: SessionId, home: &Endpoint) {
+        let own = [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
+        let mut others = self.shared.look(|machine| machine.nodes.all());
+        others.retain(|other| !other.has_origin_of(&home.address));
+        let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
+        for address in [home.address.clone()].into_iter().chain(others) {
+            let credentials = home.credentials.lock().clone().into();
+            let endpoint =
+                Endpoint { connector: Arc::clone(&self.connector), address, credentials };
+            let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
+            let answer = requests.send(&own, Some(Bytes::new()), within).await;
+            if answer.is_ok_and(|answer| !answer.status.is_server_error()) {
+                return;
             }
         }
     }
@@ -85,67 +128,79 @@ impl Task {
     }
 
     /// Connects to a node, and uses the connection until it ends.
-    async fn attach(&self, dial: &Dial) {
-        let listed = &self.addresses[dial.node];
-        let sent_to = dial.destination.as_deref().and_then(|url| listed.at(url));
-        let address = sent_to.as_ref().unwrap_or(listed);
-        let opening = async {
-            // A silent name server is not the node's fault, so the time for connecting begins afterwards.
-            self.shared.with_quietly(|machine, now| machine.dial_until(now + 2 * LOOKUP_TIMEOUT));
-            let found = address.look_up().await?;
-            self.shared
-                .with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
-            self.shared.timer.notify_one();
-            self.connector.connect(address, &found, dial).await
-        };
+    async fn attach(&self, dial: &Dial) -> Lost {
         let opened = tokio::select! {
             biased;
-            opened = opening => opened,
-            () = self.run_timers() => return,
+            opened = self.open(dial) => opened,
+            () = self.run_timers() => return Lost::GivenUp,
         };
-        let lost = match opened {
-            Ok(socket) => {
-                debug!(node = %address, polls = socket.is_none(), "connected");
-                *self.shared.last_node.lock() =
-                    Some((Arc::clone(&self.connector), address.clone()));
-                self.shared.handle(|machine, _| machine.handle_open());
-                match socket {
-                    Some(socket) => self.exchange(socket).await,
-                    None => self.poll(address).await,
-                }
-            }
+        let (endpoint, socket) = match opened {
+            Ok(opened) => opened,
             Err(tungstenite::Error::Http(response)) => {
                 let body = response.body().as_deref().unwrap_or_default();
-                Lost::Refused(HttpResponse::new(response.status(), response.headers(), body))
+                return Lost::Refused(HttpResponse::new(
+                    response.status(),
+                    response.headers(),
+                    body,
+                ));
             }
-            Err(err) => Lost::Failed(err),
+            Err(err) => return Lost::Failed(err),
         };
-        debug!(node = %address, reason = %lost, "connection ended or could not be opened");
+        debug!(node = %dial.address, polls = socket.is_none(), "connected");
+        *self.shared.endpoint.lock() = Some(Arc::clone(&endpoint));
+        self.shared.handle(|machine, _| machine.handle_open());
+        match socket {
+            Some(socket) => self.exchange(socket).await,
+            None => self.poll(&endpoint).await,
+        }
+    }
+
+    async fn open(
+        &self,
+        dial: &Dial,
+    ) -> Result<(Arc<Endpoint>, Option<Socket>), tungstenite::Error> {
+        // The application and the name server have limits of their own. The node's time begins afterwards.
+        self.shared.with_quietly(|machine, _| machine.dial_until(clock::far_off()));
+        let found = dial.address.look_up().await?;
+        let credentials = self.connector.credentials(&HeaderMap::new()).await?;
+        self.shared.with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
+        self.shared.timer.notify_one();
+        let socket = self.connector.connect(dial, &found, &credentials, &self.shared).await?;
+        self.shared.with_quietly(Machine::handle_complete);
+        let endpoint = Endpoint {
+            connector: Arc::clone(&self.connector),
+            address: dial.address.clone(),
+            credentials: credentials.into(),
+        };
+        Ok((Arc::new(endpoint), socket))
+    }
+
+    fn handle_lost(&self, dial: &Dial, lost: &Lost) {
+        debug!(node = %dial.address, reason = %lost, "connection ended or could not be opened");
         self.shared.handle(|machine, now| {
-            let Lost::Refused(answer) = &lost else { return machine.handle_lost(&lost, now) };
-            match answer.status.as_u16() {
-                status @ (401 | 403) => machine.handle_refused(status, &lost, now),
-                _ => machine.handle_lost(&lost, now),
-            }
-            if let Some(wait) = answer.retry_after {
-                machine.handle_retry_after(wait, now);
+            machine.wait_clock.handle_lost(now);
+            let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
+            let retry_after = answer.retry_after.unwrap_or_default();
+            machine.handle_rejected(
+                Rejection { status: answer.status.as_u16(), retry_after },
+                lost,
+                now,
+            );
+            if let Some(target) = answer.drain_target(&dial.address) {
+                machine.handle_redirect(target, now);
             }
         });
     }
 
     /// Uses polls and posts until the connection is lost or given up.
-    async fn poll(&self, address: &Address) -> Lost {
-        let polls = Polls::new(&self.shared, &self.connector, address);
-        let lost = tokio::select! {
+    async fn poll(&self, endpoint: &Endpoint) -> Lost {
+        let polls = Polls::new(&self.shared, endpoint);
+        tokio::select! {
             biased;
             () = self.run_timers() => Lost::GivenUp,
             lost = polls.read() => lost,
             lost = polls.write() => lost,
-        };
-        if self.shared.look(|machine| machine.is_closed()) {
-            polls.close().await;
         }
-        lost
     }
 
     /// Reads, writes and handles timeouts until the connection is lost or given up.
@@ -157,13 +212,15 @@ impl Task {
             lost = self.read(stream) => lost,
             lost = self.write(&mut sink) => lost,
         };
-        if self.shared.look(|machine| machine.is_ended()) {
+        if self.shared.look(|machine| machine.is_ended() || machine.session_to_end().is_some()) {
             let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
             let farewell = async {
                 sink.send(Message::Close(Some(frame))).await?;
                 sink.close().await
             };
-            let _ = timeout(CLOSE_WITHIN, farewell).await; // The node may be gone.
+            if matches!(timeout(CLOSE_WITHIN, farewell).await, Ok(Ok(()))) {
+                return Lost::Ended;
+            }
         }
         lost
     }
@@ -177,25 +234,38 @@ impl Task {
                 Some(Err(err)) => return Lost::Failed(err),
                 None => return Lost::Closed,
             };
-            self.shared.handle(|machine, now| match message {
-                Message::Text(text) => machine.handle_text(&text, now),
-                Message::Close(Some(frame)) => {
-                    machine.handle_closed(frame.code.into(), &frame.reason, now);
+            self.shared.handle(|machine, now| {
+                machine.handle_complete(now);
+                match message {
+                    Message::Text(text) => machine.handle_text(&text, now),
+                    Message::Close(Some(frame)) => {
+                        machine.handle_closed(frame.code.into(), &frame.reason, now);
+                    }
+                    Message::Close(None) => machine.handle_lost(&Lost::Closed, now),
+                    Message::Pong(payload) if payload != PING => {
+                        machine.wait_clock.handle_arriving(now)
+                    }
+                    _ => {}
                 }
-                Message::Close(None) => machine.handle_lost(&Lost::Closed, now),
-                _ => machine.handle_heard(now),
             });
         }
     }
 
     /// Writes all that the machine has to send, whenever there is something.
     async fn write(&self, sink: &mut SplitSink<Socket, Message>) -> Lost {
+        let mut written_at = clock::now();
         loop {
             let mut has_written = false;
-            while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
+            let is_overdue =
+                written_at + SPEAK_WITHIN <= clock::now() && self.shared.look(Machine::has_room);
+            let mut ping = is_overdue.then_some(Transmit::Ping);
+            while let Some(transmit) =
+                self.shared.with_quietly(Machine::poll_transmit).or_else(|| ping.take())
+            {
+                ping = None;
                 let message = match transmit {
                     Transmit::Frame(frame) => Message::text(frame.encode()),
-                    Transmit::Ping => Message::Ping(Default::default()),
+                    Transmit::Ping => Message::Ping(PING),
                 };
                 if let Err(err) = sink.feed(message).await {
                     return Lost::Failed(err);
@@ -203,6 +273,7 @@ impl Task {
                 has_written = true;
             }
             if has_written {
+                written_at = clock::now();
                 // Sending may have started the machine's acknowledgement timer.
                 self.shared.timer.notify_one();
                 if let Err(err) = sink.flush().await {
@@ -220,8 +291,6 @@ impl Task {
             self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
             self.shared.transmit.notify_one();
         }
-        // Wake the application only after the loop. Inside it, the two would keep waking each other.
-        self.shared.news.wake();
     }
 
     /// Waits for the machine's next timeout, or until that has changed.
@@ -240,6 +309,9 @@ pub(super) enum Lost {
     /// The node ended it without a reason.
     #[error("the connection was closed")]
     Closed,
+    /// The client has sent the close frame that ends the session.
+    #[error("the session has ended")]
+    Ended,
     #[error(transparent)]
     Failed(tungstenite::Error),
     /// The client's state machine dropped the connection, and has recorded the reason.
@@ -261,7 +333,7 @@ mod tests {
     async fn waiting_for_an_event_does_not_busy_loop() {
         let shared = Arc::new(Shared::dialing());
         let connector = Arc::new(Connector::new(&[], Vec::new(), None).unwrap());
-        let task = Task { shared: Arc::clone(&shared), addresses: Vec::new(), connector };
+        let task = Task { shared: Arc::clone(&shared), connector };
         let (_ended, ended) = oneshot::channel();
         let mut client = Client { shared, ended };
         let mut next = pin!(client.next());

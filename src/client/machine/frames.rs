@@ -1,13 +1,14 @@
 //! What the client does with each frame of a node.
 
-use std::time::Instant;
+use std::{collections::BTreeMap, mem, time::Instant};
+
+use serde::de::IgnoredAny;
 
 use super::{Machine, Ping, State};
 use crate::{
     client::{
         inbox::{Event, ReceivedMark},
         outbox::Acknowledgement,
-        owner::Written,
     },
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
@@ -23,10 +24,12 @@ impl Machine {
     fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, now: Instant) {
         let is_new_connection = matches!(self.state, State::Greeting { .. });
         let is_renewed = self.renewal.finish();
+        let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);
+        self.channels.handle_hello(is_new_connection, is_new_session);
         self.connection += 1; // This node knows none of the earlier marks.
         match self.session.replace((session, node)) {
             None => self.outbox.handle_connected(),
-            Some((before, _)) if before != session || !resumed => {
+            Some(_) if is_new_session => {
                 self.outbox.handle_new_session(&mut self.dice);
                 self.questions.handle_new_session();
                 self.inbox.handle_new_session();
@@ -46,28 +49,36 @@ impl Machine {
             }
         }
         self.is_refused = false;
+        self.refusal = None;
         self.state = State::Live { since: now, heard: now, ping: Ping::NotNeeded };
     }
 
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
         match frame {
-            FromNode::Cluster(_) => {}
             FromNode::Hello {
-                session, node, resumed, expires, answers, channels, user, ..
+                session,
+                node,
+                resumed,
+                expires,
+                answers,
+                channels,
+                user,
+                cluster,
+                ..
             } => {
                 let former = self.owner.handle_hello(user, resumed, self.written());
-                if let Some(end) = former {
-                    self.channels.handle_new_user(&mut self.questions);
-                    self.disown(Written::default(), end, now);
-                    self.fleeting = None;
+                if let Some(written) = former {
+                    self.disown(written, now);
+                }
+                self.nodes.handle_hello();
+                if let Some(view) = cluster {
+                    self.nodes.handle_view(&view, &mut self.dice);
                 }
                 self.lacks_channels = !channels;
-                self.channels.handle_hello(
-                    !resumed || self.session.is_none_or(|(known, _)| known != session),
-                );
                 self.handle_hello(session, node, resumed, now);
-                if former.is_some() {
-                    self.inbox.handle_new_user(Event::UserChanged { session, node });
+                if mem::take(&mut self.is_forgotten) || former.is_some() {
+                    self.inbox.clear();
+                    self.inbox.handle_event(Event::UserChanged { session, node });
                 }
                 self.is_old_node = !answers;
                 if self.is_old_node {
@@ -95,21 +106,20 @@ impl Machine {
                 }
             }
             FromNode::Mark { number, position } => {
-                self.inbox.handle_mark(ReceivedMark {
-                    connection: self.connection,
-                    number,
-                    position,
-                });
+                let connection = self.connection;
+                self.inbox.handle_mark(ReceivedMark { connection, number, position });
             }
             FromNode::Acknowledged { key, level, nodes } => {
                 self.questions.handle_acknowledged(&key);
+                let now = self.wait_clock.read(now);
                 self.outbox.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
             }
+            FromNode::Cluster(view) => self.nodes.handle_view(&view, &mut self.dice),
             FromNode::Closed { code, reason } => self.handle_closed(code, &reason, now),
             FromNode::Refused { key, error } => {
                 let refused = AnswerError::Refused { reason: error.clone() };
                 self.questions.handle_answer(&key, Err(refused));
-                self.outbox.handle_refused(&key, error, now);
+                self.outbox.handle_refused(&key, error, self.wait_clock.read(now));
             }
         }
     }
@@ -148,4 +158,10 @@ impl Machine {
             }
         }
     }
+}
+
+/// Returns whether a frame carries the application's content, without which the session can go on.
+pub(super) fn is_content(frame: &str) -> bool {
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(frame).unwrap_or_default();
+    ["id", "fleeting", "presence"].into_iter().any(|kind| fields.contains_key(kind))
 }

@@ -1,9 +1,12 @@
 //! Tests of the machine, with frames of nodes in various orders.
 
+mod failover;
+
 use super::*;
 use crate::{
+    client::{backoff::Backoff, nodes::Rejection},
     id::{MessageId, PushKey, Seq, TopicName},
-    proto::Level,
+    proto::{Close, Level},
 };
 
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -18,7 +21,9 @@ impl World {
     fn new(nodes: usize) -> Self {
         let now = crate::base::clock::now();
         let config = Config {
-            nodes: nodes.try_into().unwrap(),
+            nodes: (0..nodes)
+                .map(|node| Address::parse(&format!("ws://own{node}/chat")).unwrap())
+                .collect(),
             ack_interval: Duration::from_secs(5),
             heartbeat: HEARTBEAT,
             is_push_only: false,
@@ -76,6 +81,10 @@ impl World {
         self.machine.handle_lost(&"cut", self.now);
     }
 
+    fn reject(&mut self, status: u16) {
+        self.machine.handle_rejected(Rejection { status, ..Rejection::default() }, &"no", self.now);
+    }
+
     /// Returns all text frames that the machine sends.
     fn said(&mut self) -> Vec<FromClient> {
         let mut said = Vec::new();
@@ -110,7 +119,7 @@ impl World {
 #[test]
 fn a_session_resumes_on_another_node_at_the_applications_position() {
     let mut world = World::new(2);
-    assert_eq!(world.dial(), Dial { node: 0, destination: None, session: None, position: None });
+    assert_eq!(world.dial().address.to_string(), "own0:80");
     world.machine.handle_open();
     let (session, node) = (SessionId::from_bits(1), NodeId::from_bits(1));
     world.hear(&FromNode::Hello {
@@ -135,7 +144,8 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
     world.lose();
     let dial = world.connect(1, 2, true);
     let position = Some("one".to_owned());
-    assert_eq!(dial, Dial { node: 1, destination: None, session: Some(session), position });
+    assert_eq!(dial.address.to_string(), "own1:80");
+    assert_eq!((dial.session, dial.position), (Some(session), position));
     world.hear_message(2);
     world.hear_message(3);
     world.hear(&FromNode::Mark { number: 1, position: None });
@@ -155,17 +165,17 @@ fn a_client_follows_a_redirect_to_another_node() {
     let reason = Close::go_to("http://b.example:81").reason;
     world.machine.handle_closed(1001, &reason, world.now);
     let dial = world.machine.poll_dial(world.now).unwrap();
-    assert_eq!(dial.destination.as_deref(), Some("http://b.example:81"));
+    assert_eq!(dial.address.to_string(), "b.example:81");
     for listed in [0, 1] {
         world.lose();
         let dial = world.dial();
-        assert_eq!((dial.destination, dial.node), (None, listed));
+        assert_eq!(dial.address.to_string(), format!("own{listed}:80"));
     }
     world.lose();
-    assert_eq!(world.dial().destination.as_deref(), Some("http://b.example:81"), "in turns");
+    assert_eq!(world.connect(1, 2, true).address.to_string(), "b.example:81", "in turns");
     let reason = Close::go_to("http://c.example").reason;
     world.machine.handle_closed(1001, &reason, world.now);
-    assert_eq!(world.dial().destination.as_deref(), Some("http://c.example"));
+    assert_eq!(world.dial().address.to_string(), "c.example:80");
 }
 
 #[test]
@@ -247,16 +257,17 @@ fn nodes_that_do_not_answer_are_tried_in_turn_with_growing_waits() {
     let mut world = World::new(2);
     let mut waits = Vec::new();
     for node in [0, 1, 0, 1, 0] {
-        assert_eq!(world.machine.unreachable().is_some(), !waits.is_empty() && waits.len() > 1);
+        assert_eq!(world.machine.outcome().is_some(), !waits.is_empty() && waits.len() > 1);
         let before = world.now;
-        assert_eq!(world.dial().node, node);
+        assert_eq!(world.dial().address.to_string(), format!("own{node}:80"));
         waits.push(world.now - before);
         world.now = world.machine.poll_timeout().unwrap();
         world.machine.handle_timeout(world.now);
         assert!(!world.machine.is_connected());
     }
     assert!(waits[4] > waits[1], "{waits:?}");
-    assert_eq!(world.machine.unreachable(), Some("the node does not answer"));
+    let reason = "the node does not answer".to_owned();
+    assert_eq!(world.machine.outcome(), Some(Err(ConnectError::Unreachable { reason })));
 }
 
 /// Goal: refused credentials are reported to the application once, and the client backs off.
@@ -269,18 +280,18 @@ fn a_client_backs_off_when_its_credentials_are_refused() {
         let before = world.now;
         world.dial();
         wait = world.now - before;
-        world.machine.handle_refused(401, &"no", world.now);
+        world.reject(401);
     }
     assert!(wait > Backoff::LONGEST, "{wait:?}");
     assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     let refused = Event::Refused { status: 401, reason: "no".to_owned() };
     assert_eq!(world.machine.inbox.next(), Some(refused.clone()));
     world.dial();
-    world.machine.handle_refused(401, &"no", world.now);
+    world.reject(401);
     assert_eq!(world.machine.inbox.next(), None, "the application knows it");
     world.connect(1, 1, true);
     assert!(matches!(world.machine.inbox.next(), Some(Event::Resumed { .. })));
-    world.machine.handle_refused(401, &"no", world.now);
+    world.reject(401);
     assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     assert_eq!(world.machine.inbox.next(), Some(refused));
 }
@@ -431,7 +442,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
     assert_eq!(world.machine.inbox.next(), None);
     world.now += Duration::from_millis(390);
     world.machine.handle_timeout(world.now);
-    assert_eq!(world.machine.poll_dial(world.now), None);
+    assert!(world.machine.poll_dial(world.now).is_none());
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    panic::{AssertUnwindSafe, catch_unwind},
     time::{Duration, Instant},
 };
 
@@ -334,7 +335,10 @@ impl<S: Clone, C> Follower<S, C> {
             let Some((version, change)) = next.map(|next| next.remove_entry()) else { return };
             if version > self.version {
                 let start = self.window.start;
-                (self.apply)(&mut self.confirmed, &change, false);
+                let apply = AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, false));
+                if catch_unwind(apply).is_err() {
+                    return self.reset(); // A load brings the state with this change.
+                }
                 self.window.trim(&mut self.confirmed, WINDOW_ROWS);
                 self.page.take_if(|_| start != self.window.start);
                 self.version = version;

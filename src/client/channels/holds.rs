@@ -1,0 +1,63 @@
+//! Counts the subscribers and states of one channel, so that ending one of them affects no other.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// Who wants a channel.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::client) enum Holder {
+    Subscriber { history: usize, presence: bool },
+    State,
+}
+
+/// The holds on a channel, from its beginning to its end.
+#[derive(Debug, Default)]
+pub(super) struct Holds {
+    /// Tells its holds from those on an earlier channel of the same name.
+    identity: Arc<()>,
+    subscribers: usize,
+    states: usize,
+}
+
+impl Holds {
+    pub(super) fn add(&mut self, holder: Holder) -> Hold {
+        *self.count_of(holder) += 1;
+        Hold { on: Arc::clone(&self.identity), holder, is_released: Arc::default() }
+    }
+
+    pub(super) const fn has_subscriber(&self) -> bool {
+        self.subscribers > 0
+    }
+
+    const fn count_of(&mut self, holder: Holder) -> &mut usize {
+        match holder {
+            Holder::Subscriber { .. } => &mut self.subscribers,
+            Holder::State => &mut self.states,
+        }
+    }
+}
+
+/// One holder's share of a channel. A clone is the same share, and dropping it releases nothing.
+#[derive(Clone, Debug)]
+pub(in crate::client) struct Hold {
+    on: Arc<()>,
+    holder: Holder,
+    is_released: Arc<AtomicBool>,
+}
+
+impl Hold {
+    /// Gives the share up. Returns whether it was the last one of `holds`.
+    pub(super) fn release(&self, holds: Option<&mut Holds>) -> bool {
+        let was_held = !self.is_released.swap(true, Ordering::Relaxed);
+        let own = holds.filter(|holds| was_held && Arc::ptr_eq(&holds.identity, &self.on));
+        let Some(holds) = own else { return false };
+        *holds.count_of(self.holder) -= 1;
+        holds.subscribers + holds.states == 0
+    }
+
+    pub(in crate::client) fn is_released(&self) -> bool {
+        self.is_released.load(Ordering::Relaxed)
+    }
+}

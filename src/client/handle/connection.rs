@@ -1,0 +1,79 @@
+//! The calls with which an application watches its connection, and changes its user.
+
+use super::Client;
+use crate::client::{errors::ConnectError, machine::Machine};
+
+impl Client {
+    /// Connects again at once, with new values for the headers of [`header_with`](super::ClientBuilder::header_with).
+    /// To wait for the result, call [`connected`](Self::connected).
+    ///
+    /// Call this when the application has a new credential or new rights. The session continues, no message is lost,
+    /// and no event is emitted unless the client cannot connect. This cannot revive a client after `Event::Ended`.
+    ///
+    /// Call it also when another user has signed in, and before you push for that user. Then the event is
+    /// [`Event::UserChanged`](super::Event::UserChanged), and the pushes that were made before this call fail.
+    ///
+    /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
+    /// before that time by itself.
+    pub fn renew(&self) {
+        self.shared.handle(Machine::renew);
+    }
+
+    /// Drops the user's session, pushes, states and unread events, also without a connection. Then it
+    /// [renews](Self::renew), and the next session begins with `Event::UserChanged`. Call this after a sign-out.
+    pub fn forget(&self) {
+        self.shared.handle(Machine::forget);
+    }
+
+    /// Waits until the client is connected. After [`renew`](Self::renew), that is with the new credential, and with the
+    /// new rights in its channels.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since the last connection or
+    /// renewal. The client keeps trying, unless it has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(alias = "renewed")]
+    pub fn connected(&self) -> impl Future<Output = Result<(), ConnectError>> + Send + use<> {
+        let shared = self.shared.clone();
+        async move {
+            shared.until(Machine::outcome).await?;
+            let is_done = |machine: &Machine| !machine.is_live() || machine.channels.knows_rights();
+            shared.wait_for_channels(is_done).await;
+            Ok(())
+        }
+    }
+
+    /// Returns the state of the connection.
+    pub fn state(&self) -> ConnectionState {
+        self.shared.look(Machine::connection_state)
+    }
+
+    /// Returns how many nodes the cluster has, as the last node has said. `None` if that is of an earlier version.
+    pub fn nodes(&self) -> Option<usize> {
+        self.shared.look(|machine| machine.nodes.size())
+    }
+
+    /// Returns a key that stands for the user and shows no name. It is empty for a guest, and `None` if no node has
+    /// named a user.
+    pub fn user(&self) -> Option<String> {
+        self.shared.look(|machine| machine.owner.key().map(str::to_owned))
+    }
+}
+
+/// The state of a client's connection: see [`Client::state`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum ConnectionState {
+    /// A node has accepted the client. A renewal changes this only if it fails.
+    Connected,
+    /// The client makes another connection.
+    Reconnecting,
+    /// The same, and a node has refused the client's credentials.
+    Unauthorized,
+    /// The session has ended for good.
+    Closed,
+}

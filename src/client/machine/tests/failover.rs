@@ -1,0 +1,137 @@
+//! Tests of learned nodes, of slow lines, and of frames that cannot be read.
+
+use serde_json::json;
+
+use super::*;
+
+impl World {
+    /// Answers the current attempt with a hello.
+    fn greet(&mut self, user: &str, resumed: bool, urls: &[&str]) {
+        let hello = json!({
+            "hello": 1,
+            "session": SessionId::from_bits(1).to_string(),
+            "node": NodeId::from_bits(1).to_string(),
+            "resumed": resumed,
+            "user": user,
+            "cluster": { "size": 2, "urls": urls },
+        });
+        self.machine.handle_open();
+        self.machine.handle_text(&hello.to_string(), self.now);
+    }
+
+    fn told_of(urls: &[&str]) -> Self {
+        let mut world = Self::new(1);
+        world.dial();
+        world.greet("ana", false, urls);
+        world
+    }
+
+    /// Fails `N` times, and returns where the client dials after each.
+    fn fail<const N: usize>(&mut self) -> [String; N] {
+        [(); N].map(|()| {
+            self.lose();
+            self.dial().address.to_string()
+        })
+    }
+
+    fn pass_a_second(&mut self) {
+        self.now += Duration::from_secs(1);
+        self.machine.handle_timeout(self.now);
+    }
+}
+
+#[test]
+fn learned_nodes_are_tried_without_a_pause_once_the_own_have_failed() {
+    let mut world = World::told_of(&["http://own0", "http://b"]);
+    let start = world.now;
+    assert_eq!(world.fail(), ["own0:80", "b:80"]);
+    assert!(world.now - start <= Backoff::SHORTEST);
+    world.greet("ana", true, &["http://b"]);
+    world.machine.handle_text(r#"{"cluster":{"size":3,"urls":["http://c"]}}"#, world.now);
+    assert_eq!(world.machine.nodes.size(), Some(3));
+    assert_eq!(world.fail(), ["own0:80", "c:80", "own0:80", "c:80"]);
+}
+
+#[test]
+fn only_the_plain_origins_of_other_machines_are_learned() {
+    let urls =
+        ["http://127.0.0.1:1", "http://[::1]", "http://localhost", "http://a@b", "http://b/c"];
+    assert_eq!(World::told_of(&urls).fail(), ["own0:80"; 3]);
+}
+
+#[test]
+fn a_client_does_not_go_around_its_own_nodes_refusal() {
+    for status in [401, 403, 429] {
+        let mut world = World::told_of(&["http://b"]);
+        world.fail::<1>();
+        world.reject(status);
+        assert_eq!(world.dial().address.to_string(), "own0:80");
+    }
+}
+
+#[test]
+fn a_learned_node_that_does_not_know_the_user_changes_nothing() {
+    let answers: [fn(&mut World); 4] = [
+        |world| world.reject(401),
+        |world| world.greet("", false, &[]),
+        |world| world.greet("bob", false, &[]),
+        |world| world.machine.handle_closed(4403, "", world.now),
+    ];
+    for answer in answers {
+        let mut world = World::told_of(&["http://b"]);
+        world.machine.push("a".into());
+        world.fail::<2>();
+        answer(&mut world);
+        assert_eq!(world.machine.connection_state(), ConnectionState::Reconnecting);
+        assert_eq!(world.dial().session, Some(SessionId::from_bits(1)));
+        world.greet("ana", true, &[]);
+        assert_eq!(world.pushes().len(), 1);
+    }
+}
+
+#[test]
+fn a_long_frame_in_either_direction_leads_to_no_resend_and_no_reconnect() {
+    let report = |machine: &mut Machine, now| {
+        machine.handle_complete(now);
+        machine.wait_clock.handle_arriving(now);
+    };
+    for progress in [Machine::handle_bytes, report] {
+        let mut world = World::connected(1);
+        world.machine.push("a".into());
+        assert_eq!(world.pushes().len(), 1);
+        for _ in 0..100 {
+            world.pass_a_second();
+            progress(&mut world.machine, world.now);
+            assert_eq!(world.pushes(), []);
+            assert!(world.machine.poll_timeout() > Some(world.now));
+        }
+        for _ in 0..2 * HEARTBEAT.as_secs() {
+            assert!(world.machine.is_live());
+            world.pass_a_second();
+        }
+        assert!(!world.machine.is_live(), "a dead line gets no more time");
+    }
+}
+
+#[test]
+fn a_message_that_cannot_be_read_does_not_block_the_next() {
+    let mut world = World::connected(1);
+    world.machine.handle_text(r#"{"id":"?","topic":"/chat","binary":"?"}"#, world.now);
+    world.hear_message(2);
+    assert_eq!(world.texts(), ["2"]);
+}
+
+#[test]
+fn a_forgotten_user_leaves_nothing_even_for_the_same_user() {
+    let mut world = World::told_of(&[]);
+    world.hear_message(1);
+    world.machine.push("before".into());
+    world.machine.forget(world.now);
+    world.machine.push("after".into());
+    assert!(matches!(world.machine.outbox.poll_settled(), Some((1, Err(_)))));
+    assert_eq!(world.machine.inbox.next(), None);
+    assert_eq!(world.dial().session, None);
+    world.greet("ana", false, &[]);
+    assert!(matches!(world.machine.inbox.next(), Some(Event::UserChanged { .. })));
+    assert_eq!(world.pushes()[0].2, "after");
+}

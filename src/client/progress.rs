@@ -1,0 +1,142 @@
+//! Tells a slow line from a silent one.
+//!
+//! [`Metered`] reports the bytes of a connection as signs of life. The [`WaitClock`] stands still while a long frame
+//! occupies the line, because no acknowledgement or answer can pass that frame.
+
+use std::{
+    io, mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{connector::Stream, machine::Machine, shared::Shared};
+
+/// The clock of all waits for acknowledgements and answers.
+#[derive(Debug)]
+pub(super) struct WaitClock {
+    /// How long it has stood still before `at`.
+    stopped: Duration,
+    at: Instant,
+    is_receiving: bool,
+    is_posting: bool,
+    /// Until when a long frame of the client counts as arriving at the node.
+    arriving_until: Instant,
+}
+
+impl WaitClock {
+    /// How long a node's report holds that a long frame is arriving. It reports that about once a second.
+    const REPORT_HOLDS: Duration = Duration::from_secs(3);
+
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            stopped: Duration::ZERO,
+            at: now,
+            is_receiving: false,
+            is_posting: false,
+            arriving_until: now,
+        }
+    }
+
+    /// Notes whether a frame of the node is incomplete.
+    pub(super) fn handle_receiving(&mut self, is_receiving: bool, now: Instant) {
+        self.advance(now);
+        self.is_receiving = is_receiving;
+    }
+
+    /// Notes whether a long post is on its way.
+    pub(super) fn handle_posting(&mut self, is_posting: bool, now: Instant) {
+        self.advance(now);
+        self.is_posting = is_posting;
+    }
+
+    /// Handles the node's report that a long frame is arriving.
+    pub(super) fn handle_arriving(&mut self, now: Instant) {
+        self.advance(now);
+        self.arriving_until = now + Self::REPORT_HOLDS;
+    }
+
+    pub(super) fn handle_lost(&mut self, now: Instant) {
+        *self = Self { stopped: self.stopped_by(now), ..Self::new(now) };
+    }
+
+    /// Returns what this clock shows.
+    pub(super) fn read(&self, now: Instant) -> Instant {
+        now - self.stopped_by(now)
+    }
+
+    /// Returns when this clock will show `shown`, unless it stands still for an unknown time.
+    pub(super) fn when(&self, shown: Instant) -> Option<Instant> {
+        (!self.is_held()).then(|| shown + self.stopped_by(self.arriving_until))
+    }
+
+    const fn is_held(&self) -> bool {
+        self.is_receiving || self.is_posting
+    }
+
+    fn advance(&mut self, now: Instant) {
+        self.stopped = self.stopped_by(now);
+        self.at = now;
+    }
+
+    fn stopped_by(&self, now: Instant) -> Duration {
+        let until = if self.is_held() { now } else { now.min(self.arriving_until) };
+        self.stopped + until.saturating_duration_since(self.at)
+    }
+}
+
+/// The connection of a WebSocket, which reports its progress to the machine.
+pub(super) struct Metered {
+    stream: Box<dyn Stream>,
+    shared: Arc<Shared>,
+    is_blocked: bool,
+}
+
+impl Metered {
+    pub(super) const fn new(stream: Box<dyn Stream>, shared: Arc<Shared>) -> Self {
+        Self { stream, shared, is_blocked: false }
+    }
+}
+
+impl AsyncRead for Metered {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        if buffer.filled().len() > before {
+            self.shared.with_quietly(Machine::handle_bytes);
+            self.shared.transmit.notify_one(); // The node may need a sign of life.
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Metered {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        // The system takes bytes for a dead line too. Only new room in a full buffer proves that some have arrived.
+        let was_blocked = mem::replace(&mut self.is_blocked, written.is_pending());
+        if was_blocked && matches!(written, Poll::Ready(Ok(_))) {
+            self.shared.with_quietly(Machine::handle_heard);
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,73 @@
+//! Loads a state, or an older page of a list.
+
+use std::time::Duration;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::{
+    ANSWER_WITHIN, FIRST_PAUSE,
+    follower::{Loaded, Request},
+};
+use crate::{
+    base::clock,
+    client::{errors::SubscribeError, requests::Reading, subscribing::Channel},
+    proto::wire::{
+        channels::{HEADER, STATE_HEADER},
+        rows::ROWS_HEADER,
+    },
+};
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// Asks for the version, and for the state unless it has the version `known`. Tries until a node answers or refuses, or
+/// until nothing of the state has come for `within`.
+pub(super) async fn load<S: DeserializeOwned>(
+    channel: &Channel,
+    Request { known, rows }: Request,
+    within: Duration,
+) -> Result<Loaded<S>, SubscribeError> {
+    let known = known.map_or_else(|| "none".to_owned(), |version| version.to_string());
+    let own = [
+        (ROWS_HEADER, Some(rows.header())),
+        (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
+        (STATE_HEADER, Some(known)),
+    ];
+    let left = |reading: &Reading<'_>| within.saturating_sub(clock::now() - reading.progressed);
+    let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
+    let mut reading = Reading::new(&channel.shared);
+    let mut pause = FIRST_PAUSE / 4;
+    while !channel.shared.look(|machine| machine.is_ended()) {
+        if left(&reading).is_zero() {
+            return Err(SubscribeError::TimedOut);
+        }
+        let mut wait = pause;
+        if let Ok(answer) = reading.get(&own, ANSWER_WITHIN.min(left(&reading))).await {
+            let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+            if let Some(version) = json["version"].as_u64().filter(|_| answer.status.is_success()) {
+                if rows.is_page() && !json["cursor"].is_string() {
+                    return Err(refused("on this node, the state is no list"));
+                }
+                let invalid = |error| refused(&format!("the state has another type: {error}"));
+                let state = json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
+                return Ok(Loaded { version, state, start: json["start"].as_i64() });
+            }
+            if answer.status == 403 && answer.is_from_node {
+                return Err(refused(answer.reason()));
+            }
+            debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
+            wait = wait.max(answer.retry_after.unwrap_or_default());
+        }
+        sleep(spread(wait).min(left(&reading))).await;
+        pause = LONGEST_PAUSE.min(pause * 2);
+    }
+    Err(SubscribeError::Ended)
+}
+
+/// Returns up to twice a time, so that clients do not act together.
+pub(super) fn spread(time: Duration) -> Duration {
+    time + time * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 256
+}
