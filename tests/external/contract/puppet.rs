@@ -1,0 +1,190 @@
+//! A Rust client that `tests/clients/contract/rust.mjs` moves. Its argument is its options, as JSON.
+//!
+//! Each line of its input is a call with an `id`. Each line of its output is an `event`, or the `value` or `error` of a
+//! call. Calls begin in their order, and run side by side. A channel or state has the id of the call that opened it.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+use std::{cell::RefCell, collections::HashMap, fmt::Debug, fs, time::Duration};
+
+use exosphere::{
+    Older,
+    client::{Channel, Client, ConnectError, ConnectionState, Event, OlderMessages, SharedState},
+};
+use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader, stdin};
+
+type Outcome = Result<Value, String>;
+
+#[derive(Default)]
+struct Holders {
+    channels: RefCell<HashMap<u64, Channel>>,
+    states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let options = serde_json::from_str(&std::env::args().nth(1).unwrap()).unwrap();
+    let mut client = match connect(&options).await {
+        Ok(client) => client,
+        Err(error) => return println!("{}", json!({"event": "error", "text": describe(error)})),
+    };
+    println!("{}", json!({"event": "connected"}));
+    let holders = Holders::default();
+    let mut running = FuturesUnordered::new();
+    let mut lines = BufReader::new(stdin()).lines();
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = running.next() => {}
+            Some(event) = client.next() => println!("{}", to_json(event)),
+            line = lines.next_line() => {
+                let Some(line) = line.unwrap() else { break };
+                let call: Value = serde_json::from_str(&line).unwrap();
+                let id = call["id"].clone();
+                if call["name"] == "history" && call["holder"].is_null() {
+                    // This call borrows the client, so the events wait.
+                    let page = client.history(call["before"].as_str(), limit(&call)).await;
+                    answer(&id, page.map(to_page).map_err(describe));
+                } else {
+                    running.push(holders.begin(&client, call).map(move |done| answer(&id, done)));
+                }
+            }
+        }
+    }
+}
+
+async fn connect(options: &Value) -> Result<Client, ConnectError> {
+    let urls = options["urls"].as_array().unwrap().iter().map(|url| url.as_str().unwrap());
+    let token_file = options["tokenFile"].as_str().unwrap().to_owned();
+    let mut builder = Client::builder(urls)
+        .header_with("Authorization", move || fs::read_to_string(&token_file).unwrap_or_default());
+    if options["transport"] == "long-polling" {
+        builder = builder.long_polling_only();
+    }
+    if options["discover"] == false {
+        builder = builder.without_discovery();
+    }
+    builder.connect().await
+}
+
+impl Holders {
+    fn begin(&self, client: &Client, call: Value) -> LocalBoxFuture<'_, Outcome> {
+        let id = call["id"].as_u64().unwrap();
+        let text = call["text"].as_str().unwrap_or_default().to_owned();
+        if let Some(holder) = call["holder"].as_u64() {
+            return Box::pin(self.call_holder(holder, call, text));
+        }
+        match call["name"].as_str().unwrap() {
+            "push" => {
+                let pusher = client.pusher();
+                Box::pin(async move { pusher.push(text).await.map(nothing).map_err(describe) })
+            }
+            "subscribe" => {
+                let subscribing = client.subscribe(text).history(limit(&call));
+                Box::pin(async move {
+                    let channel = subscribing.await.map_err(describe)?;
+                    self.channels.borrow_mut().insert(id, channel);
+                    Ok(json!(id))
+                })
+            }
+            "follow" => {
+                let add = |list: &mut Vec<String>, item: &String| list.push(item.clone());
+                let following = client.follow(&text, add);
+                Box::pin(async move {
+                    let state = following.await.map_err(describe)?;
+                    self.states.borrow_mut().insert(id, state);
+                    Ok(json!(id))
+                })
+            }
+            "renew" => {
+                client.renew();
+                Box::pin(client.connected().map(nothing).map(Ok))
+            }
+            "forget" => {
+                client.forget();
+                Box::pin(async { Ok(Value::Null) })
+            }
+            "facts" => {
+                let facts = json!({
+                    "node": client.node().to_string(),
+                    "nodes": client.nodes(),
+                    "user": client.user(),
+                    "isConnected": client.state() == ConnectionState::Connected,
+                    "session": client.session().to_string(),
+                });
+                Box::pin(async { Ok(facts) })
+            }
+            name => panic!("a client has no call {name}"),
+        }
+    }
+
+    async fn call_holder(&self, holder: u64, call: Value, text: String) -> Outcome {
+        let channel = || self.channels.borrow()[&holder].clone();
+        let state = || self.states.borrow()[&holder].clone();
+        match call["name"].as_str().unwrap() {
+            "push" => channel().push(text).await.map(nothing).map_err(describe),
+            "history" => {
+                let page = channel().history(call["before"].as_str(), limit(&call)).await;
+                page.map(to_page).map_err(describe)
+            }
+            "change" => {
+                let answer = match call["timeout"].as_u64() {
+                    Some(ms) => state().change_within(text, Duration::from_millis(ms)).await,
+                    None => state().change(text).await,
+                };
+                answer.map(nothing).map_err(describe)
+            }
+            "items" if state().current().is_err() && state().state().is_empty() => Ok(Value::Null),
+            "items" => Ok(json!(state().state())),
+            "end" => {
+                if let Some(channel) = self.channels.borrow().get(&holder) {
+                    channel.unsubscribe();
+                }
+                self.states.borrow_mut().remove(&holder);
+                Ok(Value::Null)
+            }
+            name => panic!("a channel or state has no call {name}"),
+        }
+    }
+}
+
+fn limit(call: &Value) -> usize {
+    call["limit"].as_u64().unwrap().try_into().unwrap()
+}
+
+fn answer(id: &Value, outcome: Outcome) {
+    match outcome {
+        Ok(value) => println!("{}", json!({"id": id, "value": value})),
+        Err(error) => println!("{}", json!({"id": id, "error": error})),
+    }
+}
+
+fn to_json(event: Event) -> Value {
+    let kind = match &event {
+        Event::Message(received) => {
+            let text = received.message.as_text();
+            return json!({"event": "message", "topic": received.topic.to_string(), "text": text});
+        }
+        Event::Interrupted { .. } => "interrupted",
+        Event::Resumed { .. } | Event::Moved { .. } => "connected",
+        Event::UserChanged { .. } => "user",
+        Event::Gap { .. } | Event::Expired { .. } => "loss",
+        _ => "error",
+    };
+    json!({"event": kind, "text": describe(event)})
+}
+
+fn to_page(page: OlderMessages) -> Value {
+    let texts: Vec<_> = page.messages.iter().map(|older| older.message.as_text()).collect();
+    json!({"texts": texts, "start": page.start, "hasOlder": page.older == Older::Kept})
+}
+
+fn nothing<T>(_: T) -> Value {
+    Value::Null
+}
+
+fn describe(value: impl Debug) -> String {
+    format!("{value:?}")
+}

@@ -1,0 +1,135 @@
+//! The application behind the table in `tests/clients/contract`. A token is a user, a dot and a number.
+//!
+//! Files in the working directory are the database of all its nodes:
+//!
+//! | file | meaning |
+//! |---|---|
+//! | `status-TOKEN` | the HTTP status with which that token is refused |
+//! | `rights-ID` | `read` or `none`: what is left of the rights to the topic with that id |
+//! | `list-ID` | the state of `/list/ID`, one item a line |
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+use std::{fs, io::Write};
+
+use axum::{
+    Router,
+    extract::{Path, State},
+    routing::post,
+};
+use bytes::Bytes;
+use exosphere::{
+    Access, Close, CloseCode, History, Message, Node, Principal, Refusal, Session, Versioned,
+};
+use http::{Response, header::RETRY_AFTER, request::Parts};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let builder = Node::builder("contract")
+        .authenticate(async |request: Parts| {
+            let token = token_of(&request).unwrap_or_default();
+            match fs::read_to_string(format!("status-{token}")) {
+                Ok(status) => Err(refusal(&status)),
+                Err(_) => Ok(Principal::new(token.split('.').next().unwrap()).ok()),
+            }
+        })
+        .route("/room/{id}", sign)
+        .authorize("/room/{id}", guard)
+        .history("/room/{id}", History::default())
+        .route("/list/{id}", append)
+        .authorize("/list/{id}", guard)
+        .state("/list/{id}", async |access: Access| {
+            let items = items_of(access.param("id").unwrap());
+            Ok(Versioned::new(items.len() as u64, items))
+        })
+        .inbox(History::default());
+    let node = builder.from_env().start().await.unwrap();
+    node.drain_on_signal();
+    let app = Router::new()
+        .route("/linked", post(linked))
+        .route("/publish/{*topic}", post(publish))
+        .route("/remove/{*topic}", post(remove))
+        .route("/tell/{user}", post(tell))
+        .fallback_service(node.service())
+        .with_state(node.clone());
+    let server = node.listen("127.0.0.1:0").unwrap();
+    println!("{} {}", server.local_addr().port(), node.id());
+    if let Err(error) = server.app(app).await {
+        eprintln!("{error}");
+    }
+}
+
+fn token_of(request: &Parts) -> Option<&str> {
+    match request.headers.get("authorization") {
+        Some(header) => header.to_str().ok(),
+        None => request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix("token=")),
+    }
+}
+
+fn refusal(status: &str) -> Response<Bytes> {
+    let mut response = Response::builder().status(status);
+    if status == "429" {
+        response = response.header(RETRY_AFTER, "1");
+    }
+    response.body("not with this token".into()).unwrap()
+}
+
+async fn guard(access: Access) -> Result<(), Refusal> {
+    match fs::read_to_string(format!("rights-{}", access.param("id").unwrap())).as_deref() {
+        Ok("none") => Err(Refusal::new("members only")),
+        Ok("read") if access.is_write() => Err(Refusal::new("you may only read")),
+        _ => Ok(()),
+    }
+}
+
+/// Publishes a text with the name of its sender. Of a long text, it publishes the length.
+async fn sign(session: Session, message: Message) -> Result<(), Close> {
+    let user = session.principal().unwrap();
+    let signed = match message.as_text().unwrap() {
+        "rude" => return Err(Refusal::new("mind your language").into()),
+        text if text.len() > 1000 => format!("{user}: {} bytes", text.len()),
+        text => format!("{user}: {text}"),
+    };
+    session.topic().publish(signed).await?;
+    Ok(())
+}
+
+/// Adds an item to a list, unless an earlier run has added it.
+async fn append(session: Session, message: Message) -> Result<(), Close> {
+    let id = session.param("id").unwrap();
+    let item: String = message.parse_json()?;
+    let items = items_of(id);
+    let index = items.iter().position(|known| *known == item).unwrap_or(items.len());
+    if index == items.len() {
+        let file = fs::File::options().create(true).append(true).open(format!("list-{id}"));
+        file.unwrap().write_all(format!("{item}\n").as_bytes()).unwrap();
+    }
+    session.publish_change(index as u64 + 1, item).await
+}
+
+fn items_of(id: &str) -> Vec<String> {
+    let text = fs::read_to_string(format!("list-{id}")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Returns to how many peers the node has a link.
+async fn linked(State(node): State<Node>) -> String {
+    let members = node.members().current();
+    let is_linked = |id| node.look(|core| !core.is_restoring() && core.is_linked(id));
+    members.members().iter().filter(|member| is_linked(member.id)).count().to_string()
+}
+
+async fn publish(State(node): State<Node>, Path(topic): Path<String>, text: String) {
+    let receipt = node.topic(format!("/{topic}").as_str()).unwrap().publish(text).await.unwrap();
+    receipt.stored(1).await;
+}
+
+async fn remove(State(node): State<Node>, Path(topic): Path<String>, user: String) {
+    let close = Close::new(CloseCode::Forbidden, "you were removed");
+    let topic = node.topic(format!("/{topic}").as_str()).unwrap();
+    topic.remove_person(&Principal::new(&user).unwrap(), close).await.unwrap();
+}
+
+async fn tell(State(node): State<Node>, Path(user): Path<String>, text: String) {
+    node.cluster().user(user.as_str()).send(text).await.unwrap();
+}
