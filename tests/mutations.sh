@@ -317,6 +317,10 @@ script state 'an older page joins at another version' copy.js \
   's/this\.#page\?\.version === this\.version/this.#page/'
 script owner 'the next user sends the pushes of the one before' postman.js \
   's/this\.#disown\(owns\);//'
+script recovery 'other nodes are not learned' dialing.js \
+  's/this\.#learned = urls\.slice\(0, LEARNED_LIMIT\);//'
+script reason 'the cause of a loss is dropped' errors.js \
+  's/if \(rank <= this\.#rank\) return;/return;/'
 script recovery 'Retry-After is ignored' dialing.js \
   's/if \(waitMs > 0\) this\.#notBefore/if (false) this.#notBefore/'
 

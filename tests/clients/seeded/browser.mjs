@@ -21,6 +21,9 @@ export async function compile(folder) {
 export class Browser {
   /** The value of the cookie that names the user. */
   cookie = undefined;
+  /** Whether tabs can reach each other, and so take turns. */
+  hasBroadcasts = false;
+  #channels = new Set();
   #world;
   #local = storage();
   #database = new Map();
@@ -48,6 +51,7 @@ export class Browser {
     element.ownerDocument = { ...element, nodeType: 9, defaultView: { document: {}, HTMLIFrameElement: class {} } };
     const globals = {
       ...network,
+      BroadcastChannel: this.hasBroadcasts ? this.#channelClass(later) : undefined,
       ReadableStream,
       TextDecoder,
       location: { href: "http://site/", host: "site" },
@@ -82,6 +86,24 @@ export class Browser {
       for (const name of held) this.#locks.delete(name);
     };
     return { loaded: script(globals, hasReact), element, unload, later, fire: (name) => events.dispatchEvent(new Event(name)) };
+  }
+
+  #channelClass(later) {
+    const all = this.#channels;
+    return class {
+      constructor(name) {
+        this.name = name;
+        all.add(this);
+      }
+
+      postMessage(data) {
+        for (const other of all) if (other !== this && other.name === this.name) later(() => all.has(other) && other.onmessage({ data }), 1);
+      }
+
+      close() {
+        all.delete(this);
+      }
+    };
   }
 
   #lockManager(held, later) {

@@ -9,6 +9,7 @@ import { Browser, compile } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
 import { Line } from "./line.mjs";
+import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--script FOLDER]", 0);
 
@@ -105,6 +106,56 @@ const CASES = {
     await world.clock.pass(1000);
     await lost;
     assert.deepEqual([world.handled(), users], [["ana: mine"], ["key of ana"]]);
+  },
+
+  async "a push between two renewals without a connection is sent, unless it was another user's"(world) {
+    for (const [between, after, reloads] of [["ana", "ana"], ["ana", "ana", "reload"], ["bob", "ana"], ["bob", "ana", "reload"], ["ana", "bob"]]) {
+      let user = "ana";
+      const options = { persist: `${between} ${after} ${reloads}`, parameters: () => ({ user }) };
+      const page = await world.open(options);
+      world.line.set("down");
+      user = between;
+      page.client.renew();
+      page.client.push(`${between} ${reloads ?? "renew"}`);
+      await world.clock.pass(10_000);
+      world.line.set(null);
+      user = after;
+      if (reloads) await (page.unload(), world.open(options, page.tab));
+      else page.client.renew();
+      await world.clock.pass(1000);
+    }
+    assert.deepEqual(world.handled(), ["ana: ana renew", "ana: ana reload"]);
+  },
+
+  async "after a sign-in without a connection, a reload does not presume the user before"(world) {
+    const page = await world.open({ persist: "chat" });
+    world.line.set("down");
+    world.browser.cookie = "bob";
+    page.client.renew();
+    page.unload();
+    (await world.open({ persist: "chat" }, page.tab)).client.push("mine");
+    world.line.set(null);
+    await world.clock.pass(10_000);
+    assert.deepEqual(world.handled(), ["bob: mine"]);
+  },
+
+  async "of many channels and states on one topic, each ends alone"({ open, clock, cluster }) {
+    const { client, errors } = await open();
+    const heard = Array(300).fill(0);
+    const channels = heard.map((_, at) => client.subscribe(BOARD, { history: at, onMessage: (text) => void (heard[at] += Number(text === "m")) }));
+    const states = [reduce, reduce, (rows, change, info) => reduce(rows, change, info)].map((reducer) => client.follow(BOARD, reducer));
+    channels[0].unsubscribe();
+    for (const state of states) {
+      cluster.board.change(`row ${clock.now}`);
+      await clock.pass(20_000);
+      assert.equal(cluster.board.check(state.view, true), null);
+      state.close();
+      state.close();
+    }
+    await clock.pass(5000);
+    cluster.publish(BOARD, "m");
+    await clock.pass(1000);
+    assert.deepEqual([heard, errors], [[0, ...Array(299).fill(1)], []]);
   },
 
   async "a question is not answered for the next user"(world) {
@@ -270,6 +321,12 @@ const CASES = {
   },
 };
 
+for (const [name, check] of Object.entries(ON_EACH_TRANSPORT)) {
+  for (const transport of ["websocket", "sse", "long-polling"]) {
+    CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options) => world.open({ transports: [transport], ...options }) });
+  }
+}
+
 await run(120_000, async () => {
   const script = await compile(named.script ?? "src/server/script");
   const failed = [];
@@ -287,8 +344,10 @@ function newWorld(script) {
   const browser = Object.assign(new Browser({ clock, dice, line, script }), { cookie: "ana" });
   const load = (tab, hasReact) => {
     const attempts = [];
+    const hellos = [];
+    const onFrames = (text) => text.includes('{"hello"') && hellos.push(clock.now);
     const onAttempt = (transport, query) => query.get("X-Exosphere-Postman") === "1" && attempts.push(transport);
-    return { ...browser.load(tab, { onAttempt, onStatus() {}, onFrames() {}, onConsole() {} }, hasReact), tab, attempts };
+    return { ...browser.load(tab, { onAttempt, onStatus() {}, onFrames, onConsole() {} }, hasReact), tab, attempts, hellos };
   };
   const open = async (options = {}, tab = browser.openTab()) => {
     const page = { ...load(tab, false), heard: [], errors: [], users: [] };

@@ -8,6 +8,7 @@ const HEARTBEAT_MS = 25_000;
 export const KEY_KEPT_MS = 600_000;
 const NEWS = "ask:0000000000000000.";
 const MAGIC_BYTES = 11;
+const PART_BYTES = 16384;
 
 export class Cluster {
   /** What the handlers were given: `{ user, topic, text }`. */
@@ -23,6 +24,8 @@ export class Cluster {
   admitsGuests = false;
   /** Whether `authenticate` says when a token expires. */
   knowsExpiry = false;
+  /** What clients are told of the nodes. */
+  #view = { size: 1, urls: [] };
   #clock;
   #dice;
   #sessions = new Map();
@@ -62,6 +65,11 @@ export class Cluster {
     for (const session of this.#sessions.values()) if (session.user === user) this.#close(Object.assign(session, { isEnded: true }), 4403, "signed out");
   }
 
+  setNodes(urls) {
+    this.#view = { size: urls.length, urls };
+    for (const { link } of this.#sessions.values()) if (link?.seesNodes) link.write({ cluster: this.#view });
+  }
+
   isOpen(session) {
     return this.#sessions.has(session);
   }
@@ -90,7 +98,13 @@ export class Cluster {
           if (closes) client.frame(JSON.stringify({ close: code, reason }));
           client.close(code, reason);
         };
-        link = this.#attach(request, { write: (frame) => client.frame(JSON.stringify(frame)), beat: () => client.frame("X"), close }, { closes });
+        const write = (frame) => {
+          const text = JSON.stringify(frame);
+          if (text.length <= PART_BYTES || !query.has("X-Exosphere-Parts")) return client.frame(text);
+          for (let at = 0; at < text.length; at += PART_BYTES) client.frame((at + PART_BYTES < text.length ? "+" : "=") + text.slice(at, at + PART_BYTES));
+          return undefined;
+        };
+        link = this.#attach(request, { write, beat: () => client.frame("X"), close }, { closes });
       });
     }
     return {
@@ -137,6 +151,7 @@ export class Cluster {
       const frames = body.split("\n").filter(Boolean).map((line) => JSON.parse(line));
       return answer(200, frames.flatMap((frame) => this.#receive(session, frame, link)).map((frame) => `${JSON.stringify(frame)}\n`).join(""));
     }
+    if (transport === "websocket") return answer(501, "this is no upgrade");
     const event = (frame) => `data:${JSON.stringify(frame)}\n\n`;
     const series = { series: String(++this.#count).padStart(16, "0") };
     if (transport === "sse") {
@@ -160,8 +175,9 @@ export class Cluster {
     const flush = (isDue) => {
       if (poll.answer === null || (poll.text === "" && !isDue)) return;
       poll.answer(poll.text === "" ? 204 : 200, poll.text);
+      const awayMs = 10_000 + poll.text.length / 4;
       Object.assign(poll, { had: poll.had + Number(poll.text !== ""), text: "", answer: null });
-      away = this.#clock.after(10_000, () => link.isCurrent() && this.#detach(link.session));
+      away = this.#clock.after(awayMs, () => link.isCurrent() && this.#detach(link.session));
     };
     const write = (frame) => ((poll.text += event(frame)), this.#clock.after(0, flush));
     poll.wait = (answer) => (this.#clock.cancel(away), (poll.answer = answer), flush());
@@ -189,9 +205,10 @@ export class Cluster {
     this.#sessions.set(session.id, session);
     this.#detach(session, 4409, "a newer connection of this session has taken over");
     this.#clock.cancel(session.expiry);
-    const link = { ...wire, ...more, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
+    const seesNodes = request.query.has("X-Exosphere-Cluster");
+    const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: "a1", resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, ...more });
+    link.write({ hello: 1, session: session.id, node: "a1", resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, cluster: seesNodes ? this.#view : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));

@@ -104,6 +104,16 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   await request({ ...own, user: "bob" }, post);
   for (const asked of [{ "X-Exosphere-State": "none" }, { "X-Exosphere-State": 0 }, { "X-Exosphere-State": 0, user: "bob" }]) await request({ ...own, "X-Exosphere-Channel": "/project/a", ...asked });
   await request({ "X-Atmosphere-Transport": "sse" });
+  for (const who of [{}, { user: "ana" }]) await request({ ...who, "X-Atmosphere-Transport": "websocket" });
+
+  // A client that asks for them gets the size of the cluster, and a long frame in parts.
+  const last = await open({ user: "ana", "X-Exosphere-Cluster": "site", "X-Exosphere-Parts": 1 });
+  await last.ask({ subscribe: [{ topic: "/project/long" }] });
+  let kinds = "";
+  last.onmessage = ({ data }) => (kinds += data[0].replace("{", ""));
+  last.push("00000000000000dd.1", `t/project/long\n${"x".repeat(40_000)}`);
+  await wait(() => kinds.endsWith("="));
+  told.push(kinds);
   return told;
 }
 

@@ -3,13 +3,27 @@
 const LATENCY_MS = 10;
 
 /** What can be wrong with a line. */
-export const FAULTS = ["down", "dead", "forbidden", "busy", "no upgrades", "silent upgrades", "short sockets", "slow"];
+export const FAULTS = ["down", "dead", "forbidden", "busy", "no upgrades", "silent upgrades", "short sockets", "slow", "bad gateway", "redirect", "portal"];
 const BUSY_S = 20;
-const SLOW_BYTES_PER_MS = 6;
+/** What a proxy answers to each request, by the fault. */
+const ANSWERS = {
+  forbidden: [403, {}],
+  busy: [429, { "Retry-After": String(BUSY_S) }],
+  "bad gateway": [502, {}],
+  redirect: [302, { Location: "http://sign-in/" }],
+  portal: [200, { "Content-Type": "text/html" }],
+  "no route": [404, { "X-Atmosphere-error": "no route" }],
+  refusing: [403, { "X-Atmosphere-error": "members only" }],
+};
 
 export class Line {
   /** One of `FAULTS`, or null. */
   fault = null;
+  /** The fault of single hosts, which may also be "no cookies". */
+  hosts = {};
+  slowBytesPerMs = 6;
+  /** How many bytes have passed in each direction, and which hosts were dialed. */
+  sent = { up: 0, down: 0, hosts: new Set() };
   #clock;
   #cluster;
   #pipes = new Set();
@@ -26,11 +40,17 @@ export class Line {
     for (const pipe of [...this.#pipes]) pipe.cut(fault === "dead");
   }
 
+  /** Sets the fault of one host, and ends its connections. */
+  setHost(host, fault) {
+    this.hosts[host] = fault;
+    for (const pipe of [...this.#pipes]) if (pipe.host === host) pipe.cut(fault === "dead");
+  }
+
   /** Returns the `WebSocket` and the `fetch` of a page, and a function that drops its connections. */
   connect(page) {
     const own = new Set();
-    const pipe = (onCut) => {
-      const made = this.#pipe(onCut, own);
+    const pipe = (host, onCut) => {
+      const made = this.#pipe(host, onCut, own);
       own.add(made);
       return made;
     };
@@ -42,18 +62,23 @@ export class Line {
   }
 
   /** Returns one connection. Both of its directions keep their order. */
-  #pipe(onCut, own) {
-    let isDead = this.fault === "dead";
+  #pipe(host, onCut, own) {
+    const fault = (this.hosts[host] === "no cookies" ? null : this.hosts[host]) ?? this.fault;
+    this.sent.hosts.add(host);
+    let isDead = fault === "dead";
     let isHeard = true;
     const direction = (isUp) => {
       let free = 0;
       return (act, bytes = 0) => {
-        free = Math.max(free, this.#clock.now) + (this.fault === "slow" ? bytes / SLOW_BYTES_PER_MS : 0);
-        this.#clock.after(free + LATENCY_MS - this.#clock.now, () => !isDead && (isUp || isHeard) && act());
+        free = Math.max(free, this.#clock.now) + (this.fault === "slow" ? bytes / this.slowBytesPerMs : 0);
+        this.#clock.after(free + LATENCY_MS - this.#clock.now, () => !isDead && (isUp || isHeard) && ((this.sent[isUp ? "up" : "down"] += bytes), act()));
       };
     };
     const done = () => (this.#pipes.delete(pipe), own.delete(pipe));
     const pipe = {
+      host,
+      fault,
+      hasCookies: this.hosts[host] !== "no cookies",
       up: direction(true),
       down: direction(false),
       done,
@@ -83,20 +108,22 @@ export class Line {
       onopen = null;
       onmessage = null;
       onclose = null;
-      #pipe = makePipe((code = 1006) => this.#end(code, ""));
+      #pipe;
+      #heardAt = clock.now;
       #node;
 
       constructor(url) {
-        const { searchParams: query } = new URL(url);
-        const [pipe, cookie] = [this.#pipe, page.cookie()];
+        const { host, searchParams: query } = new URL(url);
+        const pipe = (this.#pipe = makePipe(host, (code = 1006) => this.#end(code, "")));
+        const cookie = pipe.hasCookies ? page.cookie() : undefined;
         const refuse = () => pipe.down(() => this.#end(1006, ""));
-        page.onAttempt("websocket", query);
-        if (["down", "forbidden", "busy", "no upgrades"].includes(line.fault)) refuse();
+        page.onAttempt("websocket", query, host);
+        if (["down", "no upgrades", ...Object.keys(ANSWERS)].includes(pipe.fault)) refuse();
         else if (line.fault !== "silent upgrades") {
           if (line.fault === "short sockets") clock.after(200, () => pipe.cut(false, clock.now % 2 < 1 ? 1006 : 1000));
           pipe.up(() => {
             this.#node = cluster.upgrade(query, cookie, {
-              open: () => pipe.down(() => ((this.readyState = 1), this.onopen?.())),
+              open: () => pipe.down(() => ((this.readyState = 1), this.#ping(), this.onopen?.())),
               frame: (data) => pipe.down(() => (page.onFrames(data), this.onmessage?.({ data })), data.length),
               close: (code, reason) => pipe.down(() => this.#end(code, reason)),
               refuse,
@@ -107,7 +134,19 @@ export class Line {
       }
 
       send(text) {
-        this.#pipe.up(() => this.#node.send(text), text.length);
+        const pipe = this.#pipe;
+        let left = text.length;
+        const second = line.fault === "slow" ? line.slowBytesPerMs * 1000 : Infinity;
+        for (; left > second; left -= second) pipe.up(() => ((this.#heardAt = clock.now), pipe.down(() => this.onmessage?.({ data: "X" }))), second);
+        pipe.up(() => ((this.#heardAt = clock.now), this.#node.send(text)), left);
+      }
+
+      /** A node gives up a client that is silent, also if its pings are behind a download. */
+      #ping() {
+        if (this.readyState !== 1) return;
+        if (clock.now - this.#heardAt > 60_000) this.#pipe.cut(false);
+        this.#pipe.down(() => (this.#heardAt = clock.now));
+        clock.after(25_000, () => this.#ping());
       }
 
       close(code) {
@@ -124,17 +163,17 @@ export class Line {
     };
   }
 
-  #fetch(page, makePipe, { searchParams: query }, { method = "GET", body = "", signal = undefined } = {}) {
+  #fetch(page, makePipe, { host, searchParams: query }, { method = "GET", body = "", signal = undefined } = {}) {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) return reject(new Error("aborted"));
       const stream = new Body();
       const fail = (why) => (reject(new TypeError(why)), stream.put(new TypeError(why)));
-      const pipe = makePipe(() => fail("the network has failed"));
+      const pipe = makePipe(host, () => fail("the network has failed"));
       const abort = () => (pipe.abandon(), fail("aborted"));
       signal?.addEventListener("abort", abort);
       const client = {
         head: (status, headers) => pipe.down(() => {
-          page.onStatus(status, headers["Retry-After"]);
+          page.onStatus(status, headers["Retry-After"], host);
           resolve({ ok: status < 300, status, statusText: "", headers: new Headers(headers), body: stream, text: () => stream.text(), json: async () => JSON.parse(await stream.text()) });
         }),
         chunk: (text) => {
@@ -142,11 +181,11 @@ export class Line {
         },
         end: () => pipe.down(() => (pipe.done(), signal?.removeEventListener("abort", abort), stream.put(null))),
       };
-      const cookie = page.cookie();
-      page.onAttempt(method === "GET" ? query.get("X-Atmosphere-Transport") : "post", query);
-      if (this.fault === "down") pipe.down(() => pipe.cut(false));
-      else if (this.fault === "forbidden") (client.head(403, {}), client.end());
-      else if (this.fault === "busy") (client.head(429, { "Retry-After": String(BUSY_S) }), client.end());
+      const cookie = pipe.hasCookies ? page.cookie() : undefined;
+      page.onAttempt(method === "GET" ? query.get("X-Atmosphere-Transport") : "post", query, host);
+      const [status, headers] = ANSWERS[pipe.fault] ?? [];
+      if (pipe.fault === "down") pipe.down(() => pipe.cut(false));
+      else if (status !== undefined) (client.head(status, headers), client.chunk(status === 200 ? "<p>\nSign in\n" : ""), client.end());
       else pipe.up(() => (pipe.onGone = this.#cluster.request({ method, query, cookie, body }, client)), body.length);
       return undefined;
     });

@@ -16,6 +16,13 @@ export function checkRecovery(story) {
   }
 }
 
+/** Holds at any time: a page that has lost its connection knows why. */
+export function checkReasons(story) {
+  for (const { client } of story.tabs) {
+    if (client && "error" in client && !["connecting", "connected"].includes(client.state) && client.error === null) story.broken("reason", `the page is ${client.state}, and does not know why`);
+  }
+}
+
 /** A page that subscribes to a refused topic again has given the earlier channel up. */
 function isReplaced({ readers, setup }, { id, tab, topic }) {
   return !setup.hasReact && readers.slice(id + 1).some((later) => later.tab === tab && later.topic === topic);
@@ -56,11 +63,11 @@ function brokenIn(story, reader, turn, isLast) {
 
 export function checkOutcomes(story) {
   const { cluster, setup } = story;
-  for (const { tab, reader, user, text, isAsk, at, presumed, result } of story.writes) {
+  for (const { tab, reader, user, text, isAsk, at, presumed, between, result } of story.writes) {
     const name = `"${text.slice(0, 12)}"`;
     const handled = cluster.handled.filter((push) => push.text === text);
     for (const push of handled) {
-      if (push.user !== user && push.user !== presumed) story.broken("owner", `${name} is handled as ${push.user || "a guest"}'s`);
+      if (push.user !== user && push.user !== presumed && (push.user !== between || (setup.hasTokens && !tab.hasHung))) story.broken("owner", `${name} is handled as ${push.user || "a guest"}'s`);
       if (push.topic !== reader.topic) story.broken("outcome", `${name} was for ${reader.topic}, and is handled in ${push.topic}`);
     }
     // Only a new session does not know what the one before has handled.
@@ -70,7 +77,7 @@ export function checkOutcomes(story) {
     const isUntold = cluster.dropped.has(text) && (!cluster.isOpen(cluster.dropped.get(text)) || story.signedInAt >= at || tab.isGone);
     const wasRefused = story.everBanned.has(`${user} ${reader.topic}`) || cluster.dropped.has(text);
     if (result === undefined && !tab.isGone) story.broken("outcome", `${name} is never settled`);
-    else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused && (presumed ?? user) === user) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
+    else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
     else if (result && !result.error && !isUntold) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
     else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100 && tab.isReloaded) story.broken("outcome", `${name} is lost by a reload`);
   }

@@ -5,13 +5,14 @@ import { Browser } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster, KEY_KEPT_MS } from "./cluster.mjs";
 import { FAULTS, Line } from "./line.mjs";
-import { checkOutcomes, checkReaders, checkRecovery } from "./rules.mjs";
+import { checkOutcomes, checkReasons, checkReaders, checkRecovery } from "./rules.mjs";
 import { Tab } from "./tab.mjs";
 
 const STEPS = 60;
 /** How long a client may take to recover. It tries a better transport every five minutes. */
 const RECOVERY_MS = 420_000;
 const UNKEPT = "/project/unkept";
+const NODES = ["site", "site:2"];
 const PROJECTS = ["/project/a", "/project/a", "/project/b", UNKEPT];
 
 export class Story {
@@ -28,7 +29,7 @@ export class Story {
   steps = [];
   /** When somebody has last signed in or out. */
   signedInAt = -1;
-  /** Whom a node has last named to any tab. */
+  /** Whom a node has last named to any tab, unless a tab was told of a sign-in since. */
   lastGreeted = undefined;
   /** The pairs "user topic" that the guard has ever refused. */
   everBanned = new Set();
@@ -42,6 +43,7 @@ export class Story {
     this.cluster = Object.assign(new Cluster(this.clock, dice), { admitsGuests: dice.chance(0.5), knowsExpiry: dice.chance(0.5), unkept: new Set([UNKEPT]) });
     Object.assign(this.setup, { hasBoard: knowsState && dice.chance(0.7) });
     if (knowsState && dice.chance(0.5)) this.cluster.unkept.add(BOARD);
+    this.cluster.setNodes(NODES.map((host) => `http://${host}`));
     this.line = new Line(this.clock, this.cluster);
     this.browser = new Browser({ clock: this.clock, dice, line: this.line, script });
     if (!this.setup.hasTokens) this.browser.cookie = this.user;
@@ -62,10 +64,13 @@ export class Story {
       const tab = dice.pick(this.tabs);
       act(tab, dice.pick(tab.readers.filter(({ isHidden }) => !isHidden)));
       await clock.pass(dice.pick([0, 0, 5, 30, 200, 200, 1500, 1500, 6000, 30_000, dice.chance(0.3) ? 200_000 : 0]));
+      checkReasons(this);
     }
     await this.#waitForForm();
     this.say("the faults stop");
     this.line.set(null);
+    // A page that knows the other node must recover without its own.
+    if (this.tabs.some((tab) => !tab.client.nodes || tab.user !== tab.greeted || tab.user !== this.user)) this.line.hosts = {};
     Object.assign(cluster, { guardMs: 0, isGuardFailing: false });
     for (const tab of this.tabs) tab.hangsNext = false;
     if (this.user === "" || this.#isTokenStuck) this.#signIn(this.user || "bob", false);
@@ -110,7 +115,9 @@ export class Story {
     const text = `${user || "guest"} ${this.writes.length}${padding}`;
     const write = { tab, reader, user, text, isAsk: dice.chance(0.2), at: this.clock.now, result: undefined };
     // A page that has loaded offline can only presume that its user is the previous one.
-    if (tab.greeted === undefined && this.line.fault && this.setup.persists) Object.assign(write, { presumed: this.lastGreeted });
+    if (tab.greeted === undefined && (this.line.fault || this.line.hosts.site) && this.setup.persists) Object.assign(write, { presumed: this.lastGreeted });
+    // Without `forget`, nothing tells a page that its user was another one between two hellos for the same user.
+    if (tab.isUnnamed) Object.assign(write, { between: tab.storage.named });
     this.say(`  ${text.slice(0, 12)} to ${reader.topic} by reader ${reader.id}`);
     this.writes.push(write);
     const settle = (result) => (write.result = { ...result, hasOtherUser: [this.user, tab.user, tab.greeted ?? user].some((now) => now !== user) || this.signedInAt >= write.at });
@@ -163,6 +170,7 @@ export class Story {
       "the guard is slow or fails": [1, () => Object.assign(cluster, dice.pick([{ guardMs: 8000 }, { isGuardFailing: true }, { guardMs: 0, isGuardFailing: false }]))],
       "the line fails": [2, () => (line.set(dice.pick(FAULTS)), this.say(`  ${line.fault}`))],
       "the line is back": [3, (tab) => (line.set(null), dice.chance(0.3) && tab.fire("online"))],
+      "a node dies, and the other is back": [1, () => ((line.hosts = {}), line.setHost(dice.pick(NODES), "down"), this.say(`  ${Object.keys(line.hosts)}`))],
       "nodes send their clients away": [1, () => cluster.sendAway(dice.pick([1001, 1001, 4409]))],
     };
   }

@@ -8,6 +8,8 @@ export class Tab {
   /** Whom the page takes for its user, and whom the last hello has named. */
   user;
   greeted = undefined;
+  /** True from a sign-in until the next hello. */
+  isUnnamed = true;
   /** True if the next call of `parameters` never returns. */
   hangsNext = false;
   /** The last view of the shared state. */
@@ -18,7 +20,7 @@ export class Tab {
   #story;
   #page;
   #sockets = [];
-  #notBefore = 0;
+  #notBefore = {};
   #session = null;
 
   constructor(story, storage) {
@@ -73,7 +75,9 @@ export class Tab {
   /** Tells the page who is signed in now. */
   signIn(user, how) {
     this.user = user;
-    this.#notBefore = 0;
+    this.#notBefore = {};
+    this.isUnnamed = true;
+    this.#story.lastGreeted = undefined;
     if (how?.forget) this.#beginAnew(undefined);
     this.app.signIn(user, how);
   }
@@ -101,6 +105,7 @@ export class Tab {
   #hang(parameters) {
     if (!this.hangsNext) return parameters;
     this.hangsNext = false;
+    this.hasHung = true;
     return new Promise(() => {});
   }
 
@@ -153,15 +158,15 @@ export class Tab {
     const story = this.#story;
     const { clock } = story;
     return {
-      onAttempt: (transport, query) => {
-        story.say(`  ${transport} ${query.get("X-Exosphere-Postman")} ${query.get("X-Atmosphere-tracking-id")}`, true);
-        if (clock.now < this.#notBefore && transport !== "post") story.broken("recovery", `an attempt comes ${this.#notBefore - clock.now} ms before Retry-After`);
-        if (transport === "websocket") this.#sockets.push(clock.now);
+      onAttempt: (transport, query, host) => {
+        story.say(`  ${host} ${transport} ${query.get("X-Exosphere-Postman")} ${query.get("X-Atmosphere-tracking-id")}`, true);
+        if (clock.now < this.#notBefore[host] && transport !== "post") story.broken("recovery", `an attempt comes ${this.#notBefore[host] - clock.now} ms before Retry-After`);
+        if (transport === "websocket" && host === "site") this.#sockets.push(clock.now);
         if (this.#sockets.at(-30) > clock.now - 15_000) story.broken("recovery", "30 WebSockets within 15 s");
       },
-      onStatus: (status, retryAfter) => {
+      onStatus: (status, retryAfter, host) => {
         // The answer to a request from before a sign-in does not bind the next user.
-        if (retryAfter !== undefined && clock.now > story.signedInAt + 50) this.#notBefore = clock.now + retryAfter * 1000;
+        if (retryAfter !== undefined && clock.now > story.signedInAt + 50) this.#notBefore[host] = clock.now + retryAfter * 1000;
         if (status >= 400) story.say(`  ${status}`, true);
       },
       onFrames: (text) => {
@@ -170,7 +175,9 @@ export class Tab {
         if (hello === null) return;
         const { user, session } = JSON.parse(hello[1]);
         const name = user.replace("key of ", "");
+        this.isUnnamed = false;
         story.lastGreeted = name;
+        this.storage.named = name;
         if (name !== this.greeted) this.#beginAnew(name);
         else if (session !== this.#session) for (const reader of [this.own, ...this.readers]) reader.turns.at(-1).wasAway = true;
         this.#session = session;

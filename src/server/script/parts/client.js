@@ -288,6 +288,7 @@ export class Client {
     const { url, transport, isNextDoor, hasOneTransport } = this.#dialing;
     const { credentials = isNextDoor ? "include" : undefined } = this.#options;
     const postman = this.#postman;
+    postman.owner.writer.parameters = { ...parameters };
     const wanted = this.#wanted;
     const address = (/** @type {object} */ more) => withQuery(url, {
       ...parameters,
@@ -466,10 +467,12 @@ export class Client {
     if (dialing.hasTriedAll) this.#outage.endRound(loss.isClients ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
     if (status === 401 && !isUnproven) {
       postman.owner.handleUnauthorized();
+      postman.outbox.updateStore();
       this.#settleRenewals();
       this.#tell("unauthorized", new ConnectionError(loss.why, { status }));
     } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
       if (name !== "open") postman.owner.handleOffline();
+      postman.outbox.updateStore();
       this.#settleRenewals();
       if (this.#state === "connected") this.#tell(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
     }
@@ -493,6 +496,7 @@ export class Client {
     this.#dialing.reset();
     if (name === "waiting") this.#hurry();
     else if (name !== "restoring") this.#reconnect();
+    if (name === "open") this.#outage.note(new ConnectionError("the network has changed"), 0);
     if (this.#state === "offline" || name === "open") this.#tell("reconnecting");
   }
 

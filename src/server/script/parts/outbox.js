@@ -144,11 +144,14 @@ export class Outbox {
    */
   disown(owns, error) {
     const foreign = this.#take(({ writer }) => !owns(writer));
-    for (const push of [...this.pushes, ...this.#held]) {
-      push.writer = this.writer;
-      if (push.user !== this.#owner.keyOf(push.writer)) this.#keep(push);
-    }
+    for (const push of [...this.pushes, ...this.#held]) push.writer = this.writer;
+    this.updateStore();
     for (const push of foreign) this.#fail(push, error);
+  }
+
+  /** Stores the pushes again whose user is better known now. */
+  updateStore() {
+    for (const push of [...this.pushes, ...this.#held]) if (push.user !== this.#owner.keyOf(push.writer)) this.#keep(push);
   }
 
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */

@@ -13,6 +13,8 @@ const ONE_SIGN_IN_MS = 3000;
  * @property {boolean} [isInSession] True if the writer has the current session.
  * @property {boolean} [wasOffline] True if no node could be reached before one named the writer.
  * @property {number} [since]
+ * @property {string} [follows] The user before a writer whom no node has named.
+ * @property {Record<string, any>} [parameters] Those of the writer's last attempt.
  */
 
 export class Owner {
@@ -23,6 +25,8 @@ export class Owner {
   /** @type {string | undefined} The last user of any tab. A page that loads offline is probably that user's. */
   #presumed = undefined;
   #wasRenewed = false;
+  /** @type {Writer["parameters"]} Those of the last hello. */
+  #parameters = undefined;
 
   /**
    * @param {string | undefined} key The user of the stored session.
@@ -34,8 +38,11 @@ export class Owner {
   }
 
   /** @type {(writer: Writer) => string | undefined} Returns the key with which a push is stored. */
-  keyOf({ user, isInSession }) {
-    return user ?? (isInSession ? undefined : this.#presumed ?? NOBODY);
+  keyOf(writer) {
+    const { user, isInSession, follows = this.key } = writer;
+    if (user === undefined && (isInSession || this.#presumed !== undefined)) return this.#presumed;
+    const isUnnamed = user === undefined || writer.follows !== undefined;
+    return (isUnnamed && writer.wasOffline && !differs(writer, this.#parameters) ? follows : user) ?? NOBODY;
   }
 
   /** @type {(user: string | undefined) => Writer} Returns the writer of a push that was stored with this key. */
@@ -46,7 +53,9 @@ export class Owner {
   renew() {
     const { writer } = this;
     // No node will ever say who that was.
-    if (writer.wasOffline || writer.isInSession || now() - writer.since > ONE_SIGN_IN_MS) writer.user ??= NOBODY;
+    if (writer.user === undefined && (writer.wasOffline || writer.isInSession || now() - writer.since > ONE_SIGN_IN_MS)) {
+      Object.assign(writer, { user: NOBODY, follows: this.key });
+    }
     if (writer.user !== undefined) this.writer = { since: now() };
     this.#presumed = undefined;
     this.#wasRenewed = true;
@@ -91,10 +100,23 @@ export class Owner {
    */
   greet(user, resumed) {
     const hasChanged = !resumed && user !== undefined && this.key !== undefined && this.key !== user;
+    const { parameters } = this.writer;
+    const before = this.#parameters ?? parameters;
+    this.#parameters = parameters;
     this.key = user ?? this.key;
     this.writer.user ??= user;
-    this.writer = { user: user ?? (resumed ? this.key : undefined), isInSession: true };
+    this.writer = { user: user ?? (resumed ? this.key : undefined), isInSession: true, parameters };
     this.#presumed = undefined;
-    return { hasChanged, owns: (writer) => user === undefined || (writer.user ?? user) === user || (resumed && writer.isInSession) };
+    // One user before and after a writer whom no node has named was probably that writer, too.
+    const isBetween = (/** @type {Writer} */ writer) => writer.follows === user && !differs(writer, before, parameters);
+    return { hasChanged, owns: (writer) => user === undefined || (writer.user ?? user) === user || (resumed && writer.isInSession) || isBetween(writer) };
   }
+}
+
+/**
+ * Returns whether a writer had another value for a parameter that is the same before and after, such as a user's token.
+ * @type {(writer: Writer, before: Writer["parameters"], after?: Writer["parameters"]) => boolean}
+ */
+function differs({ parameters }, before = {}, after = before) {
+  return parameters !== undefined && Object.keys({ ...before, ...parameters }).some((name) => before[name] === after[name] && before[name] !== parameters[name]);
 }

@@ -208,6 +208,8 @@ export class Postman {
     this.lost();
     this.inbox.pause();
     this.outbox.reopen();
+    // A page that loads before the next hello cannot presume who its user is.
+    this.#store?.setUser(undefined);
     if (forgets) {
       this.owner.forget();
       this.user = null;
@@ -215,7 +217,6 @@ export class Postman {
       this.#reset();
       this.forgetSession();
       this.#store?.clear();
-      this.#store?.setUser(undefined);
       this.#disown(() => false);
       this.channels.handleNewSession();
     } else {

@@ -1,0 +1,137 @@
+// The cases that `cases.mjs` runs on each transport: other nodes, slow lines, and requests that fail.
+
+import assert from "node:assert/strict";
+import { BOARD, reduce } from "./board.mjs";
+
+const LONG = "x".repeat(1_048_000);
+
+export const ON_EACH_TRANSPORT = {
+  async "a page goes on at a node that was started later, and comes back to its own"({ open, clock, cluster, line }) {
+    const counts = [];
+    const [page, staying] = [await open({ onNodes: (count) => counts.push(count) }), await open({ discover: false })];
+    cluster.setNodes(["http://site", "http://127.0.0.1:1", "http://user@other", "http://other/path", "http://site:2"]);
+    await clock.pass(1000);
+    line.setHost("site", "down");
+    page.client.push("one");
+    await clock.pass(1000);
+    assert.deepEqual([page.heard, staying.heard, counts], [["one"], [], [1, 5]]);
+    line.setHost("site", null);
+    line.setHost("site:2", "down");
+    page.client.push("two");
+    await clock.pass(1000);
+    assert.deepEqual([page.heard, page.errors, [...line.sent.hosts]], [["one", "two"], [], ["site", "site:2"]]);
+  },
+
+  async "a learned node that does not know the user costs nothing"({ open, clock, cluster, line }) {
+    cluster.setNodes(["http://other"]);
+    const states = new Set();
+    const { client, heard, users } = await open({ onState: (state) => states.add(state) });
+    const { session } = client;
+    for (const [at, fault] of ["no cookies", "no cookies", "refusing", "no route", "redirect", "dead"].entries()) {
+      cluster.admitsGuests = at === 0;
+      line.setHost("other", fault);
+      line.setHost("site", "down");
+      client.push(fault);
+      await clock.pass(10_000);
+      line.setHost("site", null);
+      await clock.pass(12_000);
+      assert.deepEqual([fault, heard.length, client.session, users, [...states]], [fault, at + 1, session, [], ["connected", "reconnecting"]]);
+    }
+  },
+
+  async "long transfers pass once, and nothing behind them is late"({ open, clock, cluster, line }) {
+    const late = [];
+    cluster.board.change(LONG + LONG);
+    await clock.pass(20_000);
+    const { client, errors, hellos } = await open({ onAckFailed: ({ key }) => late.push(key) });
+    Object.assign(line, { fault: "slow", slowBytesPerMs: 16 });
+    const transfers = {
+      messages: () => [1, 2].forEach(() => cluster.publish("/live", LONG)),
+      backlog: () => Array.from({ length: 500 }, () => cluster.publish("/live", LONG.slice(0, 4000))),
+      push: () => client.push(LONG),
+      state: () => client.follow(BOARD, reduce).ready,
+    };
+    for (const [name, begin] of Object.entries(transfers)) {
+      Object.assign(line.sent, { up: 0, down: 0 });
+      const transfer = begin();
+      await clock.pass(100);
+      const channel = client.subscribe(`/project/${name}`, { history: 5 });
+      let outcome = "open";
+      Promise.all([transfer, client.push("small"), client.ask("small"), channel.ask("small"), channel.history()]).then(() => (outcome = "done"), (error) => (outcome = error.message));
+      await clock.pass(150_000);
+      assert.deepEqual([name, outcome, late, errors, hellos.length, Math.round((line.sent.up + line.sent.down) / LONG.length)], [name, "done", [], [], 1, 2]);
+    }
+  },
+
+  async "tabs that take turns get a long message once"({ open, clock, cluster, line, browser }) {
+    browser.hasBroadcasts = true;
+    const pages = [];
+    while (pages.length < 5) pages.push(await open());
+    await clock.pass(10_000);
+    Object.assign(line, { fault: "slow", slowBytesPerMs: 16 });
+    cluster.publish("/live", LONG);
+    await clock.pass(100_000);
+    assert.deepEqual([pages.map(({ heard }) => heard.length), Math.round(line.sent.down / LONG.length)], [[1, 1, 1, 1, 1], 5]);
+  },
+
+  async "a line that dies during a download is noticed within the interval of a push"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    Object.assign(line, { fault: "slow", slowBytesPerMs: 16 });
+    cluster.publish("/live", LONG);
+    await clock.pass(20_000);
+    line.set("dead");
+    client.push("small");
+    await clock.pass(5100);
+    assert.deepEqual([client.state, client.error.message], ["reconnecting", "the node is silent; trying again"]);
+  },
+
+  async "a lively topic does not keep a question open"({ open, clock, cluster }) {
+    const channel = (await open()).client.subscribe("/project/a");
+    await clock.pass(1000);
+    cluster.isGuardFailing = true;
+    let outcome;
+    channel.ask("never").catch(({ name }) => (outcome = name));
+    for (let count = 0; count < 310; count += 1) await (cluster.publish("/live", LONG.slice(0, 20_000)), clock.pass(100));
+    assert.equal(outcome, "TimeoutError");
+  },
+
+  async "each request outlasts an expired token, a sign-in page and the death of its node"({ open, clock, cluster, line }) {
+    cluster.setNodes(["http://site:2"]);
+    const uses = { history: (client) => client.history(), state: (client) => client.follow(BOARD, reduce).ready, push: (client) => client.push("m") };
+    for (const [name, use] of Object.entries(uses)) {
+      for (const fault of ["expiry", "redirect", "portal", "down"]) {
+        line.hosts = {};
+        const { client, unload } = await open({ parameters: () => ({ until: clock.now + (fault === "expiry" ? 900 : 60_000) }) });
+        let outcome = "open";
+        use(client).then(() => (outcome = "done"), (error) => (outcome = error.message));
+        if (fault === "down") line.setHost("site", fault);
+        else if (fault !== "expiry") line.hosts.site = fault;
+        await clock.pass(3000);
+        assert.deepEqual([name, fault, outcome, line.sent.hosts.has("sign-in")], [name, fault, "done", false]);
+        unload();
+      }
+    }
+  },
+
+  async "a page is told once why it is not connected"({ open, clock, line }) {
+    const reasons = { down: /cannot be reached/, dead: /no answer/, "no cookies": /401/, forbidden: /403/, refusing: /members only/, "no route": /404/, "bad gateway": /502/, redirect: /redirect/, portal: /web page/ };
+    for (const [fault, reason] of Object.entries(reasons)) {
+      line.setHost("site", fault);
+      const { client, errors, unload } = await open();
+      await clock.pass(60_000);
+      assert.deepEqual([fault, errors.length, client.state], [fault, 1, { "no cookies": "unauthorized", refusing: "closed" }[fault] ?? "connecting"]);
+      for (const told of [errors[0], client.error.message]) assert.match(told, reason);
+      unload();
+    }
+  },
+
+  async "a message that is not JSON keeps no other from the page"({ open, clock, cluster }) {
+    for (const topic of ["/live", "/project/a"]) for (const text of ["1", "{", "{", "2"]) cluster.publish(topic, text);
+    const { client, heard, errors } = await open({ json: true });
+    const pages = Promise.all([client, client.subscribe("/project/a")].map((reader) => reader.history())).catch(() => []);
+    await clock.pass(1000);
+    for (const text of ["{", "3"]) cluster.publish("/live", text);
+    await clock.pass(1000);
+    assert.deepEqual([(await pages).map(({ messages }) => messages.map(({ message }) => message).join()), heard, errors.length], [["1,2", "1,2"], [3], 5]);
+  },
+};
