@@ -21,7 +21,10 @@
 mod frames;
 mod losses;
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use super::{
     backoff::Renewal,
@@ -83,7 +86,7 @@ pub(super) struct Machine {
     is_refused: bool,
     renewal: Renewal,
     /// True if the application wants a new credential, and the client was already connecting with an older one.
-    is_outdated: bool,
+    pub(super) is_outdated: bool,
     /// When the client last gave up an attempt or a young connection. Its claim may still overtake the next one.
     gave_up: Option<Instant>,
     /// The fleeting message to send next. A newer one replaces it.
@@ -301,7 +304,9 @@ impl Machine {
 
     /// Connects again at once, as whoever the application's credentials name now.
     pub(super) fn renew(&mut self, now: Instant) {
-        self.owner.renew(self.written());
+        if let Some(writes) = self.owner.renew(self.written()) {
+            self.disown(writes, now);
+        }
         self.channels.handle_renewal();
         self.nodes.reset();
         self.refusal = None;
@@ -314,7 +319,7 @@ impl Machine {
             return;
         }
         self.owner.forget();
-        self.disown(self.written(), now);
+        self.drop_user(self.written(), now);
         self.inbox.clear();
         self.is_forgotten = true;
         self.is_refused = false;
@@ -342,11 +347,17 @@ impl Machine {
     }
 
     /// Gives up what the user before has written.
-    fn disown(&mut self, written: Written, now: Instant) {
+    fn drop_user(&mut self, end: Written, now: Instant) {
         self.channels.handle_new_user(&mut self.questions);
-        self.outbox.disown(written.pushes, self.wait_clock.read(now));
-        self.questions.disown(written.questions);
+        for writes in self.owner.named_before(end) {
+            self.disown(writes, now);
+        }
         self.fleeting = None;
+    }
+
+    pub(super) fn disown(&mut self, Range { start, end }: Range<Written>, now: Instant) {
+        self.outbox.disown(start.pushes..end.pushes, self.wait_clock.read(now));
+        self.questions.disown(start.questions..end.questions);
     }
 
     /// Sends all unacknowledged pushes again, before any others: on a new connection, and after each post.
@@ -431,6 +442,9 @@ impl Machine {
 
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
+        if self.owner.unnamed().is_some() {
+            return passed;
+        }
         let pushed = passed.or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)));
         let asked = pushed.or_else(|| self.questions.poll_transmit());
         asked.or_else(|| self.poll_fleeting())

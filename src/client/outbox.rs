@@ -13,6 +13,7 @@
 
 use std::{
     collections::VecDeque,
+    ops::Range,
     time::{Duration, Instant},
 };
 
@@ -102,10 +103,11 @@ impl Outbox {
         self.check();
     }
 
-    /// Gives up the pushes of another user, up to `last`.
-    pub(super) fn disown(&mut self, last: Ticket, now: Instant) {
+    /// Gives up the pushes of another user. The range counts all pushes from 0.
+    pub(super) fn disown(&mut self, tickets: Range<Ticket>, now: Instant) {
         for push in &mut self.queue {
-            if let Some((ticket, _)) = push.take_if(|(ticket, _)| *ticket <= last) {
+            if let Some((ticket, _)) = push.take_if(|(ticket, _)| tickets.contains(&(*ticket - 1)))
+            {
                 self.settled.push_back((ticket, Err(PushError::UserChanged)));
             }
         }

@@ -1,4 +1,11 @@
 //! Whose pushes a client keeps. The node's hello names the user, and `renew` is when that may change.
+//!
+//! No hello names the user between two renewals without a connection. Those writes are [`Unnamed`]: they wait until a
+//! node has said whether the credentials of that time are those of the current user.
+
+use std::{collections::VecDeque, mem, ops::Range};
+
+use tokio_tungstenite::tungstenite::http::HeaderMap;
 
 use super::outbox::Ticket;
 
@@ -11,8 +18,19 @@ pub(super) struct Owner {
     renewed_at: Option<Written>,
     /// True if a connection has failed since then.
     has_failed: bool,
+    /// The application's first headers since then.
+    credentials: Option<HeaderMap>,
+    unnamed: VecDeque<Unnamed>,
     changes: u64,
     renewals: u64,
+    /// The number of the last renewal that no hello has followed.
+    last_unnamed: u64,
+}
+
+#[derive(Debug)]
+struct Unnamed {
+    writes: Range<Written>,
+    credentials: HeaderMap,
 }
 
 /// How many pushes and questions an application has made.
@@ -30,17 +48,61 @@ pub(super) struct Writer {
 }
 
 impl Owner {
-    /// Handles a call of `renew`. What was written since a renewal that failed stays with the user before.
-    pub(super) fn renew(&mut self, written: Written) {
-        if std::mem::take(&mut self.has_failed) || self.renewed_at.is_none() {
-            self.renewed_at = Some(written);
-            self.renewals += 1;
+    /// For how many renewals the writes may wait. Those of further ones are given up.
+    const MAX_UNNAMED: usize = 64;
+
+    /// Handles a call of `renew`. Returns the writes whose user will never be known, if there are such.
+    pub(super) fn renew(&mut self, written: Written) -> Option<Range<Written>> {
+        let credentials = self.credentials.take();
+        if !mem::take(&mut self.has_failed) && credentials.is_none() && self.renewed_at.is_some() {
+            return None; // Both calls mean one sign-in.
         }
+        self.renewals += 1;
+        let from = self.renewed_at.replace(written)?;
+        if self.key.is_none() && self.changes == 0 {
+            return None; // The application authenticates nobody.
+        }
+        self.last_unnamed = self.renewals - 1;
+        match credentials {
+            _ if from == written => {}
+            Some(credentials) if self.unnamed.len() < Self::MAX_UNNAMED => {
+                self.unnamed.push_back(Unnamed { writes: from..written, credentials });
+            }
+            _ => return Some(from..written),
+        }
+        None
+    }
+
+    /// Notes the headers with which the client is about to dial.
+    pub(super) fn handle_credentials(&mut self, credentials: &HeaderMap) {
+        self.credentials.get_or_insert_with(|| credentials.clone());
+    }
+
+    /// Returns the credentials of the first unnamed writes.
+    pub(super) fn unnamed(&self) -> Option<&HeaderMap> {
+        Some(&self.unnamed.front()?.credentials)
+    }
+
+    /// Removes the first unnamed writes, and returns them.
+    pub(super) fn take_unnamed(&mut self) -> Option<Range<Written>> {
+        Some(self.unnamed.pop_front()?.writes)
+    }
+
+    /// Returns the writes before `end`, except the unnamed ones.
+    pub(super) fn named_before(&self, end: Written) -> Vec<Range<Written>> {
+        let mut from = Written::default();
+        let mut named = Vec::new();
+        for Unnamed { writes, .. } in &self.unnamed {
+            named.push(mem::replace(&mut from, writes.end)..writes.start);
+        }
+        named.push(from..end);
+        named
     }
 
     /// Forgets the user, whose writes the caller has given up.
     pub(super) fn forget(&mut self) {
         self.key = None;
+        self.unnamed.clear();
         self.renewed_at = None;
         self.changes += 1;
     }
@@ -89,7 +151,9 @@ impl Owner {
     pub(super) fn is_still(&self, writer: Writer) -> Option<bool> {
         if writer.renewal == Some(self.renewals) {
             Some(self.changes <= writer.changes + 1)
-        } else if writer.changes == self.changes {
+        } else if writer.changes == self.changes
+            && writer.renewal.is_none_or(|own| own > self.last_unnamed)
+        {
             self.renewed_at.is_none().then_some(true)
         } else {
             Some(false)
@@ -127,20 +191,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_between_two_renewals_without_a_connection_stays_with_the_user_before() {
-        for (user, given_up) in [("ana", None), ("bob", Some(written(2)))] {
-            let mut owner = Owner::default();
-            hello(&mut owner, "ana", 0);
-            owner.renew(written(1));
-            let between = owner.writer();
-            owner.handle_failure();
-            owner.renew(written(2));
-            let after = owner.writer();
-            assert_eq!(owner.is_still(between), None);
-            assert_eq!(hello(&mut owner, user, 3), given_up);
-            assert_eq!(owner.is_still(between), Some(user == "ana"));
-            assert_eq!(owner.is_still(after), Some(true));
-        }
+    fn what_is_written_between_two_renewals_keeps_its_credentials_or_is_nobodys() {
+        let mut owner = Owner::default();
+        hello(&mut owner, "ana", 0);
+        assert_eq!(owner.renew(written(1)), None);
+        owner.handle_failure();
+        assert_eq!(owner.renew(written(2)), Some(written(1)..written(2)));
+        owner.handle_credentials(&HeaderMap::new());
+        let between = owner.writer();
+        assert_eq!(owner.renew(written(3)), None);
+        let after = owner.writer();
+        let end = hello(&mut owner, "bob", 4).unwrap();
+        assert_eq!(owner.named_before(end), [written(0)..written(2), end..end]);
+        assert_eq!(owner.take_unnamed(), Some(written(2)..written(3)));
+        assert_eq!([owner.is_still(between), owner.is_still(after)], [Some(false), Some(true)]);
     }
 
     #[test]

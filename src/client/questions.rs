@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
+    ops::Range,
     sync::Arc,
 };
 
@@ -96,13 +97,18 @@ impl ClientQuestions {
         self.handle_connected();
     }
 
-    /// Fails the first `count` questions, which are another user's, and drops that user's answers.
-    pub(super) fn disown(&mut self, count: u64) {
+    /// Fails the questions of another user, and drops that user's answers. The range counts all questions from 0.
+    pub(super) fn disown(&mut self, numbers: Range<u64>) {
+        let (epoch, others) = (self.epoch, numbers.end..self.asked);
         let later: BTreeSet<_> =
-            (count..self.asked).map(|number| PushKey::question(self.epoch, number + 1)).collect();
-        self.incoming.clear();
-        self.unstored.retain(|(key, ..)| later.contains(key));
-        let meant: Vec<_> = self.open.keys().filter(|key| !later.contains(key)).cloned().collect();
+            others.map(|number| PushKey::question(epoch, number + 1)).collect();
+        let meant: Vec<_> = if numbers.start == 0 {
+            self.incoming.clear();
+            self.unstored.retain(|(key, ..)| later.contains(key));
+            self.open.keys().filter(|key| !later.contains(key)).cloned().collect()
+        } else {
+            numbers.map(|number| PushKey::question(epoch, number + 1)).collect()
+        };
         for key in meant {
             self.handle_answer(&key, Err(AnswerError::SessionOver));
         }

@@ -63,6 +63,8 @@ pub(super) enum Purpose {
     Post,
     Read,
     Close,
+    /// Asks whether exactly the endpoint's credentials may use a session.
+    Check,
 }
 
 /// Reads a page or a state, from whichever node the client is connected to.
@@ -145,11 +147,11 @@ impl<'a> Requests<'a> {
         let within = within + TIME_PER_BYTE * body.as_ref().map_or(0, Bytes::len) as u32;
         let mut credentials = accepted.lock().clone();
         // After a sign-out, only the credentials from before can end the session.
-        if self.purpose != Purpose::Close {
+        if !matches!(self.purpose, Purpose::Close | Purpose::Check) {
             credentials = connector.credentials(&credentials).await?;
         }
         let mut address = address.clone();
-        let mut may_renew = true;
+        let mut may_renew = self.purpose != Purpose::Check;
         for _ in 0..=MAX_REDIRECTS {
             let request = Connector::request(&address, &credentials, own, body.clone())?;
             let answer = self.exchange(&address, request, within).await?;

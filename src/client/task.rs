@@ -1,6 +1,6 @@
 //! The task of a client. It connects to one node after another, and does the machine's I/O.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{
@@ -9,7 +9,7 @@ use futures_util::{
 };
 use tokio::{
     sync::oneshot,
-    time::{Duration, sleep_until, timeout},
+    time::{Duration, sleep, sleep_until, timeout},
 };
 use tokio_tungstenite::tungstenite::{
     self, Message,
@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{
 use tracing::{Instrument, debug, debug_span};
 
 use super::{
-    connector::{Connector, Socket, TRACKING_ID},
+    connector::{Address, Connector, Socket, TRACKING_ID},
     machine::{Dial, Machine, Transmit},
     nodes::Rejection,
     polls::{Polls, TRANSPORT},
@@ -37,6 +37,11 @@ const SPEAK_WITHIN: Duration = Duration::from_secs(15);
 
 /// The payload of the client's pings. With any other pong, a node reports that a long frame is arriving.
 const PING: Bytes = Bytes::from_static(b"client");
+
+/// How long the client waits before it checks earlier credentials again, and how often it checks them. Behind a
+/// balancer, a node may not know the session yet.
+const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+const CHECKS: usize = 4;
 
 /// How many questions the application answers at the same time. Others wait.
 const MAX_ANSWERED: usize = 16;
@@ -99,9 +104,7 @@ impl Task {
         others.retain(|other| !other.has_origin_of(&home.address));
         let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
         for address in [home.address.clone()].into_iter().chain(others) {
-            let credentials = home.credentials.lock().clone().into();
-            let endpoint =
-                Endpoint { connector: Arc::clone(&self.connector), address, credentials };
+            let endpoint = self.endpoint(&address, home.credentials.lock().clone());
             let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
             let answer = requests.send(&own, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| !answer.status.is_server_error()) {
@@ -149,10 +152,58 @@ impl Task {
         debug!(node = %dial.address, polls = socket.is_none(), "connected");
         *self.shared.endpoint.lock() = Some(Arc::clone(&endpoint));
         self.shared.handle(|machine, _| machine.handle_open());
-        match socket {
-            Some(socket) => self.exchange(socket).await,
-            None => self.poll(&endpoint).await,
+        let using = async {
+            match socket {
+                Some(socket) => self.exchange(socket).await,
+                None => self.poll(&endpoint).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            lost = using => lost,
+            never = self.name_writers(&endpoint) => match never {},
         }
+    }
+
+    /// Lets the unnamed writes of the session's user go on, and gives the others up.
+    async fn name_writers(&self, endpoint: &Endpoint) -> Infallible {
+        self.shared.until(|machine| machine.is_live().then_some(())).await;
+        let next =
+            |machine: &Machine| machine.owner.unnamed().filter(|_| machine.is_live()).cloned();
+        while let Some(credentials) = self.shared.look(next) {
+            let is_same = credentials == *endpoint.credentials.lock();
+            let is_users = is_same || self.may_use_session(&endpoint.address, credentials).await;
+            self.shared.handle(|machine, now| {
+                if machine.is_live()
+                    && let Some(writes) = machine.owner.take_unnamed()
+                    && !is_users
+                {
+                    machine.disown(writes, now);
+                }
+            });
+        }
+        std::future::pending().await
+    }
+
+    /// Makes an empty post, which a node accepts only from the session's user.
+    async fn may_use_session(&self, address: &Address, credentials: HeaderMap) -> bool {
+        let endpoint = self.endpoint(address, credentials);
+        let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Check);
+        for _ in 0..CHECKS {
+            let session = self.shared.look(Machine::session_to_continue);
+            let own = [(TRACKING_ID, session.map(|session| session.to_string()))];
+            let answer = requests.send(&own, Some(Bytes::new()), Machine::CONNECT_WITHIN).await;
+            if answer.is_ok_and(|answer| answer.status.is_success()) {
+                return true;
+            }
+            sleep(CHECK_AGAIN_AFTER).await;
+        }
+        false
+    }
+
+    fn endpoint(&self, address: &Address, credentials: HeaderMap) -> Endpoint {
+        let connector = Arc::clone(&self.connector);
+        Endpoint { connector, address: address.clone(), credentials: credentials.into() }
     }
 
     async fn open(
@@ -161,18 +212,18 @@ impl Task {
     ) -> Result<(Arc<Endpoint>, Option<Socket>), tungstenite::Error> {
         // The application and the name server have limits of their own. The node's time begins afterwards.
         self.shared.with_quietly(|machine, _| machine.dial_until(clock::far_off()));
-        let found = dial.address.look_up().await?;
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;
+        self.shared.with_quietly(|machine, _| {
+            if machine.is_connected() && !machine.is_outdated {
+                machine.owner.handle_credentials(&credentials);
+            }
+        });
+        let found = dial.address.look_up().await?;
         self.shared.with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
         self.shared.timer.notify_one();
         let socket = self.connector.connect(dial, &found, &credentials, &self.shared).await?;
         self.shared.with_quietly(Machine::handle_complete);
-        let endpoint = Endpoint {
-            connector: Arc::clone(&self.connector),
-            address: dial.address.clone(),
-            credentials: credentials.into(),
-        };
-        Ok((Arc::new(endpoint), socket))
+        Ok((Arc::new(self.endpoint(&dial.address, credentials)), socket))
     }
 
     fn handle_lost(&self, dial: &Dial, lost: &Lost) {

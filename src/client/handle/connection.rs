@@ -12,6 +12,8 @@ impl Client {
     ///
     /// Call it also when another user has signed in, and before you push for that user. Then the event is
     /// [`Event::UserChanged`](super::Event::UserChanged), and the pushes that were made before this call fail.
+    /// A push between two calls without a connection is sent only if a node accepts the headers of that time as the
+    /// current user's.
     ///
     /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
     /// before that time by itself.

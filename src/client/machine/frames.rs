@@ -68,7 +68,7 @@ impl Machine {
             } => {
                 let former = self.owner.handle_hello(user, resumed, self.written());
                 if let Some(written) = former {
-                    self.disown(written, now);
+                    self.drop_user(written, now);
                 }
                 self.nodes.handle_hello();
                 if let Some(view) = cluster {
