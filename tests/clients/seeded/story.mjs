@@ -153,7 +153,8 @@ export class Story {
       "scroll the board": [3, (tab) => (tab.app.board()?.[dice.pick(["older", "older", "shrink"])](2), dice.chance(0.5) && cluster.board.edit(`edit ${this.steps.length}`))],
       "push to the path": [2, (tab) => mayWrite(tab) && tab.client && this.write(tab, tab.own, tab.client)],
       "change the room during an upload": [1, (tab, reader) => {
-        if (!setup.hasReact || !mayWrite(tab) || !reader?.topic.startsWith("/project")) return;
+        // Until the hello for the next user, the hooks have the functions of the one before.
+        if (!setup.hasReact || !mayWrite(tab) || (tab.greeted ?? tab.user) !== tab.user || !reader?.topic.startsWith("/project")) return;
         const [writer, user, signedIn] = [tab.app.writerOf(reader), tab.user, this.signedInAt];
         tab.subscribe(reader.topic === "/project/b" ? "/project/a" : "/project/b", 2, reader);
         // Until a node has named the next user, a page cannot know that there is one.

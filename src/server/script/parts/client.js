@@ -33,7 +33,7 @@ const STRAGGLER_MS = 30_000;
 // How long nodes keep a session by default.
 const SESSION_KEPT_MS = 120_000;
 // How many rounds of attempts may fail before `onError` hears of it: about 5 s if the state has told the page already.
-const QUIET_ROUNDS = { connecting: 1, reconnecting: 5 };
+const QUIET_ROUNDS = { connecting: 1, reconnecting: 5, offline: Infinity };
 
 // Close codes after which the client does not reconnect, and the one that means that another connection
 // has taken the session over.

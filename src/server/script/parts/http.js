@@ -107,7 +107,7 @@ async function failureOf(url, response, { method, credentials }) {
   const text = (await response.text()).trim();
   // Only a node's refusal is final, and only a node sends this header.
   const isNodes = headers.has("X-Atmosphere-error");
-  const reason = isNodes ? text || headers.get("X-Atmosphere-error") : response.statusText;
+  const reason = isNodes && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText;
   const closed = closedWith(isNodes ? CODE_OF[status] : undefined, reason);
   const isDiverted = response.ok || isRedirect(response);
   const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : `${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
