@@ -16,19 +16,22 @@ from collections.abc import Callable
 
 import channels
 import crowds
-from systems import CHAT, HERE, INSTALLED, Server, systems
+from systems import CHAT, HERE, INSTALLED, ROOMS, Server, systems
 
-ONE_NODE = "bare exosphere uws axum ws socketioxide socketio centrifugo"
+ONE_NODE = "bare exosphere exosphere-plain uws axum ws socketioxide socketio centrifugo"
 SOCKET_IO = "exosphere-socketio socketioxide socketio"
-INTERRUPTED = "exosphere exosphere-socketio centrifugo socketio socketioxide"
+SEVERAL_NODES = "exosphere exosphere-plain socketio centrifugo"
+INTERRUPTED = "exosphere-route exosphere-socketio centrifugo socketio socketioxide"
 
 LATENCY = [("p50_ms", "p50", "ms"), ("p99_ms", "p99", "ms")]
+CALLS = [("writes", "writes", ""), ("reads", "reads", "")]
+CARRIED = ("per_second", "messages a second", "")
 WORTH = ("per_cpu_second", "deliveries for each second of processor time", "")
 MEMORY = ("kib_each", "memory of an idle client", "KiB")
 LOSSES = [("lost", "lost", ""), ("repeated", "repeated", ""), ("disordered", "out of order", "")]
 DEATHS = ("false_deaths", "false deaths", "")
 PEAK = ("peak_mib", "most memory", "MiB")
-CLUSTERS = "exosphere centrifugo"
+CLUSTERS = "exosphere-plain centrifugo"
 CROWD = [
     ("cpu_us", "processor time for each delivery", "us"), ("growth", "relative to a tenth of the clients", ""),
     ("delivered_s", "all delivered after", "s"), ("idle_s", "then idle after", "s"), LOSSES[0], DEATHS, PEAK,
@@ -42,7 +45,7 @@ def cpu(what):
 @dataclasses.dataclass(frozen=True)
 class Scenario:
     title: str
-    # Arguments of the load generator, or of node/interrupted.mjs.
+    # Arguments of the load generator, or the name and the arguments of a program in node/.
     arguments: str
     # The first column is the one that is compared.
     columns: list
@@ -53,12 +56,28 @@ class Scenario:
     is_fresh: bool = False
     # Whether clients get what they missed, where a system can do that.
     recovers: bool = False
-    # Further arguments of the servers.
-    flags: tuple[str, ...] = ()
+    # Whether it runs long enough to include the confirmations of clients.
+    is_steady: bool = False
+    # Further variables of the servers.
+    env: dict = dataclasses.field(default_factory=dict)
     # A function of crowds.py that starts the servers and measures, instead of one load generator.
     drive: Callable[[crowds.Serve, str], crowds.Result] | None = None
 
 
+def rooms(nodes, rate):
+    where = "on one node" if nodes == 1 else "whose members are on two nodes"
+    return Scenario(
+        f"500 rooms of two {where}, {rate:,} messages a second in all", f"rooms --rate {rate}",
+        [cpu("message" if nodes == 1 else "message, with the broker's"), *CALLS, *LATENCY, CARRIED],
+        ONE_NODE if nodes == 1 else SEVERAL_NODES, nodes=nodes, is_fresh=True, recovers=True, is_steady=True,
+    )
+
+
+# The name `rooms` stands for all of these.
+SMALL_ROOMS = {
+    "rooms-500": rooms(1, 500), "rooms-4000": rooms(1, 4_000),
+    "rooms-two-500": rooms(2, 500), "rooms-two-4000": rooms(2, 4_000),
+}
 SCENARIOS = {
     "idle": Scenario(
         "5,000 idle clients in rooms of two", "idle", [MEMORY],
@@ -66,17 +85,20 @@ SCENARIOS = {
     ),
     "fanout": Scenario(
         "One of 1,000 clients sends to all, one message at a time", "fanout",
-        [cpu("delivery"), WORTH, *LATENCY], f"{ONE_NODE} exosphere-socketio",
+        [cpu("delivery"), WORTH, *CALLS, *LATENCY], f"{ONE_NODE} exosphere-socketio", recovers=True, is_steady=True,
     ),
     "bursts": Scenario(
         "One of 1,000 clients sends to all, 16 messages at a time", "fanout --burst 16",
         [cpu("delivery"), WORTH, *LATENCY],
     ),
-    "rooms": Scenario(
-        "500 rooms of two, 1,000 messages a second in all", "rooms", [cpu("message"), *LATENCY],
+    **SMALL_ROOMS,
+    "scripts": Scenario(
+        "500 rooms of two real clients of `exosphere.js`, 500 messages a second in all", "scripts",
+        [cpu("message"), CALLS[1]], "exosphere", rounds=1, is_fresh=True, is_steady=True,
     ),
     "quiet": Scenario(
-        "One room of two, 100 messages a second", "rooms --rooms 1 --rate 100", [cpu("message"), *LATENCY],
+        "One room of two, 100 messages a second", "rooms --rooms 1 --rate 100", [cpu("message"), *CALLS, *LATENCY],
+        recovers=True, is_steady=True,
     ),
     "connect": Scenario(
         "5,000 clients connect, 64 at a time", "connect", [cpu("client"), ("per_second", "clients a second", "")],
@@ -84,7 +106,7 @@ SCENARIOS = {
     "comeback": Scenario(
         "5,000 clients miss 10 messages and reconnect at the same time", "--connecting 5000 comeback",
         [("p99_ms", "99 % are complete after", "ms"), ("p50_ms", "50 % after", "ms"), cpu("client")],
-        "exosphere centrifugo socketio", recovers=True,
+        "exosphere-route centrifugo socketio", recovers=True,
     ),
     "channels": Scenario(
         "10,000 clients subscribe to 20 channels each, and then reconnect at the same time", "",
@@ -97,7 +119,8 @@ SCENARIOS = {
     "pair": Scenario(
         "From a client of one node to a client of another, 200 messages a second", "pair",
         [cpu("message, with the broker's"), *LATENCY],
-        "exosphere exosphere-nats exosphere-redis socketioxide socketio centrifugo", nodes=2,
+        "exosphere exosphere-nats exosphere-redis exosphere-plain socketioxide socketio centrifugo",
+        nodes=2, recovers=True, is_steady=True,
     ),
     "events": Scenario(
         "One of 1,000 clients of Socket.IO on two nodes sends to all", "fanout",
@@ -119,13 +142,13 @@ SCENARIOS = {
     ),
     "lock": Scenario(
         "500 rooms of two on one node, 8,000 messages a second", "",
-        [("locked_us", "time under the core's lock for each message", "us"), cpu("message")],
-        "exosphere", flags=("--control", "127.0.0.1:0"), drive=crowds.locked,
+        [("locked_us", "time under the core's lock for each message", "us"), cpu("message"), CARRIED],
+        "exosphere exosphere-plain", env=crowds.METRICS, drive=crowds.locked,
     ),
     "spread": Scenario(
         "500 rooms of two on four nodes, 2,000 messages a second in all", "",
         [cpu("message"), ("each", "load of each node, relative to one alone", ""), ("datagrams", "UDP datagrams", ""), *LATENCY],
-        CLUSTERS, nodes=4, drive=crowds.spread,
+        SEVERAL_NODES, nodes=4, recovers=True, drive=crowds.spread,
     ),
     "crowd": Scenario(
         "54,000 clients of three nodes, in rooms of six, speak at once and leave", "", CROWD,
@@ -138,23 +161,24 @@ SCENARIOS = {
     "killed": Scenario(
         "One of three nodes with 12,000 clients each is killed, at 1,000 messages a second", "",
         [("max_ms", "longest delay", "ms"), *LOSSES[:2], DEATHS],
-        CLUSTERS, nodes=3, rounds=1, recovers=True, drive=crowds.killed,
+        "exosphere-route centrifugo", nodes=3, rounds=1, recovers=True, drive=crowds.killed,
     ),
     "overload": Scenario(
         "For 60 s, 3,000 clients offer three times what three nodes carry", "",
-        [("per_second", "messages a second", ""), ("normal_s", "latency is normal after", "s"), LOSSES[0], DEATHS, PEAK],
+        [CARRIED, ("normal_s", "latency is normal after", "s"), LOSSES[0], DEATHS, PEAK],
         CLUSTERS, nodes=3, rounds=1, drive=crowds.overload,
     ),
 }
 
 
-def measure(scenario, server, load_cpus):
+def measure(scenario, server, load_cpus, is_brief):
     """Runs a scenario once, and returns what it measured."""
-    arguments = scenario.arguments.split()
-    if arguments[0] == "interrupted":
-        protocol = server.system.protocol
-        command = ["taskset", "-c", load_cpus] * bool(load_cpus) + ["node", str(HERE / "node/interrupted.mjs")]
-        command += ["exosphere" if protocol == "bare" else protocol, *map(str, server.ports), *arguments[1:]]
+    arguments = scenario.arguments.split() + crowds.STEADY * (scenario.is_steady and not is_brief)
+    node = ["taskset", "-c", load_cpus] * bool(load_cpus) + ["node", str(HERE / f"node/{arguments[0]}.mjs")]
+    if arguments[0] == "scripts":
+        command = [*node, str(server.ports[0]), str(server.pids[0]), *arguments[1:]]
+    elif arguments[0] == "interrupted":
+        command = [*node, server.system.protocol, *map(str, server.ports), *arguments[1:]]
         if arguments[-1] == "--kill":
             command.append(str(server.pids[-scenario.nodes]))
     else:
@@ -171,8 +195,8 @@ def run(name, found, options, log):
     results = {system: [] for system in found}
 
     def serve(system, nodes=scenario.nodes):
-        command = [*found[system].command, *scenario.flags]
-        return Server(dataclasses.replace(found[system], command=command), nodes, scenario.recovers, options.server_cpus)
+        env = found[system].env | scenario.env
+        return Server(dataclasses.replace(found[system], env=env), nodes, scenario.recovers, options.server_cpus)
 
     try:
         for turn in range(options.rounds or scenario.rounds):
@@ -185,7 +209,7 @@ def run(name, found, options, log):
                     else:
                         server = servers.get(system) or serve(system)
                         servers[system] = server
-                        result |= measure(scenario, server, options.load_cpus)
+                        result |= measure(scenario, server, options.load_cpus, options.brief)
                 except (OSError, RuntimeError, ValueError, subprocess.TimeoutExpired) as error:
                     result["error"] = str(error)
                     print(f"*** {system} failed: {error}", file=sys.stderr)
@@ -248,16 +272,20 @@ def digits(value):
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__)
-    names = ", ".join(SCENARIOS)
+    names = ", ".join(SCENARIOS) + "; rooms stands for its four kinds"
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"all by default: {names}")
     parser.add_argument("--systems", help="only these, separated by commas")
     parser.add_argument("--rounds", type=int, help="how often each system is measured")
     parser.add_argument("--server-cpus", default="0", help="the processors of servers, as for taskset; empty for all")
     parser.add_argument("--load-cpus", default="1", help="the processors of clients")
-    parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
+    parser.add_argument("--brief", action="store_true", help="a few seconds of rooms, quiet, fanout and pair: too few for figures")
+    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`")
     parser.add_argument("--changed", type=pathlib.Path, help="another build of it, to compare")
+    parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
+    parser.add_argument("--changed-chat", type=pathlib.Path, help="another build of it, to compare")
     parser.add_argument("--log", type=pathlib.Path, default=INSTALLED / "results.jsonl", help="where results are appended")
     options = parser.parse_args()
+    options.scenarios = [each for name in options.scenarios for each in (SMALL_ROOMS if name == "rooms" else [name])]
     unknown = [name for name in options.scenarios if name not in SCENARIOS]
     if unknown:
         parser.error(f"no such scenario: {', '.join(unknown)}. There are: {names}")
@@ -267,7 +295,11 @@ def arguments():
 def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options = arguments()
-    known = systems(options.chat.resolve(), options.changed and options.changed.resolve())
+    known = systems(options.rooms.resolve(), options.chat.resolve())
+    for kind, program in {"": options.changed, "-plain": options.changed_chat, "-route": options.changed_chat}.items():
+        if program:
+            own = known[f"exosphere{kind}"]
+            known[f"changed{kind}"] = dataclasses.replace(own, title=f"{own.title}, changed", command=[str(program.resolve())])
     chosen = options.systems.split(",") if options.systems else list(known)
     if unknown := [name for name in chosen if name not in known]:
         sys.exit(f"no such system: {', '.join(unknown)}. There are: {', '.join(known)}")
@@ -275,7 +307,7 @@ def main():
     with open(options.log, "a") as log:
         for name in options.scenarios or SCENARIOS:
             scenario, found = SCENARIOS[name], {}
-            wanted = f"{scenario.systems} ".replace("exosphere ", "exosphere changed ", 1).split()
+            wanted = dict.fromkeys(each for own in scenario.systems.split() for each in (own, own.replace("exosphere", "changed")))
             for system in (system for system in wanted if system in known and system in chosen):
                 if missing := known[system].missing(scenario.nodes):
                     print(f"*** {name} without {system}: there is no {missing}", file=sys.stderr)

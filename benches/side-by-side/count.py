@@ -12,14 +12,11 @@ import subprocess
 import sys
 import time
 
-from crowds import Crowd
-from systems import CHAT, INSTALLED, Server, exosphere
+from crowds import SECONDS, WARM_SECONDS, Crowd
+from systems import CHAT, INSTALLED, ROOMS, Server, System, systems
 
 # Callgrind is too slow for 8,000 messages a second in 500 rooms. So only some rooms speak, each at that rate.
-ROOMS, BUSY_ROOMS, RATE = 500, 25, 400
-# After this time, as many messages expire as come.
-WARM_SECONDS = 7
-SECONDS = 10
+ALL_ROOMS, BUSY_ROOMS, RATE = 500, 25, 400
 ALLOCATORS = ("malloc", "calloc", "realloc", "posix_memalign")
 # Every use of the core's lock goes through this function.
 LOCKED = "Hub>::hold"
@@ -66,17 +63,16 @@ def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int = RATE) -> f
     return crowd.end()[0]["messages"]
 
 
-def profile(chat: pathlib.Path, roles: tuple[str, ...], folder: pathlib.Path) -> float:
+def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> float:
     """Writes a profile of each node into `folder`, and returns how many messages it covers."""
     callgrind = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no", "--fair-sched=yes"]
     callgrind += [f"--separate-callers60={name}" for name in ALLOCATORS]
-    system = exosphere(chat, "exosphere")
     with contextlib.ExitStack() as stack:
         server = Server(dataclasses.replace(system, command=callgrind + system.command), len(roles), False, "")
         stack.callback(server.stop)
         del server.ports[2:]  # The third node has no clients.
         busy = Crowd(server, 2 * BUSY_ROOMS, "", members=2)
-        quiet = Crowd(server, 2 * (ROOMS - BUSY_ROOMS), "", members=2, first_room=BUSY_ROOMS)
+        quiet = Crowd(server, 2 * (ALL_ROOMS - BUSY_ROOMS), "", members=2, first_room=BUSY_ROOMS)
         for crowd in (busy, quiet):
             stack.callback(crowd.stop)
             crowd.do("join")
@@ -95,6 +91,9 @@ def profile(chat: pathlib.Path, roles: tuple[str, ...], folder: pathlib.Path) ->
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--plain", action="store_true", help="plain WebSockets and `chat`, instead of channels and `rooms`")
+    parser.add_argument("--alone", action="store_true", help="only the node that is alone")
+    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`")
     parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
     parser.add_argument("--profiles", type=pathlib.Path, default=INSTALLED / "profiles", help="where the profiles are kept")
     options = parser.parse_args()
@@ -102,8 +101,9 @@ def main() -> None:
         sys.exit("valgrind is missing. To install it: apt-get install valgrind")
     options.profiles.mkdir(parents=True, exist_ok=True)
     print("| node | instructions | under the lock | allocations | under the lock |\n|---|---|---|---|---|")
-    for roles in CLUSTERS:
-        messages = profile(options.chat.resolve(), roles, options.profiles)
+    system = systems(options.rooms.resolve(), options.chat.resolve())["exosphere-plain" if options.plain else "exosphere"]
+    for roles in CLUSTERS[:1] if options.alone else CLUSTERS:
+        messages = profile(system, roles, options.profiles)
         for role in roles:
             each = (count / messages for count in dataclasses.astuple(Counts.read(options.profiles / role)))
             print("| {} | {:,.0f} | {:,.0f} | {:.1f} | {:.1f} |".format(role, *each), flush=True)

@@ -7,6 +7,7 @@ import json
 import math
 import pathlib
 import re
+import secrets
 import subprocess
 import time
 import urllib.request
@@ -23,6 +24,12 @@ MEMBERS = 6
 ROOMS_EACH = 2_500
 # Nodes are idle if each uses less than this share of a core. Heartbeats of clients go on.
 IDLE_LOAD = 0.05
+# A node asks a client to confirm every 6 s. So a measurement begins between two such times, and covers two.
+WARM_SECONDS, SECONDS = 9, 12
+STEADY = [f"--warm-up={WARM_SECONDS}", f"--seconds={SECONDS}"]
+TOKEN = secrets.token_hex(16)
+# The variables with which a node serves its metrics.
+METRICS = {"EXOSPHERE_CONTROL": "127.0.0.1:CONTROL", "EXOSPHERE_CONTROL_TOKEN": TOKEN}
 
 
 class Crowd:
@@ -72,11 +79,7 @@ class Crowd:
 
 def load(server: Server, cpus: str) -> list[str]:
     """Returns the command of the load generator, without its scenario."""
-    protocol = server.system.protocol
-    # By the protocol of Atmosphere, clients resume a session.
-    if server.recovers and protocol == "bare":
-        protocol = "exosphere"
-    command = ["taskset", "-c", cpus] * bool(cpus) + [str(BUILT / "load"), "--protocol", protocol]
+    command = ["taskset", "-c", cpus] * bool(cpus) + [str(BUILT / "load"), "--protocol", server.system.protocol]
     command += [f"--at=127.0.0.1:{port}" for port in server.ports]
     return command + [f"--pid={pid}" for pid in server.pids]
 
@@ -157,7 +160,7 @@ def killed(serve: Serve, load_cpus: str) -> Result:
         time.sleep(5)
         server.processes[-3].kill()
         counts, slowest = crowd.end()
-        true_deaths = 2 if server.system.protocol == "bare" else 0
+        true_deaths = 2 if server.system.protocol == "exosphere" else 0
         return counts | {"max_ms": max(slowest), "false_deaths": deaths(server) - true_deaths}
 
 
@@ -184,7 +187,7 @@ def spread(serve: Serve, load_cpus: str) -> Result:
     for nodes in (1, 4):
         server = serve(nodes)
         try:
-            command = [*load(server, load_cpus), "rooms", "--rate=2000", "--seconds=5"]
+            command = [*load(server, load_cpus), "rooms", "--rate=2000", *STEADY]
             measured.append(json.loads(subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=False).stdout))
         finally:
             server.stop()
@@ -194,9 +197,8 @@ def spread(serve: Serve, load_cpus: str) -> Result:
 
 def locked_seconds(server: Server) -> float:
     """Returns how long the first node has held the core's lock."""
-    log = pathlib.Path(server.folder.name, f"{server.ports[0]}.log").read_text()
-    url, token = re.findall(r"^control (\S+)\?token=(\S+)", log, re.MULTILINE)[0]
-    request = urllib.request.Request(f"{url}metrics", headers={"Authorization": f"Bearer {token}"})
+    url = f"http://127.0.0.1:{server.control_ports[server.ports[0]]}/metrics"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
     with urllib.request.urlopen(request, timeout=30) as metrics:
         return float(re.findall(r"^exosphere_lock_held_seconds_total\S* (\S+)", metrics.read().decode(), re.MULTILINE)[0])
 
@@ -204,7 +206,10 @@ def locked_seconds(server: Server) -> float:
 def locked(serve: Serve, load_cpus: str) -> Result:
     """Measures once the node forgets as many messages as it gets."""
     with joined(serve, 1, 1_000, load_cpus, members=2) as (server, crowd):
-        crowd.do("send 0 8000:14")
+        crowd.do("send 0 8000:15")
         held, used = locked_seconds(server), cpu_seconds(server)
-        millions = crowd.do("send 0 8000:4")["messages"] / 1e6
-        return {"locked_us": (locked_seconds(server) - held) / millions, "cpu_us": (cpu_seconds(server) - used) / millions}
+        millions = crowd.do(f"send 0 8000:{SECONDS}")["messages"] / 1e6
+        return {
+            "locked_us": (locked_seconds(server) - held) / millions, "cpu_us": (cpu_seconds(server) - used) / millions,
+            "per_second": millions * 1e6 / SECONDS,
+        }

@@ -15,6 +15,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 INSTALLED = HERE / "target"
 BUILT = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", INSTALLED)).resolve() / "release"
 CHAT = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", HERE / "../../target")).resolve() / "release/examples/chat"
+ROOMS = CHAT.with_name("rooms")
 
 # What a client gets that loses its connection for a moment: README.md explains these terms.
 AT_MOST_ONCE = "order; at most once"
@@ -30,7 +31,7 @@ BROKER_NAMES = {"redis": "Redis", "nats": "NATS"}
 
 @dataclasses.dataclass(frozen=True)
 class System:
-    """A system. In its commands, PORT, CLUSTER and BROKER are replaced."""
+    """A system. In its commands and variables, PORT, CONTROL, CLUSTER and BROKER are replaced."""
 
     title: str
     # How the load generator speaks to it: a value of `--protocol`.
@@ -45,6 +46,7 @@ class System:
     recovery: list = dataclasses.field(default_factory=list)
     recovery_env: dict = dataclasses.field(default_factory=dict)
     recovery_guarantees: str = ""
+    env: dict = dataclasses.field(default_factory=dict)
 
     def name(self, nodes):
         """Returns the title, with the broker if there is one."""
@@ -60,25 +62,26 @@ class System:
         return None
 
 
-def exosphere(chat, title, protocol="bare", broker=""):
-    command = [str(chat), "--http", "127.0.0.1:PORT", "--cluster", "CLUSTER"]
-    joined = ["--backplane", "BROKER"] if broker else []
-    return System(title, protocol, command, AT_LEAST_ONCE, broker, joined, recovery_guarantees=AT_LEAST_ONCE)
+def exosphere(program, title, protocol, broker=""):
+    env = {"EXOSPHERE_HTTP": "127.0.0.1:PORT", "EXOSPHERE_CLUSTER": "CLUSTER"}
+    return System(title, protocol, [str(program)], AT_LEAST_ONCE, broker, joined_env={"EXOSPHERE_BACKPLANE": "BROKER"}, env=env)
 
 
 def peer(title, protocol, *command, **more):
     return System(title, protocol, [str(part) for part in command], **more)
 
 
-def systems(chat, changed):
-    """Returns all systems by name. `changed` is another build of the example `chat`, or None."""
-    found = {
+def systems(rooms, chat):
+    """Returns all systems by name. The arguments are the paths of these two examples."""
+    return {
         "bare": peer("a bare loop of `send`", "bare", BUILT / "bare-rooms", "127.0.0.1:PORT"),
-        "exosphere": exosphere(chat, "exosphere"),
+        "exosphere": exosphere(rooms, "exosphere", "script"),
+        "exosphere-plain": exosphere(chat, "exosphere, plain WebSockets", "bare"),
+        "exosphere-route": exosphere(chat, "exosphere, without channels", "exosphere"),
         "exosphere-socketio": exosphere(chat, "exosphere, Socket.IO clients", "namespaces"),
-        "exosphere-channels": dataclasses.replace(exosphere(chat, "exosphere"), recovery=["--channels"]),
-        "exosphere-nats": exosphere(chat, "exosphere", broker="nats"),
-        "exosphere-redis": exosphere(chat, "exosphere", broker="redis"),
+        "exosphere-channels": dataclasses.replace(exosphere(chat, "exosphere", "script"), recovery=["--channels"]),
+        "exosphere-nats": exosphere(rooms, "exosphere", "script", broker="nats"),
+        "exosphere-redis": exosphere(rooms, "exosphere", "script", broker="redis"),
         "uws": peer("uWebSockets", "bare", INSTALLED / "python/bin/python", HERE / "uws-rooms.py", "PORT"),
         "axum": peer("axum, broadcast channels", "bare", BUILT / "axum-rooms", "127.0.0.1:PORT"),
         "ws": peer("`ws` on Node.js", "bare", "node", HERE / "node/ws-rooms.mjs", "PORT"),
@@ -104,9 +107,6 @@ def systems(chat, changed):
             recovery_guarantees=AT_LEAST_ONCE,
         ),
     }
-    if changed:
-        found["changed"] = exosphere(changed, "exosphere, changed")
-    return found
 
 
 class Server:
@@ -114,9 +114,10 @@ class Server:
 
     def __init__(self, system, nodes, recovers, cpus):
         self.system, self.cpus, self.processes = system, cpus, []
-        self.recovers = recovers
+        # For the port of each process, a further free one: CONTROL.
+        self.control_ports = {}
         self.folder = tempfile.TemporaryDirectory(prefix="side-by-side-")
-        command, env = list(system.command), {}
+        command, env = list(system.command), dict(system.env)
         words = {"CLUSTER": f"bench-{secrets.token_hex(4)}"}
         try:
             if nodes > 1 and system.broker:
@@ -136,11 +137,12 @@ class Server:
 
     def start(self, command, env, words):
         """Starts a program on a free port, and returns the port once it listens there."""
-        with socket.create_server(("127.0.0.1", 0)) as probe:
+        with socket.create_server(("127.0.0.1", 0)) as probe, socket.create_server(("127.0.0.1", 0)) as other:
             port = probe.getsockname()[1]
+            self.control_ports[port] = other.getsockname()[1]
 
         def filled(text):
-            for word, value in {**words, "PORT": str(port)}.items():
+            for word, value in {**words, "PORT": str(port), "CONTROL": str(self.control_ports[port])}.items():
                 text = text.replace(word, value)
             return text
 

@@ -16,7 +16,7 @@ use rustix::{
 
 use crate::{
     Target, frame,
-    meter::now,
+    meter::{Segments, now},
     protocol::{Protocol, Session},
 };
 
@@ -157,6 +157,10 @@ impl Crowd {
         self.clients[client].session.is_joined
     }
 
+    pub(crate) fn segments(&self) -> io::Result<Segments> {
+        Segments::of(self.clients.iter().filter_map(|client| client.stream.as_ref()))
+    }
+
     /// Cuts the connections of all clients without closing the WebSockets.
     pub(crate) fn cut(&mut self) {
         for client in &mut self.clients {
@@ -195,8 +199,7 @@ impl Crowd {
         let mut frames = Vec::new();
         for number in first..first + count as u64 {
             let message = frame::message(number, sent, self.bytes);
-            let text = self.protocol.send(&session.room, &message);
-            frame::write(frame::TEXT, text.as_bytes(), &mut frames);
+            self.protocol.send(session, &message, &mut frames);
         }
         write_all(stream, &frames)
     }
@@ -256,7 +259,7 @@ impl Crowd {
         let request = format!(
             "GET {} HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: ZXhvc3BoZXJlLWJlbmNoIQ==\r\n\r\n",
-            self.protocol.target(&client.session),
+            self.protocol.target(&client.session, client.at),
             client.at,
         );
         write_all(stream, request.as_bytes())?;
@@ -362,9 +365,7 @@ impl Client {
                 frame::PING => frame::write(frame::PONG, payload, answers),
                 frame::PONG => {}
                 _ => {
-                    if let Some(answer) = protocol.handle_text(payload, &mut self.session) {
-                        frame::write(frame::TEXT, answer.as_bytes(), answers);
-                    }
+                    protocol.handle_text(payload, &mut self.session, answers)?;
                     frame::messages(payload).for_each(|(number, sent)| received(number, sent));
                 }
             }

@@ -10,6 +10,7 @@ mod frame;
 mod meter;
 mod protocol;
 mod scenarios;
+mod script;
 
 use std::net::SocketAddr;
 
@@ -43,6 +44,9 @@ struct Target {
     /// How many clients connect at the same time.
     #[arg(long, value_name = "N", default_value_t = 64)]
     connecting: usize,
+    /// Seconds of messages before `fanout`, `rooms` and `pair` measure.
+    #[arg(long, global = true, default_value_t = 0.5)]
+    warm_up: f64,
 }
 
 #[derive(Clone, Debug, Subcommand)]

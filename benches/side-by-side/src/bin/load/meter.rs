@@ -1,6 +1,6 @@
 //! Processor time, memory and instructions of the processes under test.
 
-use std::{fs, io, time::Duration};
+use std::{fs, io, net::TcpStream, os::fd::AsRawFd, time::Duration};
 
 use perf_event::{Builder, Counter, events::Hardware};
 use rustix::{
@@ -61,6 +61,38 @@ fn datagrams() -> u64 {
     let counters = fs::read_to_string("/proc/net/snmp").unwrap_or_default();
     let values = counters.lines().filter(|line| line.starts_with("Udp:")).nth(1);
     values.and_then(|line| line.split_whitespace().nth(4)?.parse().ok()).unwrap_or(0)
+}
+
+/// The TCP segments with data that clients have received and sent.
+///
+/// On the loopback interface, each short write of a server is one segment, and each of its reads takes at least one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Segments {
+    pub(crate) received: u64,
+    pub(crate) sent: u64,
+}
+
+impl Segments {
+    #[expect(unsafe_code, reason = "rustix does not offer TCP_INFO")]
+    pub(crate) fn of<'a>(streams: impl Iterator<Item = &'a TcpStream>) -> io::Result<Self> {
+        let mut sum = Self::default();
+        for stream in streams {
+            // Linux's `tcp_info`, up to `tcpi_data_segs_in` and `tcpi_data_segs_out`.
+            let mut info = [0_u32; 40];
+            let mut len = size_of_val(&info) as libc::socklen_t;
+            let (socket, into) = (stream.as_raw_fd(), info.as_mut_ptr().cast());
+            // SAFETY: The kernel writes at most `len` bytes, and any bytes are valid numbers.
+            if unsafe { libc::getsockopt(socket, libc::SOL_TCP, libc::TCP_INFO, into, &mut len) }
+                != 0
+            {
+                return Err(io::Error::last_os_error());
+            }
+            let [.., received, sent] = info;
+            sum.received += u64::from(received);
+            sum.sent += u64::from(sent);
+        }
+        Ok(sum)
+    }
 }
 
 /// Measures processes from its start to its end.

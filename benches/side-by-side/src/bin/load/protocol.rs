@@ -1,10 +1,16 @@
 //! The protocols of the servers: how a client joins a room, sends a message, and resumes its session.
 
+use std::{io, net::SocketAddr};
+
 use clap::ValueEnum;
 use serde_json::Value;
 
+use crate::{frame, script::Script};
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum Protocol {
+    /// That of `exosphere.js`, where a channel is a room.
+    Script,
     /// The path names the room, and each frame is a message.
     Bare,
     /// The protocol of Atmosphere, by which clients of exosphere resume a session.
@@ -29,6 +35,7 @@ pub(crate) struct Session {
     id: String,
     /// The position of the last message that the client received.
     offset: String,
+    script: Script,
 }
 
 impl Session {
@@ -39,8 +46,9 @@ impl Session {
 
 impl Protocol {
     /// Returns the path and the query of the request that opens the WebSocket.
-    pub(crate) fn target(self, session: &Session) -> String {
+    pub(crate) fn target(self, session: &Session, at: SocketAddr) -> String {
         match self {
+            Self::Script => Script::target(at),
             Self::Bare => format!("/chat/{}", session.room),
             Self::Exosphere => format!(
                 "/chat/{}?X-atmo-protocol=true&X-Atmosphere-Transport=websocket\
@@ -56,6 +64,7 @@ impl Protocol {
     /// Handles a new WebSocket. Returns what the client sends first.
     pub(crate) fn handle_open(self, session: &mut Session) -> Option<String> {
         session.is_joined = self == Self::Bare;
+        session.script = Script::default();
         (self == Self::Centrifugo).then(|| {
             let Session { room, id, offset, resumes, .. } = session;
             let recover = match resumes {
@@ -70,9 +79,19 @@ impl Protocol {
         })
     }
 
-    /// Handles a text from the server. Returns the answer.
-    pub(crate) fn handle_text(self, text: &[u8], session: &mut Session) -> Option<String> {
-        match self {
+    /// Handles a text from the server, and appends the answers to `frames`.
+    pub(crate) fn handle_text(
+        self,
+        text: &[u8],
+        session: &mut Session,
+        frames: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let answer = match self {
+            Self::Script => {
+                session.script.handle(&session.room, text, frames)?;
+                session.is_joined = session.script.is_subscribed;
+                None
+            }
             Self::Bare => None,
             Self::Exosphere => {
                 // The first text has the id, and all others are messages.
@@ -85,7 +104,11 @@ impl Protocol {
             }
             Self::Namespaces | Self::SocketIo => self.handle_packet(text, session),
             Self::Centrifugo => handle_replies(text, session),
+        };
+        if let Some(answer) = answer {
+            frame::write(frame::TEXT, answer.as_bytes(), frames);
         }
+        Ok(())
     }
 
     /// Handles a packet of Engine.IO, and the packet of Socket.IO in it.
@@ -124,16 +147,19 @@ impl Protocol {
         }
     }
 
-    /// Returns the text by which a client sends `message` to its room.
-    pub(crate) fn send(self, room: &str, message: &str) -> String {
-        match self {
+    /// Appends the frame by which a client sends `message` to its room.
+    pub(crate) fn send(self, session: &mut Session, message: &str, frames: &mut Vec<u8>) {
+        let room = &session.room;
+        let text = match self {
+            Self::Script => return session.script.push(room, message, frames),
             Self::Bare | Self::Exosphere => message.to_owned(),
             Self::Namespaces => format!(r#"42/chat/{room},["message","{message}"]"#),
             Self::SocketIo => format!(r#"42["say","{room}","{message}"]"#),
             Self::Centrifugo => {
                 format!(r#"{{"id":3,"publish":{{"channel":"{room}","data":"{message}"}}}}"#)
             }
-        }
+        };
+        frame::write(frame::TEXT, text.as_bytes(), frames);
     }
 }
 

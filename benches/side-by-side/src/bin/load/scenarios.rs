@@ -8,7 +8,7 @@ use crate::{
     Scenario, Target,
     crowd::{Crowd, Received, TIMEOUT},
     driven,
-    meter::{self, Cost, Meter, now},
+    meter::{self, Cost, Meter, Segments, now},
 };
 
 /// After joining, clients wait so long until they are surely known on all nodes.
@@ -95,12 +95,14 @@ fn fanout(target: &Target, clients: usize, burst: usize, duration: Duration) -> 
         }
         Ok((deliveries, times))
     };
-    send_until(&mut crowd, now() + duration / 4)?;
+    send_until(&mut crowd, now() + Duration::from_secs_f64(target.warm_up))?;
+    let before = crowd.segments()?;
     let meter = Meter::start(&target.pids);
     let (deliveries, times) = send_until(&mut crowd, now() + duration)?;
     let (cost, lost) = (meter.stop(), crowd.lost);
+    let calls = writes_and_reads(before, crowd.segments()?, deliveries);
     crowd.leave()?;
-    Ok(merged([per_message(cost, deliveries), latencies(times), json!({ "lost": lost })]))
+    Ok(merged([per_message(cost, deliveries), calls, latencies(times), json!({ "lost": lost })]))
 }
 
 fn small_rooms(
@@ -119,10 +121,7 @@ fn small_rooms(
     // The first member of each room, then the second, and so on.
     let in_turn = |member: usize| (0..rooms).map(move |room| room * members + member);
     let senders: Vec<_> = (0..members).flat_map(in_turn).collect();
-    let pace = Pace { rate, duration };
-    let (cost, sent, times) = pace.send(&mut crowd, target, &senders, |_| true)?;
-    let received = times.len() as f64 / (sent as f64 * members as f64);
-    Ok(merged([per_message(cost, sent), latencies(times), json!({ "received": received })]))
+    Pace { rate, duration, readers: members as u64 }.send(&mut crowd, target, &senders, |_| true)
 }
 
 fn pair(target: &Target, rate: f64, duration: Duration) -> io::Result<Value> {
@@ -131,11 +130,8 @@ fn pair(target: &Target, rate: f64, duration: Duration) -> io::Result<Value> {
     let reader = crowd.add(target.at[target.at.len() - 1], "pair".to_owned());
     crowd.join(|_| {})?;
     pass(&mut crowd, 2 * SETTLE, |_| {})?;
-    let (pace, is_reader) =
-        (Pace { rate, duration }, |message: &Received| message.client == reader);
-    let (cost, sent, times) = pace.send(&mut crowd, target, &[sender], is_reader)?;
-    let received = times.len() as f64 / sent as f64;
-    Ok(merged([per_message(cost, sent), latencies(times), json!({ "received": received })]))
+    let is_reader = |message: &Received| message.client == reader;
+    Pace { rate, duration, readers: 1 }.send(&mut crowd, target, &[sender], is_reader)
 }
 
 fn connect(target: &Target, clients: usize) -> io::Result<Value> {
@@ -204,23 +200,27 @@ struct Pace {
     /// Messages per second.
     rate: f64,
     duration: Duration,
+    /// How many deliveries of each message count.
+    readers: u64,
 }
 
 impl Pace {
-    /// Lets `senders` send in turn. Returns the cost, the number of messages, and the latency of each delivery
-    /// that `counts`. Latencies begin when a message is due, even if the clients are too busy to send it.
+    /// Lets `senders` send in turn. Returns the cost of a message, and the latency of each delivery that
+    /// `counts`. Latencies begin when a message is due, even if the clients are too busy to send it.
     fn send(
         self,
         crowd: &mut Crowd,
         target: &Target,
         senders: &[usize],
         counts: impl Fn(&Received) -> bool,
-    ) -> io::Result<(Cost, u64, Vec<Duration>)> {
+    ) -> io::Result<Value> {
         let step = Duration::from_secs_f64(1.0 / self.rate);
-        let warm_up = (self.rate / 2.0).ceil() as u64;
+        let warm_up = (self.rate * target.warm_up).ceil() as u64;
         let count = (self.duration.as_secs_f64() * self.rate) as u64;
         let (started, mut meter, mut times) = (now() + step, None, Vec::new());
+        let deliveries = Cell::new(0);
         let mut receive = |message: Received| {
+            deliveries.set(deliveries.get() + u64::from(counts(&message)));
             if message.number >= warm_up && counts(&message) {
                 times.push(now().saturating_sub(message.sent));
             }
@@ -231,15 +231,21 @@ impl Pace {
                 crowd.turn(left, &mut receive)?;
             }
             if number == warm_up {
-                meter = Some(Meter::start(&target.pids));
+                deliveries.set(0);
+                meter = Some((crowd.segments()?, Meter::start(&target.pids)));
             }
             crowd.send(senders[number as usize % senders.len()], number, 1, due)?;
         }
         pass(crowd, step.max(Duration::from_millis(20)), &mut receive)?;
-        let cost = meter.ok_or_else(|| io::Error::other("no message was sent"))?.stop();
+        let (before, meter) = meter.ok_or_else(|| io::Error::other("no message was sent"))?;
+        // A server that falls behind has not paid for all that was sent.
+        let (cost, delivered) = (meter.stop(), deliveries.get() / self.readers);
+        let calls = writes_and_reads(before, crowd.segments()?, delivered);
         pass(crowd, SETTLE, &mut receive)?; // Late messages count as received.
+        let received = times.len() as f64 / (count * self.readers) as f64;
+        let more = json!({ "received": received, "lost": crowd.lost });
         crowd.leave()?;
-        Ok((cost, count, times))
+        Ok(merged([per_message(cost, delivered), calls, latencies(times), more]))
     }
 }
 
@@ -285,6 +291,12 @@ fn per_message(cost: Cost, count: u64) -> Value {
         "server_load": share(cost.cpu, cost.wall),
         "clients_load": share(cost.clients, cost.wall),
     })
+}
+
+/// Returns the server's writes to clients, and the most reads with data that it can have made, for each of `count`.
+fn writes_and_reads(before: Segments, after: Segments, count: u64) -> Value {
+    let each = |from: u64, to: u64| to.saturating_sub(from) as f64 / (count as f64).max(1.0);
+    json!({ "writes": each(before.received, after.received), "reads": each(before.sent, after.sent) })
 }
 
 fn share(part: Duration, whole: Duration) -> f64 {
