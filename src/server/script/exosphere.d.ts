@@ -420,7 +420,8 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * Pass `forget` after a sign-out: it drops the user's pushes, session and storage at once, also without a connection.
    *
    * Pushes made after this call wait for the connection. If only a later `renew` connects, no node has said whose they
-   * were. They are sent if the user is the same before and after, unless `parameters` has shown another one between.
+   * were. They are sent if the user is the same before and after, and the node takes the `parameters` of that
+   * time for this user's. A cookie of that time cannot be checked, so always pass `forget` after a sign-out.
    */
   renew(options?: { forget?: boolean }): Promise<void>;
   /**

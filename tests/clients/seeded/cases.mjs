@@ -111,7 +111,7 @@ const CASES = {
   async "a push between two renewals without a connection is sent, unless it was another user's"(world) {
     for (const [between, after, reloads] of [["ana", "ana"], ["ana", "ana", "reload"], ["bob", "ana"], ["bob", "ana", "reload"], ["ana", "bob"]]) {
       let user = "ana";
-      const options = { persist: `${between} ${after} ${reloads}`, parameters: () => ({ user }) };
+      const options = { persist: `${between} ${after} ${reloads}`, parameters: () => ({ user: reloads ? user : `${user}/${world.clock.now}` }) };
       const page = await world.open(options);
       world.line.set("down");
       user = between;

@@ -187,7 +187,8 @@ export class Cluster {
 
   /** Returns the user of a request, which is "" for a guest. Returns undefined for a refusal. */
   #identify({ query, cookie }) {
-    const user = query.get("user") ?? cookie ?? "";
+    // What follows a slash makes tokens of one user differ.
+    const user = query.get("user")?.split("/")[0] ?? cookie ?? "";
     const until = Number(query.get("until") ?? Infinity);
     if (until <= this.#clock.now || (user === "" && !this.admitsGuests)) return undefined;
     return { user, left: this.knowsExpiry && until !== Infinity ? until - this.#clock.now : undefined };

@@ -114,6 +114,7 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   last.push("00000000000000dd.1", `t/project/long\n${"x".repeat(40_000)}`);
   await wait(() => kinds.endsWith("="));
   told.push(kinds);
+  for (const user of ["ana", "bob"]) await request({ user, "X-Atmosphere-tracking-id": last.hello.session }, { method: "POST" });
   return told;
 }
 

@@ -49,7 +49,7 @@ const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "mov
  * @property {any[]} timers
  * @property {number} since
  * @property {import("./transports.js").Wire} [wire]
- * @property {(more: object) => string} [address] Returns the URL of a request of this connection.
+ * @property {(more: object, parameters?: object) => string} [address] Returns the URL of a request of this connection.
  * @property {string | null} [viewed] Whose presence the connection has asked for.
  * @property {RequestCredentials} [credentials]
  * @property {string} [stray] A session that the node has begun, and that the client does not want.
@@ -105,6 +105,7 @@ export class Client {
       onHello: (hello, expired) => this.#open(hello, expired),
       onClose: (code, reason) => this.#lose(closedWith(code, reason)),
       admits: (hello) => this.#admits(hello),
+      postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, limit: this.#limits.post }),
       onCluster: (origins) => options.discover !== false && this.#dialing.learn(origins),
       onDoubt: (since) => this.#heard < since && this.#checkSilence(SILENCE_LIMIT_MS),
       onStale: () => this.#phase.name === "open" && this.#reconnect(),
@@ -290,8 +291,8 @@ export class Client {
     const postman = this.#postman;
     postman.owner.writer.parameters = { ...parameters };
     const wanted = this.#wanted;
-    const address = (/** @type {object} */ more) => withQuery(url, {
-      ...parameters,
+    const address = (/** @type {object} */ more, own = parameters) => withQuery(url, {
+      ...own,
       "X-Exosphere-Postman": VERSION,
       "X-Atmosphere-tracking-id": phase.stray ?? postman.session ?? "0",
       "X-Exosphere-Cluster": partsOf(url).host,

@@ -110,7 +110,8 @@ async function failureOf(url, response, { method, credentials }) {
   const reason = isNodes && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText;
   const closed = closedWith(isNodes ? CODE_OF[status] : undefined, reason);
   const isDiverted = response.ok || isRedirect(response);
-  const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : `${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
+  const refusal = `${reason ? "" : "status "}${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
+  const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : refusal;
   const lacksCookies = credentials === undefined && isCrossOrigin(url) && (status === 401 || status === 410);
   return {
     ...closed,

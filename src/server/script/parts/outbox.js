@@ -58,6 +58,11 @@ export class Outbox {
     return [...this.pushes, ...this.#held].filter(({ message }) => message !== SILENT).length;
   }
 
+  /** @returns {import("./owner.js").Writer | undefined} A writer about whom the node must be asked. */
+  get doubted() {
+    return [...this.pushes, ...this.#held].find(({ writer }) => writer.isDoubted)?.writer;
+  }
+
   /** The writer of new pushes. */
   get writer() {
     return this.#owner.writer;
@@ -116,10 +121,12 @@ export class Outbox {
   transmit(connection) {
     this.#connection = connection;
     let ahead = 0;
+    let isHeldUp = false;
     for (const push of this.pushes.slice(0, WINDOW)) {
       ahead += push.text.length * MS_PER_CHARACTER;
       push.due ??= now() + this.#interval + ahead;
-      if (push.connection !== connection && this.#hooks.send(push.text, push.key)) {
+      isHeldUp ||= push.writer.isDoubted;
+      if (!isHeldUp && push.connection !== connection && this.#hooks.send(push.text, push.key)) {
         Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
         if (push.change !== undefined && !push.wasSent) this.#keep(Object.assign(push, { wasSent: true }));
       }
@@ -144,7 +151,7 @@ export class Outbox {
    */
   disown(owns, error) {
     const foreign = this.#take(({ writer }) => !owns(writer));
-    for (const push of [...this.pushes, ...this.#held]) push.writer = this.writer;
+    for (const push of [...this.pushes, ...this.#held]) if (!push.writer.isDoubted) push.writer = this.writer;
     this.updateStore();
     for (const push of foreign) this.#fail(push, error);
   }

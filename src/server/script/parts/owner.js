@@ -15,6 +15,7 @@ const ONE_SIGN_IN_MS = 3000;
  * @property {number} [since]
  * @property {string} [follows] The user before a writer whom no node has named.
  * @property {Record<string, any>} [parameters] Those of the writer's last attempt.
+ * @property {boolean} [isDoubted] True until the node has said whose those parameters are. The writer's pushes wait.
  */
 
 export class Owner {
@@ -42,7 +43,7 @@ export class Owner {
     const { user, isInSession, follows = this.key } = writer;
     if (user === undefined && (isInSession || this.#presumed !== undefined)) return this.#presumed;
     const isUnnamed = user === undefined || writer.follows !== undefined;
-    return (isUnnamed && writer.wasOffline && !differs(writer, this.#parameters) ? follows : user) ?? NOBODY;
+    return (isUnnamed && writer.wasOffline && fits(writer, this.#parameters ?? {}) ? follows : user) ?? NOBODY;
   }
 
   /** @type {(user: string | undefined) => Writer} Returns the writer of a push that was stored with this key. */
@@ -101,22 +102,23 @@ export class Owner {
   greet(user, resumed) {
     const hasChanged = !resumed && user !== undefined && this.key !== undefined && this.key !== user;
     const { parameters } = this.writer;
-    const before = this.#parameters ?? parameters;
+    const before = this.#parameters;
     this.#parameters = parameters;
     this.key = user ?? this.key;
     this.writer.user ??= user;
     this.writer = { user: user ?? (resumed ? this.key : undefined), isInSession: true, parameters };
     this.#presumed = undefined;
     // One user before and after a writer whom no node has named was probably that writer, too.
-    const isBetween = (/** @type {Writer} */ writer) => writer.follows === user && !differs(writer, before, parameters);
-    return { hasChanged, owns: (writer) => user === undefined || (writer.user ?? user) === user || (resumed && writer.isInSession) || isBetween(writer) };
+    const owns = (/** @type {Writer} */ writer) => {
+      const isKnown = user === undefined || (writer.user ?? user) === user || (resumed && writer.isInSession);
+      writer.isDoubted = !isKnown && !fits(writer, before) && !fits(writer, parameters);
+      return isKnown || writer.follows === user;
+    };
+    return { hasChanged, owns };
   }
 }
 
-/**
- * Returns whether a writer had another value for a parameter that is the same before and after, such as a user's token.
- * @type {(writer: Writer, before: Writer["parameters"], after?: Writer["parameters"]) => boolean}
- */
-function differs({ parameters }, before = {}, after = before) {
-  return parameters !== undefined && Object.keys({ ...before, ...parameters }).some((name) => before[name] === after[name] && before[name] !== parameters[name]);
+/** @type {(writer: Writer, known: Writer["parameters"]) => boolean} Returns false if a writer had other parameters, such as another token. */
+function fits({ parameters }, known) {
+  return JSON.stringify(parameters ?? known) === JSON.stringify(known);
 }

@@ -1,7 +1,7 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
 import { Channels, ENVELOPE, NEWS, NO_CHANNELS } from "./channels.js";
-import { bodyOf, isTooLong, Progress, randomEpoch, readMessage } from "./common.js";
+import { bodyOf, isTooLong, Progress, randomEpoch, readMessage, sleep } from "./common.js";
 import { ConnectionError, TimeoutError } from "./errors.js";
 import { Inbox, Seen } from "./inbox.js";
 import { isNamed, Outbox, Questions, refusal, SILENT } from "./outbox.js";
@@ -11,6 +11,7 @@ export const VERSION = 1;
 
 // After how long a promise of `onMessage` is reported, because it holds up all messages.
 const CALLBACK_LIMIT_MS = 60_000;
+const ASK_AGAIN_MS = 1000;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
 
@@ -18,6 +19,7 @@ const OTHER_USER = "the client is another user now";
  * @typedef {object} Connection What the protocol needs of a client.
  * @property {(text: string, key?: string | null) => boolean} send Returns whether there is a connection.
  * @property {(hello: any) => boolean} [admits] Returns false if it has given the connection up.
+ * @property {(parameters: object) => Promise<import("./http.js").Answer>} [postAs] Posts nothing to the session.
  * @property {(urls: string[]) => void} [onCluster]
  * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
  * @property {(code: number, reason: string) => void} [onClose]
@@ -306,12 +308,25 @@ export class Postman {
     this.save();
     // Waiting pushes are sent before those that the application makes when it learns of the connection.
     this.outbox.transmit(connection);
+    this.#clearDoubts(connection);
     this.channels.sync();
     if (tellClient !== undefined) tellClient();
     else if (expired) this.tell("onState", "expired");
     if (from !== null && from !== node && !hasChanged) this.tell("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();
     for (const callback of this.#listeners.get("onOpen") ?? []) callback();
+  }
+
+  /** @param {number} connection Asks whose the parameters of doubted writers are. Only the session's user may post to it. */
+  async #clearDoubts(connection) {
+    for (let writer; this.connection === connection && (writer = this.outbox.doubted);) {
+      const { ok, status } = await this.wire.postAs(writer.parameters);
+      if (this.connection === connection && status < 500 && status !== 429) {
+        writer.isDoubted = false;
+        this.#disown((other) => ok || other !== writer);
+        this.outbox.transmit(connection);
+      } else await sleep(ASK_AGAIN_MS);
+    }
   }
 
   /** @param {{ size?: number, urls?: string[] }} cluster A node of an earlier version says neither. */
