@@ -11,6 +11,7 @@ mod buddies;
 mod certificates;
 mod channels;
 mod chat;
+mod contract;
 mod gate;
 mod grpc;
 mod postgres;

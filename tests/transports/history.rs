@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{self, Place, TIMEOUT, meet, publish, serve, spawn, within};
+use crate::support::{Place, TIMEOUT, meet, publish, serve, spawn, within};
 use exosphere::{
     Filter, History, Limits, Message, Node, Older, SessionId, TopicName,
     client::{Client, Event, OlderMessages},
@@ -116,20 +116,4 @@ async fn a_history_page_omits_messages_that_filters_withhold() {
     let client = Client::builder([format!("ws://{addr}{PATH}")]).connect().await.unwrap();
     let page = client.history(None, 4).await.unwrap();
     assert_eq!((numbers(&page), page.older), (vec![2, 4], Older::Kept));
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn exosphere_js_combines_history_and_live_messages_over_each_transport() {
-    if !support::has_stock_clients() {
-        return;
-    }
-    let place = Place::new("history-script");
-    let (node, addr) = start(&place).await;
-    count(&node, 0..50).await;
-    let output =
-        support::node_js(&["drivers/script/history.mjs", &format!("http://{addr}{PATH}")]).output();
-    let output = output.await.unwrap();
-    let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
-    assert!(output.status.success(), "{told:?}");
 }

@@ -33,8 +33,6 @@ mod requests;
 mod round_robin;
 #[cfg(feature = "client")]
 mod rust_client;
-#[cfg(feature = "client")]
-mod rust_client_users;
 mod slow;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio;

@@ -88,15 +88,6 @@ async fn a_push_is_stored_handled_and_received_by_all() {
     assert_eq!(pusher.push("late").await, Err(PushError::Ended));
 }
 
-#[tokio::test]
-async fn a_session_moves_to_another_node_and_loses_nothing() {
-    let place = Place::new("rust-client-moves");
-    let ((first, one), (second, two)) = (start(&place).await, start(&place).await);
-    meet([&first, &second]).await;
-    let mut client = Client::builder([&one, &two]).connect().await.unwrap();
-    push_while_a_node_ends(&mut client, &first, &second).await;
-}
-
 /// Pushes messages and receives them, each once and in order, while the client's node ends.
 async fn push_while_a_node_ends(client: &mut Client, first: &Node, second: &Node) {
     let session = client.session();

@@ -523,7 +523,7 @@ async function movesOn(scene, end, next, ms) {
   const busy = await client.subscribe(await scene.room());
   const pushes = TEXTS.map((text) => outcome(busy.push(text)));
   await pushes[0];
-  end();
+  const ended = end();
   const [page] = await within(ms, "the client goes on", Promise.all([
     channel.history(5),
     scene.publish(room, "meanwhile"),
@@ -535,6 +535,7 @@ async function movesOn(scene, end, next, ms) {
   await list.change("b");
   await scene.sees(list.items, ["a", "b"]);
   for (const { prepare } of REQUESTS) await (await prepare(scene, client))();
+  await ended;
 }
 
 /** Kills the client's node, and checks that the client finds no other in the time that discovery would take. */

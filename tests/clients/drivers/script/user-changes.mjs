@@ -3,12 +3,10 @@
 //   node drivers/script/user-changes.mjs PROGRAM
 
 import assert from "node:assert/strict";
-import fs from "node:fs";
 import http from "node:http";
 import net from "node:net";
-import { join } from "node:path";
 import { atmosphere, fresh, listen, run, TIMEOUT, until, WebSocket } from "../../support/clients.mjs";
-import { bundle, eventually, home, startNode } from "../../support/processes.mjs";
+import { bundle, eventually, startNode } from "../../support/processes.mjs";
 
 const { connect, plug } = await import("../../../../src/server/script/exosphere.mjs");
 const sees = (list, wanted) => until(() => list.length >= wanted.length, TIMEOUT, () => JSON.stringify(list)).then(() => assert.deepEqual(list, wanted));
@@ -17,10 +15,7 @@ await run(400_000, async () => {
   const nodes = [await startNode(process.argv[2]), await startNode(process.argv[2])];
   for (const node of nodes) await eventually("the nodes have met", async () => (await node.get("/linked")) === "2 of 2");
   const [url, other] = nodes.map((node) => `${node.url}/rt/live`);
-  for (const transport of ["websocket", "sse", "long-polling"]) {
-    await followsItsUser(url, transport);
-    await renewsAStaleToken(url, transport);
-  }
+  for (const transport of ["websocket", "sse", "long-polling"]) await followsItsUser(url, transport);
   await isThrownOutBetweenPolls(url);
   await namesSenders(url, other);
   await runsInReactNative(url);
@@ -63,22 +58,6 @@ async function isThrownOutBetweenPolls(url) {
   other.push("sign out");
   await until(() => other.state === "closed", TIMEOUT, "the node ends the sessions");
   assert.match(await poll(`&X-Atmosphere-tracking-id=${session}&X-Exosphere-Series=${series}.1`), /signed out/);
-}
-
-async function renewsAStaleToken(url, transport) {
-  let tokens = 0;
-  const [heard, errors] = [[], []];
-  const revoke = () => fs.writeFileSync(join(home, `${transport}-${tokens}`), "");
-  const client = connect(url, { json: true, transports: [transport], parameters: () => ({ user: "ana", token: `${transport}-${++tokens}` }), onError: (error) => errors.push(error) });
-  await client.ask("where?");
-  revoke();
-  const channel = client.subscribe(`/project/stale-${transport}`, { onMessage: (text) => void heard.push(text) });
-  await channel.ready;
-  revoke();
-  await channel.push("kept");
-  await sees(heard, ["kept"]);
-  assert.deepEqual([errors, client.transport], [[], transport]);
-  client.close();
 }
 
 async function namesSenders(...urls) {
