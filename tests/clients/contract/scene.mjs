@@ -23,6 +23,12 @@ function write(name, text) {
 
 const idOf = (topic) => topic.split("/").at(-1);
 
+/** Returns the URLs in a node's hello. */
+async function urlsOf({ url, port }) {
+  const answer = await fetch(`${url}/room/0?X-Exosphere-Postman=1&X-Atmosphere-Transport=long-polling&X-Exosphere-Cluster=127.0.0.1:${port}`);
+  return JSON.parse(/"urls":(\[.*?\])/.exec(await answer.text())?.[1] ?? "[]");
+}
+
 export class Cluster {
   /** The live nodes. */
   nodes = [];
@@ -33,7 +39,7 @@ export class Cluster {
     this.#program = program;
   }
 
-  /** Starts a node, and waits until it is linked to all others. */
+  /** Starts a node, and waits until each node knows that all take clients. */
   async start(publicUrl = "") {
     const variables = { EXOSPHERE_CLUSTER: this.#name, EXOSPHERE_BIND: "127.0.0.1:0", EXOSPHERE_PUBLIC_URL: publicUrl };
     const child = start(this.#program, [], { variables });
@@ -52,7 +58,7 @@ export class Cluster {
     };
     const node = { id, url, port: Number(port), post, kill: () => end("SIGKILL"), drain: () => end("SIGTERM") };
     this.nodes.push(node);
-    for (const each of this.nodes) await eventually("the nodes meet", async () => Number(await each.post("/linked")) >= this.nodes.length - 1);
+    for (const each of this.nodes) await eventually("the nodes meet", async () => (await urlsOf(each)).length === this.nodes.length);
     return node;
   }
 }
@@ -89,13 +95,14 @@ export class Scene {
     return line;
   }
 
-  /** Starts the client with the URLs of these lines or nodes. */
+  /** @param {{ url: string }[]} places The lines or nodes whose URLs the client is given. */
   open(places = this.lines, options = {}) {
     const urls = places.map(({ url }) => url + this.path);
     const report = (event, text = "") => this.events.push({ event, text });
     this.client = this.#open({ urls, transport: this.transport, tokenFile: join(home, this.#tokenFile), ...options }, report);
   }
 
+  /** @param {{ url: string }[]} places */
   async connect(places = this.lines, options = {}) {
     this.open(places, options);
     await this.reports("connected");

@@ -46,7 +46,6 @@ async fn main() {
     let node = builder.from_env().start().await.unwrap();
     node.drain_on_signal();
     let app = Router::new()
-        .route("/linked", post(linked))
         .route("/publish/{*topic}", post(publish))
         .route("/remove/{*topic}", post(remove))
         .route("/tell/{user}", post(tell))
@@ -110,13 +109,6 @@ async fn append(session: Session, message: Message) -> Result<(), Close> {
 fn items_of(id: &str) -> Vec<String> {
     let text = fs::read_to_string(format!("list-{id}")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
-}
-
-/// Returns to how many peers the node has a link.
-async fn linked(State(node): State<Node>) -> String {
-    let members = node.members().current();
-    let is_linked = |id| node.look(|core| !core.is_restoring() && core.is_linked(id));
-    members.members().iter().filter(|member| is_linked(member.id)).count().to_string()
 }
 
 async fn publish(State(node): State<Node>, Path(topic): Path<String>, text: String) {
