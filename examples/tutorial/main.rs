@@ -68,8 +68,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .authenticate(authenticate)
         .authorize("/chat/{room}", members_only)
         .rate_limit("*", rates)
-        .public_url(format!("http://127.0.0.1:{port}"))
-        .allow_origin("http://127.0.0.1:*")
         .from_env()
         .start()
         .await?;

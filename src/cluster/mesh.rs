@@ -263,7 +263,6 @@ pub(crate) enum MeshError {
 pub(crate) struct Mesh {
     local: Arc<LocalNode>,
     announcement: Mutex<Announcement>,
-    announcing: tokio::sync::Mutex<()>,
     roster: watch::Receiver<Roster>,
     events: broadcast::Receiver<MemberEvent>,
     /// The licence and the permit of this node, if it has a node limit.
@@ -343,18 +342,7 @@ impl Mesh {
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let announcement = Mutex::new(announcement);
-        let announcing = Default::default();
-        Ok(Self {
-            local,
-            announcement,
-            announcing,
-            roster,
-            events,
-            limit,
-            cookie_keys,
-            security,
-            plane,
-        })
+        Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
     }
 
     /// Returns the address at which peers reach this node.
@@ -417,13 +405,15 @@ impl Mesh {
 
     /// Changes what this node announces to all others.
     pub(crate) async fn announce(&self, change: impl FnOnce(&mut Announcement)) {
-        let _in_order = self.announcing.lock().await;
-        let announcement = {
-            let mut announcement = self.announcement.lock();
-            change(&mut announcement);
-            announcement.clone()
-        };
-        self.local.gossip.announce(&announcement).await;
+        change(&mut self.announcement.lock());
+        loop {
+            let announcement = self.announcement();
+            self.local.gossip.announce(&announcement).await;
+            // Another change may have overtaken this one.
+            if announcement == self.announcement() {
+                return;
+            }
+        }
     }
 
     /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves.

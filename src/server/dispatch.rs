@@ -203,9 +203,7 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let applicant = self.identify(parts, Some(&path), added).await?;
         negotiation.holder = applicant.holder().clone();
-        if negotiation.postman {
-            negotiation.vantage = vantage_of(parts, &self.hub);
-        }
+        negotiation.vantage = vantage_of(parts, &self.hub);
         if negotiation.purpose == Purpose::Close {
             return self.close(&negotiation, &applicant, &path).await;
         }

@@ -98,10 +98,14 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
     let mut client = support::Client::new(at(ports[1]), room).await;
     let pid = Pid::from_raw(nodes[1].id().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
-    let support::Received::Closed(1001, reason) = client.next().await else {
+    let support::Received::Closed(1001, _) = client.next().await else {
         panic!("the client is not sent away")
     };
-    let other = reason.strip_prefix("go to http://").unwrap().parse().unwrap();
     let origin = format!("Origin: http://{}", at(ports[1]));
-    assert_eq!(request(other, "OPTIONS", room, &[&origin], b"").await.status / 100, 2);
+    within(TIMEOUT, "another node lets the page in", async {
+        while request(at(ports[0]), "OPTIONS", room, &[&origin], b"").await.status != 200 {
+            sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
 }
