@@ -13,7 +13,6 @@
 //!             task <--+    a connection to one node, and then to another
 //! ```
 
-mod asking;
 mod backoff;
 mod channels;
 mod connector;
@@ -26,7 +25,6 @@ mod nodes;
 mod outbox;
 mod owner;
 mod polls;
-mod presence;
 mod progress;
 mod questions;
 mod requests;

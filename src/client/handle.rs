@@ -1,6 +1,8 @@
 //! The public API of the client: [`Client`], [`ClientBuilder`] and [`Pusher`], and their errors.
 
+mod asking;
 mod connection;
+mod presence;
 
 use std::{
     fmt,
@@ -290,7 +292,7 @@ pub struct ClientBuilder {
     dialer: Option<Dialer>,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
-    pub(super) answering: Option<Answering>,
+    answering: Option<Answering>,
 }
 
 // A builder only stores its settings. It does not call the function that renews a credential.
@@ -299,7 +301,7 @@ impl RefUnwindSafe for ClientBuilder {}
 
 impl ClientBuilder {
     /// Sets how long the client waits for an acknowledgement before it sends pushes again. While
-    /// none comes, this time doubles, with some jitter, to 60 s at most.
+    /// none comes, this time doubles, with some jitter, to 60 s at most. A long push gets a second more for each 4 KB.
     ///
     /// Defaults to 5 s. A node recognizes pushes that it already has, so a shorter time costs only traffic.
     pub const fn ack_interval(mut self, interval: Duration) -> Self {
@@ -401,7 +403,7 @@ impl ClientBuilder {
         self
     }
 
-    pub(super) fn add(mut self, name: String, value: Value) -> Self {
+    fn add(mut self, name: String, value: Value) -> Self {
         self.headers.retain(|header| !header.name.eq_ignore_ascii_case(&name));
         self.headers.push(Header { name, value });
         self

@@ -85,10 +85,13 @@ impl Nodes {
         }
     }
 
-    pub(super) fn handle_hello(&mut self) {
+    pub(super) fn handle_hello(&mut self, view: Option<&ClusterView>, dice: &mut Dice) {
         self.accepted = Some(self.current().clone());
         self.search = Search::default();
         self.size = None;
+        if let Some(view) = view {
+            self.handle_view(view, dice);
+        }
     }
 
     /// Replaces the learned nodes with those that the current node names.

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::errors::PushError;
+use super::{errors::PushError, progress::time_to_send};
 use crate::{
     id::PushKey,
     message::Message,
@@ -165,7 +165,7 @@ impl Outbox {
             let push = self.queue.get(self.at(number)?)?.clone();
             self.cursor += 1;
             self.sent = self.sent.max(self.cursor);
-            self.due.get_or_insert(now + self.retry_after);
+            self.due = self.due.or_else(|| Some(self.next_due(now)));
             self.check();
             if let Some((_, message)) = push {
                 let key = PushKey::Counted { epoch: self.epoch, number };
@@ -193,6 +193,12 @@ impl Outbox {
         }
     }
 
+    /// Returns until when the oldest push must be acknowledged.
+    fn next_due(&self, now: Instant) -> Instant {
+        let oldest = self.queue.front().and_then(Option::as_ref);
+        now + self.retry_after + time_to_send(oldest.map_or(0, |(_, message)| message.len()))
+    }
+
     fn at(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.oldest)?).ok()
     }
@@ -202,7 +208,7 @@ impl Outbox {
         self.oldest += 1;
         self.cursor = self.cursor.max(self.oldest);
         self.reset_backoff();
-        self.due = (self.oldest < self.cursor).then(|| now + self.retry_after);
+        self.due = (self.oldest < self.cursor).then(|| self.next_due(now));
     }
 
     fn drop_refused(&mut self, now: Instant) {
@@ -356,6 +362,15 @@ mod tests {
         world.acknowledge(1);
         assert_eq!(world.wait(), INTERVAL);
         assert_eq!(world.numbers(), [2]);
+    }
+
+    #[test]
+    fn a_long_push_gets_time_to_arrive() {
+        let mut world = World::new(1);
+        world.outbox.push("x".repeat(400_000).into());
+        world.numbers();
+        world.acknowledge(1);
+        assert_eq!(world.wait(), INTERVAL + Duration::from_secs(100));
     }
 
     #[test]

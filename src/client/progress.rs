@@ -15,6 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{connector::Stream, machine::Machine, shared::Shared};
 
+/// Returns how long so many bytes may take to reach a node. Buffers hide how far they have come.
+pub(super) const fn time_to_send(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 / 4_000)
+}
+
 /// The clock of all waits for acknowledgements and answers.
 #[derive(Debug)]
 pub(super) struct WaitClock {
@@ -57,6 +62,12 @@ impl WaitClock {
     pub(super) fn handle_arriving(&mut self, now: Instant) {
         self.advance(now);
         self.arriving_until = now + Self::REPORT_HOLDS;
+    }
+
+    /// Handles an acknowledgement. Otherwise steady pushes on a fast line would stop the clock for good.
+    pub(super) fn handle_arrived(&mut self, now: Instant) {
+        self.advance(now);
+        self.arriving_until = now;
     }
 
     pub(super) fn handle_lost(&mut self, now: Instant) {

@@ -28,6 +28,7 @@ use tokio_tungstenite::tungstenite::http::{
 use super::{
     connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream, TRACKING_ID},
     machine::Machine,
+    progress::time_to_send,
     shared::Shared,
 };
 use crate::{
@@ -37,9 +38,6 @@ use crate::{
 
 /// How many redirects a request follows.
 const MAX_REDIRECTS: usize = 5;
-
-/// How much longer the answer to a post may take for each byte. Buffers hide how far a body has come.
-const TIME_PER_BYTE: Duration = Duration::from_micros(250);
 
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
@@ -144,7 +142,7 @@ impl<'a> Requests<'a> {
         within: Duration,
     ) -> io::Result<HttpResponse> {
         let Endpoint { connector, address, credentials: accepted } = self.endpoint;
-        let within = within + TIME_PER_BYTE * body.as_ref().map_or(0, Bytes::len) as u32;
+        let within = within + time_to_send(body.as_ref().map_or(0, Bytes::len));
         let mut credentials = accepted.lock().clone();
         // After a sign-out, only the credentials from before can end the session.
         if !matches!(self.purpose, Purpose::Close | Purpose::Check) {

@@ -70,10 +70,7 @@ impl Machine {
                 if let Some(written) = former {
                     self.drop_user(written, now);
                 }
-                self.nodes.handle_hello();
-                if let Some(view) = cluster {
-                    self.nodes.handle_view(&view, &mut self.dice);
-                }
+                self.nodes.handle_hello(cluster.as_ref(), &mut self.dice);
                 self.lacks_channels = !channels;
                 self.handle_hello(session, node, resumed, now);
                 if mem::take(&mut self.is_forgotten) || former.is_some() {
@@ -111,6 +108,7 @@ impl Machine {
             }
             FromNode::Acknowledged { key, level, nodes } => {
                 self.questions.handle_acknowledged(&key);
+                self.wait_clock.handle_arrived(now);
                 let now = self.wait_clock.read(now);
                 self.outbox.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
             }

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{
-    handle::{Client, ClientBuilder, Pusher},
-    questions::Answering,
+use super::{Client, ClientBuilder, Pusher};
+use crate::{
+    client::questions::Answering,
+    message::{AnswerError, Message},
 };
-use crate::message::{AnswerError, Message};
 
 impl Client {
     /// Pushes a message to the handler, and waits for its answer for `within`. Returns `None` if the handler has

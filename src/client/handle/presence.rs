@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{connector::Value, handle::ClientBuilder, inbox::Event};
-use crate::{id::TopicName, proto::wire::postman::Present};
+use super::ClientBuilder;
+use crate::{
+    client::{connector::Value, inbox::Event},
+    id::TopicName,
+    proto::wire::postman::Present,
+};
 
 const HEADER: &str = "X-Exosphere-Presence";
 
@@ -50,7 +54,10 @@ fn encode(people: Vec<String>) -> String {
 }
 
 impl Event {
-    pub(super) fn of_presence(topic: TopicName, present: Result<Present, String>) -> Self {
+    pub(in crate::client) fn of_presence(
+        topic: TopicName,
+        present: Result<Present, String>,
+    ) -> Self {
         match present {
             Ok(Present { count, people }) => {
                 let people = people.map(|people| people.into_iter().map(Into::into).collect());
