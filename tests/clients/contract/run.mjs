@@ -4,7 +4,7 @@
 //   node contract/run.mjs ../../target/debug/contract-{site,puppet} --row "right to write" --client "rust websocket"
 //
 //   --row, --client   regular expressions. The script comes from the source tree, and needs no puppet: pass "-"
-//   --part            some of steps,starts,sequences,clusters,lines
+//   --part            some of steps,starts,sequences,lines,clusters
 //   --seeds           how many sequences there are. `--seeds 7 --row "sequence 7$"` repeats one
 //   --seconds         how long a row may take, unless its line is slow
 
@@ -31,35 +31,43 @@ const seeds = Array.from({ length: Number(named.seeds ?? 2) }, (_, index) => ind
 const SEQUENCES = Object.fromEntries(seeds.map((seed) => [`sequence ${seed}`, (scene) => sequence(scene, seed)]));
 
 const PARTS = {
-  steps: { rows: STEPS, atOnce: 10, ms: ROW_MS, connects: true },
+  steps: { rows: STEPS, atOnce: 5, ms: ROW_MS, connects: true },
   starts: { rows: STARTS, atOnce: 5, ms: ROW_MS },
-  sequences: { rows: SEQUENCES, atOnce: 10, ms: 4 * ROW_MS, connects: true },
-  clusters: { rows: CLUSTERS, atOnce: 3, ms: ROW_MS, hasOwnNodes: true },
-  lines: { rows: LINES, atOnce: Infinity, ms: 240_000, connects: true },
+  sequences: { rows: SEQUENCES, atOnce: 5, ms: 4 * ROW_MS, connects: true },
+  // These begin with work for the nodes, and then only wait.
+  lines: { rows: LINES, atOnce: Infinity, apartMs: 1000, ms: 240_000, connects: true },
+  clusters: { rows: CLUSTERS, atOnce: 2, ms: ROW_MS, hasOwnNodes: true },
 };
 
 const nameOf = ({ kind, transport }) => `${kind} ${transport}`;
 const applies = (row, client) => !EXEMPT.some((exempt) => exempt.row.test(row) && exempt.client.test(nameOf(client)));
 const shared = new Cluster(site);
+const running = [];
 const failed = [];
 let passed = 0;
 
 await run(3_600_000, async () => {
   await shared.start();
   await shared.start();
-  await Promise.all((named.part?.split(",") ?? Object.keys(PARTS)).map((name) => runPart(PARTS[name])));
+  for (const name of named.part?.split(",") ?? Object.keys(PARTS)) await beginPart(PARTS[name]);
+  await Promise.all(running);
   assert.ok(failed.length === 0 && passed > 0, `${failed.length} cases have failed, and ${passed} have passed`);
   return { passed };
 });
 
-async function runPart(part) {
+/** Returns once the last case has begun. */
+async function beginPart(part) {
   const rows = Object.keys(part.rows).filter((row) => row.match(named.row));
   const clients = CLIENTS.filter((client) => nameOf(client).match(named.client));
   const cases = rows.flatMap((row) => clients.filter((client) => applies(row, client)).map((client) => ({ row, client })));
-  await Promise.all(cases.slice(0, part.atOnce).map(async (_, index) => {
-    await sleep(100 * index); // Spreads the work with which rows begin.
-    while (cases.length > 0) await runCase(part, cases.shift());
-  }));
+  const open = new Set();
+  for (const next of cases) {
+    const done = runCase(part, next).then(() => open.delete(done));
+    open.add(done);
+    running.push(done);
+    if (open.size >= part.atOnce) await Promise.race(open);
+    await sleep(part.apartMs ?? 0);
+  }
 }
 
 async function runCase({ rows, ms, connects, hasOwnNodes }, { row, client }) {

@@ -277,6 +277,13 @@ export const STEPS = {
     },
   }))),
 
+  async "renew for the same user fails no open call"(scene, client) {
+    const requests = [];
+    for (const { prepare } of REQUESTS) requests.push(await prepare(scene, client));
+    const list = await client.follow(scene.list());
+    await Promise.all([...requests.map((request) => request()), list.change("a"), client.renew()]);
+  },
+
   async "a push that is too long or refused blocks no other"(scene, client) {
     const channel = await client.subscribe(await scene.room());
     const [long] = await Promise.all(["x".repeat(MIB + 1), "rude", "polite"].map((text) => outcome(channel.push(text))));
@@ -344,6 +351,14 @@ export const STARTS = {
     const older = await allPages(scene.client);
     await publishing;
     await scene.sees(() => [...older, ...scene.client.heard()], TEXTS);
+  },
+
+  async "requests wait for a connection that takes some seconds"(scene) {
+    const client = await scene.connect();
+    const requests = [];
+    for (const { prepare } of REQUESTS) requests.push(await prepare(scene, client));
+    await scene.offline();
+    await Promise.all([...requests.map((request) => request()), sleep(4000).then(() => scene.online())]);
   },
 
   async "with json, a text that is no JSON hides no other message"(scene) {
@@ -438,10 +453,15 @@ export const CLUSTERS = {
 };
 
 /**
- * Rows that mostly wait for a slow or dead line. They begin as the steps do, and all run side by side.
+ * Rows that mostly wait for a slow or dead line. They begin as the steps do, and all run side by side, the longest first.
  * @type {Rows}
  */
 export const LINES = {
+  "a state of 2 MiB passes a slow line once": (scene, client) => passesOnce(scene, "down", 2 * MIB, async () => {
+    const item = noise(2 * MIB);
+    await scene.sees((await client.follow(scene.list(item))).items, [item]);
+  }),
+
   "the largest message passes a slow line once": (scene, client) => passesOnce(scene, "down", MIB, async () => {
     const texts = [noise(MIB), "small"];
     await scene.publish(scene.path, ...texts);
@@ -465,11 +485,6 @@ export const LINES = {
     await scene.sees(client.heard, [`${scene.user}: ${LARGEST_PUSH} bytes`, `${scene.user}: small`]);
   }),
 
-  "a state of 2 MiB passes a slow line once": (scene, client) => passesOnce(scene, "down", 2 * MIB, async () => {
-    const item = noise(2 * MIB);
-    await scene.sees((await client.follow(scene.list(item))).items, [item]);
-  }),
-
   "a long page of history passes a slow line once": (scene, client) => passesOnce(scene, "down", 500_000, async () => {
     const text = noise(500_000);
     const channel = await client.subscribe(await scene.room(text));
@@ -489,6 +504,14 @@ export const LINES = {
       await within(SILENCE_MS[scene.kind] + 5000, "the client notices", scene.reports("interrupted"));
       await scene.publish(scene.path, "later");
       await scene.sees(() => client.heard().slice(1), [...texts, "later"]);
+    },
+  })),
+
+  ...each(REQUESTS.filter(({ kind }) => kind !== "post"), ({ name, kind, prepare }) => ({
+    async [`${name} gets past a node that freezes`](scene, client) {
+      const request = await prepare(scene, client);
+      scene.interceptNext(kind, (line) => void (line.isDead = true));
+      await request();
     },
   })),
 };
@@ -523,10 +546,9 @@ async function movesOn(scene, end, next, ms) {
   const busy = await client.subscribe(await scene.room());
   const pushes = TEXTS.map((text) => outcome(busy.push(text)));
   await pushes[0];
-  const ended = end();
+  const ended = Promise.all([end(), scene.publish(room, "meanwhile")]);
   const [page] = await within(ms, "the client goes on", Promise.all([
     channel.history(5),
-    scene.publish(room, "meanwhile"),
     scene.shows({ node: next.id, session }),
     scene.sees(channel.heard, ["meanwhile"]),
   ]));

@@ -23,7 +23,7 @@ use exosphere::{
 };
 use http::{Response, header::RETRY_AFTER, request::Parts};
 
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main(worker_threads = 4)]
 async fn main() {
     let builder = Node::builder("contract")
         .authenticate(async |request: Parts| {
