@@ -237,7 +237,11 @@ export class Channels {
     if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
       for (let wait = 100; ; wait *= 2) {
-        const [{ error, again, renew, refused, history }] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] });
+        const [{ error, again, renew, refused, history }] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
+          if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null || this.#postman.lacksChannels) throw why;
+          // The session or the credential is another one. The listener notices if the user is, too.
+          return /** @type {any[]} */ ([{ error: why.message, again: true }]);
+        });
         if (refused !== undefined) listener.fail(new Refusal(refused));
         if (history !== undefined) return history;
         if (renew && wait === 100) this.#postman.wire.onStale?.();
