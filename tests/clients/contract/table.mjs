@@ -281,7 +281,11 @@ export const STEPS = {
     const requests = [];
     for (const { prepare } of REQUESTS) requests.push(await prepare(scene, client));
     const list = await client.follow(scene.list());
-    await Promise.all([...requests.map((request) => request()), list.change("a"), client.renew()]);
+    await scene.offline();
+    const calls = Promise.all([...requests.map((request) => request()), list.change("a")]);
+    await sleep(0); // The script sends its requests.
+    scene.online();
+    await Promise.all([calls, client.renew()]);
   },
 
   async "a push that is too long or refused blocks no other"(scene, client) {
