@@ -168,7 +168,8 @@ impl Channels {
 
     /// Returns whether the node has said for all open channels what the client may do now.
     pub(super) fn knows_rights(&self) -> bool {
-        self.all.keys().filter_map(|name| self.open(name)).all(|open| !open.is_outdated)
+        let mut open = self.all.keys().filter_map(|name| self.open(name));
+        open.all(|open| !open.is_outdated) && !self.is_reopening()
     }
 
     /// Returns whether a channel was read-only, and the node has yet to say if it still is.
@@ -192,6 +193,15 @@ impl Channels {
     /// Returns where the first older page of a channel ends, unless the channel has ended.
     pub(super) fn start(&self, name: &str) -> Option<&str> {
         Some(&self.open(name)?.start)
+    }
+
+    /// Returns the request that lets channels begin again. Pushes wait for it, or they would miss what they lead to.
+    pub(super) fn reopening_request(&self) -> Option<&PushKey> {
+        self.asked.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
+    }
+
+    fn is_reopening(&self) -> bool {
+        self.all.iter().any(|(name, channel)| channel.accepted.is_some() && self.is_opening(name))
     }
 
     fn open(&self, name: &str) -> Option<&Open> {

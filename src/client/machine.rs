@@ -445,8 +445,11 @@ impl Machine {
         if self.owner.unnamed().is_some() {
             return passed;
         }
+        if let Some(request) = self.channels.reopening_request() {
+            return passed.or_else(|| self.questions.poll_transmit(Some(request)));
+        }
         let pushed = passed.or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)));
-        let asked = pushed.or_else(|| self.questions.poll_transmit());
+        let asked = pushed.or_else(|| self.questions.poll_transmit(None));
         asked.or_else(|| self.poll_fleeting())
     }
 

@@ -144,9 +144,12 @@ impl ClientQuestions {
         }
     }
 
-    /// Returns the next question or answer to send.
-    pub(super) fn poll_transmit(&mut self) -> Option<FromClient> {
-        let (key, message, is_sent) = self.unstored.iter_mut().find(|(.., is_sent)| !is_sent)?;
+    /// Returns the next question or answer to send, or `only` this one.
+    pub(super) fn poll_transmit(&mut self, only: Option<&PushKey>) -> Option<FromClient> {
+        let (key, message, is_sent) = self
+            .unstored
+            .iter_mut()
+            .find(|(key, _, is_sent)| !is_sent && only.is_none_or(|only| only == key))?;
         *is_sent = true;
         if self.once.remove(key) {
             self.open.insert(key.clone(), true);
@@ -199,7 +202,7 @@ mod tests {
     use super::*;
 
     fn sent(questions: &mut ClientQuestions) -> Vec<String> {
-        let next = || match questions.poll_transmit()? {
+        let next = || match questions.poll_transmit(None)? {
             FromClient::Push { message, .. } => message.as_text().map(str::to_owned),
             FromClient::Confirm(_) | FromClient::Fleeting { .. } => None,
         };
@@ -239,7 +242,7 @@ mod tests {
     fn an_answer_that_is_too_long_becomes_a_refusal() {
         let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("x".repeat(MAX_MESSAGE_BYTES).into()));
-        let Some(FromClient::Push { key, message }) = questions.poll_transmit() else {
+        let Some(FromClient::Push { key, message }) = questions.poll_transmit(None) else {
             panic!("nothing is sent")
         };
         assert_eq!(key, PushKey::answer("1.2", true));

@@ -42,9 +42,6 @@ const MAX_REDIRECTS: usize = 5;
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
 
-/// How long a read waits for a connection.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(4);
-
 /// A node, or a proxy in front of several, and what the client shows there.
 #[derive(Debug)]
 pub(super) struct Endpoint {
@@ -77,7 +74,7 @@ impl<'a> Reading<'a> {
         Self { shared, progressed: clock::now() }
     }
 
-    /// Makes one attempt. The error is `NotConnected` if the client has found no node.
+    /// Makes one attempt. The error is `NotConnected` if the client finds no node for `within`.
     pub(super) async fn get(
         &mut self,
         own: &[OwnHeader],
@@ -90,7 +87,7 @@ impl<'a> Reading<'a> {
                 .then(|| session.zip(shared.endpoint.lock().clone()))
         });
         let (session, endpoint) = shared
-            .within(CONNECTED_WITHIN, live_session)
+            .within(within, live_session)
             .await
             .flatten()
             .ok_or(io::ErrorKind::NotConnected)?;

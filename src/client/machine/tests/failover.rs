@@ -1,8 +1,9 @@
-//! Tests of learned nodes, of slow lines, and of frames that cannot be read.
+//! Tests of learned nodes, of slow lines, of changing users, and of frames that cannot be read.
 
 use serde_json::json;
 
 use super::*;
+use crate::client::channels::Holder;
 
 impl World {
     /// Answers the current attempt with a hello.
@@ -13,6 +14,8 @@ impl World {
             "node": NodeId::from_bits(1).to_string(),
             "resumed": resumed,
             "user": user,
+            "answers": true,
+            "channels": true,
             "cluster": { "size": 2, "urls": urls },
         });
         self.machine.handle_open();
@@ -134,4 +137,23 @@ fn a_forgotten_user_leaves_nothing_even_for_the_same_user() {
     world.greet("ana", false, &[]);
     assert!(matches!(world.machine.inbox.next(), Some(Event::UserChanged { .. })));
     assert_eq!(world.pushes()[0].2, "after");
+}
+
+#[test]
+fn the_next_users_pushes_wait_until_the_channels_have_begun_again() {
+    let accept = |world: &mut World| {
+        let said = world.said();
+        let [FromClient::Push { key, .. }] = &said[..] else { panic!("{said:?}") };
+        let outcomes = r#"[{"topic":"/room","position":"p"}]"#;
+        world.hear(&FromNode::Answer { to: key.clone(), said: Ok(Some(outcomes.into())) });
+    };
+    let mut world = World::told_of(&[]);
+    world.machine.channels.subscribe("/room", Holder::Subscriber { history: 0, presence: false });
+    accept(&mut world);
+    world.machine.renew(world.now);
+    world.machine.push("by bob".into());
+    world.dial();
+    world.greet("bob", false, &[]);
+    accept(&mut world);
+    assert_eq!(world.pushes().len(), 1);
 }
