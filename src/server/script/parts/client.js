@@ -9,7 +9,7 @@
 // `renew` leads from `waiting`, `dialing` and `open` to `asking`. Each phase owns its timers and its connection.
 
 import { isCrossOrigin, partsOf, toHttpUrl, withQuery } from "./address.js";
-import { Limit, listen, now, within } from "./common.js";
+import { Limit, listen, now, sleep, within } from "./common.js";
 import { Dialing } from "./dialing.js";
 import { ConnectionError, Outage, TimeoutError } from "./errors.js";
 import { ANSWER_MS, closedWith, readPage, readState, request, unreachable } from "./http.js";
@@ -530,11 +530,12 @@ export class Client {
     } else if (silence > HEARTBEAT_S * 1500) wire.beat?.();
   }
 
-  /** @type {import("./http.js").Get} */
+  /** @type {import("./http.js").Get} Waits for a connection first. */
   async #get(query) {
+    for (const until = now() + ANSWER_MS; this.#phase.name !== "open" && this.#state !== "closed" && now() < until;) await sleep(100);
     const phase = this.#phase;
-    const away = { why: this.error?.message ?? "the client is not connected", code: this.#state === "closed" ? 1000 : undefined };
-    if (phase.name !== "open") return away;
+    const away = { why: this.error?.message ?? "the client is not connected" };
+    if (phase.name !== "open") return { ...away, code: 1000 };
     const asked = now();
     const answer = await request(phase.address(query), { credentials: phase.credentials, limit: this.#limits.post });
     const { ok, status, isNodes, isLate, origin } = answer;

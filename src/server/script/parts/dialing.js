@@ -147,7 +147,7 @@ export class Dialing {
     if (this.#shorts > 0 && isBroken) this.#strike();
     else if (this.#shorts === 0 && this.#by === 0) this.#trustBest();
     this.#begin(this.#first);
-    if (code === 1001 || (isLate && this.#isLearned)) this.#putLast();
+    if (code === 1001 || isLate) this.#putLast();
     this.#url = this.#at(origin) ?? this.#own[0];
     const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);
     return this.delay(isBroken ? Math.min(1000, delay) : delay);
