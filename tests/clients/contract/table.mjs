@@ -27,6 +27,7 @@ const outcome = (call) => call.then(() => "done", (error) => error.message);
 export const EXEMPT = [
   { row: /^a post /, client: /websocket/, why: "a WebSocket carries the pushes itself" },
   { row: /^a channel's page /, client: /script/, why: "it asks over its connection" },
+  { row: /without spinning/, client: /script/, why: "nothing polls a promise" },
   { row: /with json/, client: /rust/, why: "the application parses each message itself" },
 ];
 
@@ -363,6 +364,14 @@ export const STARTS = {
     for (const { prepare } of REQUESTS) requests.push(await prepare(scene, client));
     await scene.offline();
     await Promise.all([...requests.map((request) => request()), sleep(4000).then(() => scene.online())]);
+  },
+
+  async "a task waits for a state and for events without spinning"(scene) {
+    const client = await scene.connect();
+    for (const line of scene.lines) line.bytesPerSecond = 16_000;
+    await client.follow(scene.list(noise(32_000)));
+    const { wakes } = /** @type {any} */ (await client.facts());
+    assert.ok(wakes < 1000, `the task has woken ${wakes} times`);
   },
 
   async "with json, a text that is no JSON hides no other message"(scene) {

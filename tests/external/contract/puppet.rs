@@ -5,7 +5,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use std::{cell::RefCell, collections::HashMap, fmt::Debug, fs, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    fmt::Debug,
+    fs,
+    future::poll_fn,
+    time::Duration,
+};
 
 use exosphere::{
     Older,
@@ -18,9 +25,11 @@ use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 type Outcome = Result<Value, String>;
 
 #[derive(Default)]
-struct Holders {
+struct Puppet {
     channels: RefCell<HashMap<u64, Channel>>,
     states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
+    /// How often the task has looked for an event.
+    wakes: Cell<u64>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -31,14 +40,18 @@ async fn main() {
         Err(error) => return println!("{}", json!({"event": "error", "text": describe(error)})),
     };
     println!("{}", json!({"event": "connected"}));
-    let holders = Holders::default();
+    let puppet = Puppet::default();
     let mut running = FuturesUnordered::new();
     let mut lines = BufReader::new(stdin()).lines();
     loop {
+        let next = poll_fn(|cx| {
+            puppet.wakes.set(puppet.wakes.get() + 1);
+            client.poll_next_unpin(cx)
+        });
         tokio::select! {
             biased;
             Some(()) = running.next() => {}
-            Some(event) = client.next() => println!("{}", to_json(event)),
+            Some(event) = next => println!("{}", to_json(event)),
             line = lines.next_line() => {
                 let Some(line) = line.unwrap() else { break };
                 let call: Value = serde_json::from_str(&line).unwrap();
@@ -48,7 +61,7 @@ async fn main() {
                     let page = client.history(call["before"].as_str(), limit(&call)).await;
                     answer(&id, page.map(to_page).map_err(describe));
                 } else {
-                    running.push(holders.begin(&client, call).map(move |done| answer(&id, done)));
+                    running.push(puppet.begin(&client, call).map(move |done| answer(&id, done)));
                 }
             }
         }
@@ -69,7 +82,7 @@ async fn connect(options: &Value) -> Result<Client, ConnectError> {
     builder.connect().await
 }
 
-impl Holders {
+impl Puppet {
     fn begin(&self, client: &Client, call: Value) -> LocalBoxFuture<'_, Outcome> {
         let id = call["id"].as_u64().unwrap();
         let text = call["text"].as_str().unwrap_or_default().to_owned();
@@ -110,6 +123,7 @@ impl Holders {
                 let facts = json!({
                     "node": client.node().to_string(),
                     "nodes": client.nodes(),
+                    "wakes": self.wakes.get(),
                     "user": client.user(),
                     "isConnected": client.state() == ConnectionState::Connected,
                     "session": client.session().to_string(),
