@@ -201,7 +201,7 @@ impl Client {
     ///
     /// Dropping the future ends the session all the same.
     pub async fn close(mut self) {
-        self.shared.command(|machine| machine.close());
+        self.shared.handle(|machine, _| machine.close());
         let _ = timeout(super::task::CLOSE_WITHIN, &mut self.ended).await;
     }
 
@@ -224,7 +224,7 @@ impl Stream for Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.shared.command(|machine| machine.close());
+        self.shared.handle(|machine, _| machine.close());
     }
 }
 

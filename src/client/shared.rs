@@ -101,16 +101,18 @@ impl Shared {
         }
     }
 
-    /// Runs `act` on the state machine for the connection task, and wakes every task that waits for a change.
+    /// Runs `act` on the state machine, and wakes every task that waits for a change.
     pub(super) fn handle<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
         let done = self.update(act);
         self.news.wake();
+        self.changed.notify_waiters();
         self.transmit.notify_one();
         self.timer.notify_one();
         done
     }
 
-    /// Runs `act` on the state machine for a call by the application, and wakes the connection task.
+    /// Runs `act` on the state machine for a call by the application, and wakes only the connection task.
+    /// Each poll for an event calls this, so waking the application would never end.
     pub(super) fn command<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
         let done = self.update(|machine, _| act(machine));
         self.reading.notify_one();
@@ -214,8 +216,6 @@ impl Shared {
             state.subscribing.clear();
             self.room.close();
         }
-        drop(state);
-        self.changed.notify_waiters();
         done
     }
 
@@ -297,7 +297,7 @@ impl Shared {
                 callers.retain(|caller| !caller.is_closed());
                 !callers.is_empty()
             });
-            self.command(|machine| machine.channels.release(name, &hold));
+            self.handle(|machine, _| machine.channels.release(name, &hold));
         });
         let result =
             self.within(SUBSCRIBE_TIMEOUT, result).await.ok_or(SubscribeError::TimedOut)?;

@@ -173,7 +173,7 @@ impl Channel {
     /// Ends this channel and its clones. The client leaves the topic, unless another channel or a state holds it.
     /// Its messages that the client has queued still come.
     pub fn unsubscribe(&self) {
-        self.shared.command(|machine| machine.channels.release(&self.name, &self.hold));
+        self.shared.handle(|machine, _| machine.channels.release(&self.name, &self.hold));
     }
 
     /// Returns the envelope for a question.

@@ -387,7 +387,8 @@ mod tests {
         let task = Task { shared: Arc::clone(&shared), connector };
         let (_ended, ended) = oneshot::channel();
         let mut client = Client { shared, ended };
-        let mut next = pin!(client.next());
+        let connected = client.connected();
+        let mut next = pin!(async { tokio::join!(connected, client.next()) });
         let mut polls = 0;
         let next = poll_fn(|cx| {
             polls += 1;
