@@ -85,7 +85,7 @@ async function runCase({ rows, ms, connects, hasOwnNodes }, { row, client }) {
   } catch (error) {
     failed.push(row);
     const events = scene.events.slice(-6).map(({ event, text }) => `${event} (${text})`).join(", ");
-    const place = /table\.mjs:\d+/.exec(error.stack) ?? "";
+    const place = /(table|checks)\.mjs:\d+/.exec(error.stack)?.[0] ?? "";
     console.log(`FAILED ${nameOf(client)}: ${row}\n  ${error.message} ${place}\n  last wait: ${scene.lastWait()}\n  last events: ${events}`);
   }
   scene.close();

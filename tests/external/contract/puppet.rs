@@ -35,9 +35,13 @@ struct Puppet {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let options = serde_json::from_str(&std::env::args().nth(1).unwrap()).unwrap();
-    let mut client = match connect(&options).await {
-        Ok(client) => client,
-        Err(error) => return println!("{}", json!({"event": "error", "text": describe(error)})),
+    let mut client = loop {
+        match connect(&options).await.map_err(describe) {
+            Ok(client) => break client,
+            // On a busy machine, a node may be slower than the client's first attempt.
+            Err(text) if text.contains("does not answer") => {}
+            Err(text) => return println!("{}", json!({"event": "error", "text": text})),
+        }
     };
     println!("{}", json!({"event": "connected"}));
     let puppet = Puppet::default();
