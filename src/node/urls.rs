@@ -1,10 +1,13 @@
 //! Passes the URLs of nodes between gossip and the clients.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use tracing::Span;
 
 use super::Node;
+
+/// How long a new node is not counted while its URL is missing. A page that shows two nodes should survive one.
+const URL_WITHIN: Duration = Duration::from_secs(3);
 
 impl Node {
     /// Starts the task that tells clients each change of the nodes.
@@ -16,6 +19,8 @@ impl Node {
         self.inner.hub.tasks().spawn(Span::current(), async move {
             let follow = async {
                 while rosters.changed().await.is_ok() {
+                    let is_told = |roster: &_| !hub.public_urls().read().awaits_url(roster);
+                    let _ = tokio::time::timeout(URL_WITHIN, rosters.wait_for(is_told)).await;
                     let roster = rosters.borrow_and_update().clone();
                     hub.tell_cluster(&roster).await;
                     let ports = hub.public_urls().read().page_ports();

@@ -101,6 +101,16 @@ impl PublicUrls {
         })
     }
 
+    /// Returns whether a node has joined that is probably about to announce a URL, as this one has.
+    pub(crate) fn awaits_url(&self, roster: &Roster) -> bool {
+        let has_url =
+            |member: &Member| member.url().is_some() || member.announcement().local_url.is_some();
+        let members = roster.members();
+        members.len() > self.size
+            && members.iter().any(|member| member.this && has_url(member))
+            && !members.iter().all(has_url)
+    }
+
     /// Returns the ports that nodes which start later must learn.
     pub(crate) fn page_ports(&self) -> Vec<u16> {
         self.page_ports.iter().copied().collect()
