@@ -200,6 +200,10 @@ fn admit(
     {
         debug!(%error, "cannot set the TCP options of a client's connection");
     }
+    #[cfg(target_os = "linux")]
+    if peer.ip().to_canonical().is_loopback() {
+        let _ = socket.set_tcp_user_timeout(Some(LOCAL_USER_TIMEOUT)); // Else the shorter one applies.
+    }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
     let leaving = slots.leaving().clone();
@@ -480,6 +484,10 @@ const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long sent data may stay unacknowledged by the client's TCP.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same on loopback, where no line can die. A proxy there frees its buffer in large steps, so its window may stay
+/// closed for long while a slow client reads.
+#[cfg(target_os = "linux")]
+const LOCAL_USER_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a connection may be silent before the client's TCP is probed.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 #[cfg(target_os = "linux")]
