@@ -264,7 +264,7 @@ impl<'a> Polls<'a> {
             };
             let frame = said.encode();
             match said {
-                FromClient::Confirm(_) => {
+                FromClient::Confirm(_) | FromClient::Had(_) => {
                     *unconfirmed = self.series().map(|series| Confirmation { series, frame });
                 }
                 // A push must not be refused for the size of a fleeting message.

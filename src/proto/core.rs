@@ -78,6 +78,7 @@ use disk::restoration::Restoration;
 use outputs::Queues;
 pub(crate) use pushes::{session_end::SessionEnd, turns::Turns};
 pub(crate) use reading::memberships::Memberships;
+pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
 pub(crate) use standstill::{hold_back, is_cut_off, linked_peers, note_gone, unshared};
 

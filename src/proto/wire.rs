@@ -109,6 +109,7 @@ mod kind {
     pub(super) const CONFIRM: u8 = 40;
     pub(super) const RETIRED: u8 = 41;
     pub(super) const TICK: u8 = 48;
+    pub(super) const AWAITS: u8 = 49;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

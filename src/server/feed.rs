@@ -213,6 +213,7 @@ impl Drop for PooledBatch {
         self.gaps.clear();
         self.acknowledged.clear();
         self.presence = None;
+        self.hurry = false;
         let _ = SPARE_BATCH.try_with(|spare| spare.set(self.0.take())); // The thread may be ending.
     }
 }

@@ -7,6 +7,8 @@
 
 use std::time::{Duration, Instant};
 
+const HURRIED_MARGIN: Duration = Duration::from_millis(6);
+
 /// When the next mark is due.
 #[derive(Debug)]
 pub(super) struct Marking {
@@ -16,17 +18,19 @@ pub(super) struct Marking {
     last: Instant,
     /// The deadline of the oldest message that no mark covers yet.
     due: Option<Instant>,
+    is_hurried: bool,
 }
 
 impl Marking {
     /// Creates the schedule for a client that connects `now`. Its first messages carry a mark.
     pub(super) fn new(within: Duration, now: Instant) -> Self {
-        Self { within, last: now.checked_sub(within).unwrap_or(now), due: None }
+        Self { within, last: now.checked_sub(within).unwrap_or(now), due: None, is_hurried: false }
     }
 
     /// Returns the earliest time at which a mark should be piggybacked on messages.
     pub(super) fn with_messages_from(&self) -> Instant {
-        let margin = self.within / 8; // Messages may come a little later than expected.
+        // Messages may come a little later than expected.
+        let margin = if self.is_hurried { HURRIED_MARGIN } else { self.within / 8 };
         let pause = match self.due {
             None => self.within - margin,
             Some(due) => due.saturating_duration_since(self.last).saturating_sub(margin) / 2,
@@ -45,9 +49,16 @@ impl Marking {
         self.due.get_or_insert_with(|| now + self.within);
     }
 
+    /// Brings the next mark forward. It is due `within` from now at the latest.
+    pub(super) fn hurry(&mut self, within: Duration, now: Instant) {
+        self.due = Some(self.due.map_or(now + within, |due| due.min(now + within)));
+        self.is_hurried = true;
+    }
+
     /// Records that a mark was written.
     pub(super) fn handle_mark(&mut self) {
         self.due = None;
+        self.is_hurried = false;
     }
 }
 

@@ -258,3 +258,31 @@ async fn a_push_with_an_invalid_id_ends_the_connection_and_the_session_goes_on()
     let (ack, message) = client.acknowledgement_and_message().await;
     assert_eq!((&ack["level"], &message["message"]), (&json!("local"), &json!("small")));
 }
+
+/// Goal: a patient client is not asked to confirm each message, unless a receipt waits for it.
+#[tokio::test]
+async fn a_patient_client_confirms_on_demand_and_before_it_leaves_in_time() {
+    let node = chat(&Place::new("patient")).await;
+    let (http, room) = (serve(&node), node.topic(ROOM).unwrap());
+    let mut client = Postman::with(http, "&X-Exosphere-Patient=1").await;
+    let mut receipt = room.publish("first").await.unwrap();
+    assert_eq!(client.next().await["message"], "first");
+    let mark = client.next().await;
+    client.confirm(&mark["mark"]).await;
+    for _ in 0..2 {
+        receipt = room.publish("unmarked").await.unwrap();
+        assert_eq!(client.next().await["message"], "unmarked");
+        assert!(timeout(QUIET, client.next()).await.is_err());
+    }
+    let confirming = async {
+        let mark = client.next().await;
+        client.confirm(&mark["mark"]).await;
+    };
+    let settled = async { tokio::join!(receipt.settled(), confirming) };
+    within(Duration::from_secs(3), "the receipt hurries the client", settled).await;
+
+    let receipt = room.publish("last").await.unwrap();
+    let last = client.next().await;
+    client.client.send(json!({ "confirm": 0, "had": last["id"] }).to_string()).await;
+    within(TIMEOUT, "the client has confirmed without a mark", receipt.settled()).await;
+}

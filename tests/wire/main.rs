@@ -198,7 +198,7 @@ fn later_kinds_of_frames_have_numbers_that_the_first_release_skips() {
         _ => (1..=15).contains(&bytes[4]) || (32..=33).contains(&bytes[4]),
     };
     let vectors = frame_vectors();
-    for name in ["attribute", "confirm", "fleeting", "needs", "record"] {
+    for name in ["attribute", "awaits", "confirm", "fleeting", "needs", "record"] {
         assert!(!was_known(&vectors[name].bytes), "{name}");
     }
     assert!(was_known(&vectors["goodbye"].bytes) && was_known(&vectors["topic-closure"].bytes));

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::{MessageId, Seq},
-    proto::{Ending, Fate, Level, Verdict},
+    proto::{Ending, Fate, Level, Patience, Verdict},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -99,7 +99,7 @@ impl Receipt {
         if self.is_of_trial() {
             return Some(Ending::Acknowledged);
         }
-        match self.hub.watch(|core| core.watch_settled(self.id)).await {
+        match self.hub.watch(|core| Patience::await_settled(core, self.id)).await {
             Some(Verdict::Settled(ending)) => ending,
             _ => None,
         }

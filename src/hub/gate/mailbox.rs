@@ -96,6 +96,11 @@ impl<C: HandlerCall> GatedMailbox<C> {
         if self.check(&call).is_ok() { self.mailbox.try_call(call) } else { Ok(()) }
     }
 
+    /// See [`Mailbox::call_after`].
+    pub(crate) fn call_after<T>(&self, cause: impl FnOnce() -> T) -> T {
+        self.mailbox.call_after(cause)
+    }
+
     /// See [`Mailbox::ask`].
     pub(crate) async fn ask(&self, call: C) -> Result<(), Close> {
         self.check(&call)?;

@@ -26,6 +26,16 @@ impl<C: HandlerCall> Mailbox<C> {
         Ok(())
     }
 
+    /// Runs `cause`, which may queue a call here. An idle handler then gets that call as with [`try_call`](Self::try_call).
+    pub(crate) fn call_after<T>(self: &Arc<Self>, cause: impl FnOnce() -> T) -> T {
+        let is_idle = self.try_start();
+        let result = cause();
+        if is_idle && let Some(queued) = self.take() {
+            self.open_here(queued);
+        }
+        result
+    }
+
     /// Marks the queue as running. Returns false if it was running already.
     pub(super) fn try_start(&self) -> bool {
         !std::mem::replace(&mut self.queue.lock().running, true)
@@ -53,6 +63,9 @@ impl<C: HandlerCall> Mailbox<C> {
     fn is_idle(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.running = !queue.calls.is_empty();
+        if !queue.running {
+            queue.calls = Default::default(); // An idle session keeps no buffer.
+        }
         !queue.running
     }
 }

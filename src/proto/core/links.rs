@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Core, Lane, Turns, disk::ages};
+use super::{Core, Lane, Patience, Turns, disk::ages};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -37,6 +37,7 @@ impl Core {
         }
         self.tell_needs();
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
+        Patience::handle_link_up(self, peer);
         self.handle_live(peer, now);
         self.watches.handle_nodes(&self.peers);
     }
@@ -101,6 +102,9 @@ impl Core {
         self.queues.note_news();
         match frame {
             Frame::Operation { id, op, encoded } => self.handle_op(id, op, encoded, now),
+            Frame::Awaits { topic, is_awaited } => {
+                Patience::handle_awaits(self, peer, topic, is_awaited)
+            }
             Frame::Confirm => {
                 state.confirmation_due = true;
                 self.peers.wake(Lane::Progress, Some(peer));

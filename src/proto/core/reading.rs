@@ -3,10 +3,11 @@
 pub(super) mod last_words;
 pub(super) mod lending;
 pub(super) mod memberships;
+pub(super) mod patience;
 
 use std::time::Instant;
 
-use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR};
+use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR, Patience};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
@@ -29,6 +30,7 @@ impl Core {
     /// Reads as [`read`](Self::read) does, into an empty batch that may have been used before.
     pub fn read_into(&mut self, key: AttachmentKey, budget: Budget, batch: &mut Batch) {
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
+        batch.hurry = false;
         batch.fleeting.clear();
         let is_slow = self.is_to_close(key);
         if let Some(attachment) = self.attachments.get_mut(key) {
@@ -57,6 +59,7 @@ impl Core {
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
             }
+            batch.hurry = Patience::ends(self, key, batch);
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Happened, Restoration, SessionEnd};
+use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -294,6 +294,7 @@ impl Core {
         self.peers.repeat(&unsettled, self.replica.applied());
         self.watch_strangers(now);
         self.tell_needs();
+        Patience::relax(self);
         self.wake_slowed(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);

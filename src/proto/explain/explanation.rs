@@ -227,7 +227,9 @@ impl Evidence<'_> {
 
     /// Decides the outcome for a session that has ended.
     fn over(&self) -> Decision {
-        if self.remembers_given() {
+        if self.has_step(What::Given) {
+            (Outcome::Closed, sentence::ENDED_UNCONFIRMED.to_owned())
+        } else if self.remembers_given() {
             self.certain(Outcome::Closed)
         } else {
             self.unknown(sentence::HAD_OR_OVER)

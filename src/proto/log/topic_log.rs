@@ -324,6 +324,14 @@ impl TopicLog {
             || self.bytes > (bytes / 2).max(self.history.bytes)
     }
 
+    /// Returns whether over an eighth of the room beyond the history is used.
+    pub(in crate::proto) fn is_filling(&self) -> bool {
+        let (messages, bytes) = self.capacity();
+        let is_over = |used, history: usize, limit: usize| used > history + (limit - history) / 8;
+        is_over(self.entries.len(), self.history.messages, messages)
+            || is_over(self.bytes, self.history.bytes, bytes)
+    }
+
     /// Returns whether a publisher that can wait should: the log is three quarters full, and its readers have not
     /// been stuck for long.
     pub fn is_backlogged(&self, now: Instant) -> bool {

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    id::{MessageId, NodeId, Seq, SessionId},
+    id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        DropCause, Ending, Position, Recipients, Replica, TopicKey,
+        DropCause, Ending, Position, Recipients, Replica, TopicKey, Topics,
         replication::{disk::Disk, peers::Peers},
     },
 };
@@ -59,6 +59,8 @@ pub(in crate::proto) struct Watches {
     made: u64,
     settling: BTreeMap<WatchKey, Settling>,
     laggards: BTreeSet<(SessionId, WatchKey)>,
+    /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
+    pub(in crate::proto) awaited: BTreeMap<TopicName, usize>,
     /// The number of nodes that must have stored each message.
     storing: BTreeMap<WatchKey, usize>,
     /// The messages of this node that are on their way to its disk.
@@ -75,6 +77,8 @@ struct Settling {
     topic: TopicKey,
     to: Recipients,
     laggard: SessionId,
+    /// The topic's name, if this counts as a receipt.
+    awaited: Option<TopicName>,
 }
 
 impl Watches {
@@ -90,13 +94,29 @@ impl Watches {
         match (ended, replica.find_message(id)) {
             (Some(None), Some((topic, to))) => {
                 replica.topics_mut().ledger.watched.insert(id);
-                let settling = Settling { topic, to, laggard: FIRST_SESSION };
+                let settling = Settling { topic, to, laggard: FIRST_SESSION, awaited: None };
                 self.settling.insert(key, settling);
                 self.look_for_laggard(key, replica);
             }
             (ended, _) => self.verdicts.push((key, Verdict::Settled(ended.flatten()))),
         }
         key
+    }
+
+    /// Counts an open watch as a receipt. Returns its topic, if that was not awaited. Private topics need no count.
+    pub(in crate::proto) fn insist(&mut self, key: WatchKey, topics: &Topics) -> Option<TopicName> {
+        let settling = self.settling.get_mut(&key)?;
+        let name = Some(&topics.get(settling.topic).name)
+            .filter(|name| name.private_session().is_none())?;
+        settling.awaited = Some(name.clone());
+        let is_new = !self.awaited.contains_key(name);
+        *self.awaited.entry(name.clone()).or_default() += 1;
+        is_new.then(|| name.clone())
+    }
+
+    /// Takes the topics in which no receipt waits any more.
+    pub(in crate::proto) fn take_unawaited(&mut self) -> Vec<TopicName> {
+        self.awaited.extract_if(.., |_, count| *count == 0).map(|(name, _)| name).collect()
     }
 
     /// Watches a message until this many peers have stored it.
@@ -225,7 +245,7 @@ impl Watches {
 
     /// Searches for a session that lacks a message, beginning with the last one that did.
     fn look_for_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
-        let Some(Settling { topic, to, laggard }) = self.settling.get(&key) else {
+        let Some(Settling { topic, to, laggard, .. }) = self.settling.get(&key) else {
             return;
         };
         let topic = *topic;
@@ -266,6 +286,9 @@ impl Watches {
     fn end_settling(&mut self, key: WatchKey, replica: &mut Replica) {
         if let Some(settling) = self.settling.remove(&key) {
             self.laggards.remove(&(settling.laggard, key));
+            if let Some(count) = settling.awaited.and_then(|name| self.awaited.get_mut(&name)) {
+                *count -= 1;
+            }
             if self.settling_of(key.id).next().is_none() {
                 replica.topics_mut().ledger.watched.remove(&key.id);
             }

@@ -54,6 +54,15 @@ enum Gate {
     Agreed,
 }
 
+/// How soon a client is asked to confirm its messages.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Confirming {
+    Prompt,
+    Patient,
+    /// Prompt until the next mark, and then patient again.
+    Hurried,
+}
+
 /// One attachment.
 #[derive(Debug)]
 pub(in crate::proto) struct Attachment {
@@ -67,6 +76,7 @@ pub(in crate::proto) struct Attachment {
     /// The positions that `last_mark` confirms, while that mark is outstanding.
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
+    confirming: Confirming,
     /// How many messages the outstanding mark covers, and how many were handed out after it.
     marked_messages: u64,
     unmarked_messages: u64,
@@ -122,6 +132,7 @@ impl Attachment {
             first: 0,
             marked: None,
             last_mark: Mark::default(),
+            confirming: Confirming::Prompt,
             marked_messages: 0,
             unmarked_messages: 0,
             unmarked: false,
@@ -325,7 +336,30 @@ impl Attachment {
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         self.streak.1 = 0;
+        if self.confirming == Confirming::Hurried {
+            self.confirming = Confirming::Patient;
+        }
         Some(self.last_mark)
+    }
+
+    pub(in crate::proto) fn allow_patience(&mut self) {
+        self.confirming = Confirming::Patient;
+    }
+
+    /// Ends the patience until the next mark. Returns false if there is nothing to confirm.
+    pub(in crate::proto) fn hurry(&mut self) -> bool {
+        if self.unmarked {
+            self.confirming = Confirming::Hurried;
+        }
+        self.unmarked
+    }
+
+    pub(in crate::proto) fn is_patient(&self) -> bool {
+        self.confirming == Confirming::Patient
+    }
+
+    pub(in crate::proto) fn is_leaving_any(&self) -> bool {
+        self.readers.iter().any(|reader| reader.until.is_some())
     }
 
     /// Returns the topic from which the last batches came, if there were enough of them for a loan.

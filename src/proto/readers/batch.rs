@@ -56,6 +56,8 @@ pub struct Batch {
     pub is_partial: bool,
     /// True if there is a gap because the connected client was too slow.
     pub(in crate::proto) is_late: bool,
+    /// True if a patient client must now be asked to confirm what it has.
+    pub(crate) hurry: bool,
 }
 
 impl Batch {
@@ -66,6 +68,7 @@ impl Batch {
             && self.fleeting.is_empty()
             && self.acknowledged.is_empty()
             && self.presence.is_none()
+            && !self.hurry
     }
 }
 

@@ -49,6 +49,8 @@ pub struct Loan {
 #[derive(Debug)]
 pub struct LiveTopic<W> {
     pub(in crate::proto) topic: TopicKey,
+    /// True if a reader may have to be hurried, which only the core can do.
+    pub(in crate::proto) has_patient: bool,
     messages: VecDeque<Supplied>,
     /// The place of the first message in the topic's log.
     start: Cursor,
@@ -90,6 +92,7 @@ impl<W: Clone> LiveTopic<W> {
     pub fn new(topic: TopicKey) -> Self {
         Self {
             topic,
+            has_patient: false,
             messages: VecDeque::new(),
             start: Cursor::default(),
             readers: Slab::new(),

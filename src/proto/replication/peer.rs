@@ -10,7 +10,7 @@ use super::{
     snapshot::{Arriving, Snapshot},
 };
 use crate::{
-    id::{NodeId, Seq},
+    id::{NodeId, Seq, TopicName},
     proto::{
         Position, PostKey, TopicKey, log::fleeting::PeerQueue, readers::held_reports::HeldReports,
         wire::Encoded,
@@ -70,6 +70,8 @@ pub(in crate::proto) struct Peer {
     /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
     /// and does not ask for confirmations either.
     pub(in crate::proto) needs_all: Option<bool>,
+    /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
+    pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
     /// What the peer was last told that this node needs.
     pub(in crate::proto) told_needs: Option<bool>,
     /// How much of this node's journal the peer had stored at the last retransmission check.

@@ -104,6 +104,11 @@ impl Encoded {
         Head::new(kind::CONFIRM).array(&((),)).end()
     }
 
+    /// Encodes whether receipts of this node wait in a topic.
+    pub fn awaits(topic: Option<&TopicName>, is_awaited: bool) -> Self {
+        Head::new(kind::AWAITS).array(&(topic, is_awaited)).end()
+    }
+
     /// Encodes what this node needs at once.
     pub fn needs(all_messages: bool) -> Self {
         Head::new(kind::NEEDS).array(&(all_messages,)).end()

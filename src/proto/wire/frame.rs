@@ -20,6 +20,13 @@ use crate::{
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Frame {
+    /// Receipts of the peer begin or cease to wait for the confirmations of a topic's clients.
+    Awaits {
+        /// The topic. `None` begins a link, and says that none is awaited.
+        topic: Option<TopicName>,
+        /// True if they wait.
+        is_awaited: bool,
+    },
     /// Somebody on the peer waits until this node has stored the operations before this frame.
     Confirm,
     /// A fleeting message, for clients that are connected to this node.
@@ -129,6 +136,10 @@ impl Frame {
             kind::GOODBYE => Self::Goodbye,
             kind::CONFIRM => Self::Confirm,
             kind::NEEDS => Self::Needs { all_messages: header.read::<(_,)>()?.0 },
+            kind::AWAITS => {
+                let (topic, is_awaited) = header.read()?;
+                Self::Awaits { topic, is_awaited }
+            }
             kind::PULL => {
                 let (origin, from) = header.read()?;
                 Self::Pull { origin, from }

@@ -14,6 +14,7 @@
 //! | client | `{"id": KEY, "binary": BASE64}` | the same, as bytes |
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
+//! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
 //! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "message": TEXT}` | a message |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "binary": BASE64}` | the same, as bytes |
@@ -102,6 +103,8 @@ pub(crate) enum FromClient {
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
     Confirm(u64),
+    /// The same up to this message, from a client that cannot wait for the next mark.
+    Had(MessageId),
 }
 
 /// A frame from a node.
@@ -224,15 +227,17 @@ impl FromClient {
             #[serde(borrow)]
             binary: Option<Cow<'a, str>>,
             confirm: Option<u64>,
+            had: Option<String>,
             #[serde(default)]
             fleeting: bool,
         }
-        let Fields { id, message, binary, confirm, fleeting } = serde_json::from_str(text)?;
+        let Fields { id, message, binary, confirm, had, fleeting } = serde_json::from_str(text)?;
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
             (Some(key), None, Some(binary), None) => {
                 (key, Message::binary(STANDARD.decode(&*binary)?))
             }
+            (None, None, None, Some(0)) if had.is_some() => return Ok(Self::Had(parse(had)?)),
             (None, None, None, Some(number)) => return Ok(Self::Confirm(number)),
             _ => return Err(InvalidFrame::Incomplete),
         };
@@ -253,6 +258,7 @@ impl Serialize for FromClient {
             Self::Fleeting { key, message } => {
                 out.field("id", key)?.body(message)?.field("fleeting", true)?
             }
+            Self::Had(id) => out.field("confirm", 0)?.field("had", id.to_string())?,
             Self::Confirm(number) => out.field("confirm", number)?,
         };
         out.0.end()

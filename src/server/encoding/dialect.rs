@@ -18,7 +18,7 @@ use super::{envelope::Envelope, greeting};
 use crate::{
     base::clock,
     hub::connection::Transport,
-    id::{Answer, Cause, PushKey, SessionId, TopicName},
+    id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
         Attached, Batch, Close, CloseCode, Entry, Gap, Mark, Position, StoredPush,
@@ -50,6 +50,8 @@ pub(in crate::server) struct Dialect {
     announces_close: bool,
     /// True if long frames are sent in parts, because a browser shows no progress within a message.
     wants_parts: bool,
+    /// True if the client gets few marks.
+    pub(in crate::server) is_patient: bool,
 }
 
 /// A decoded message from a client.
@@ -63,6 +65,8 @@ pub(in crate::server) enum Decoded {
     Fleeting(Message),
     /// The client's application has received everything before this mark.
     Confirmed(Mark),
+    /// The same up to this message.
+    Had(MessageId),
     /// A sign that the client is there.
     Heartbeat,
 }
@@ -82,6 +86,7 @@ impl Dialect {
             protocol: negotiation.protocol,
             postman: negotiation.postman.then(|| path.clone()),
             announces_close: negotiation.postman && is_socket && negotiation.closes,
+            is_patient: negotiation.postman && is_socket && negotiation.patient,
             wants_parts: negotiation.postman
                 && is_socket
                 && negotiation.parts
@@ -107,6 +112,7 @@ impl Dialect {
     /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
     pub(in crate::server) fn marks_within(&self) -> Duration {
         match self.postman {
+            Some(_) if self.is_patient => PATIENT_MARK_WITHIN,
             Some(_) => POSTMAN_MARK_WITHIN,
             None => MARK_WITHIN,
         }
@@ -255,6 +261,7 @@ impl Dialect {
                 Ok(FromClient::Push { key, message }) => Ok(Decoded::Push(key, message)),
                 Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
                 Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
+                Ok(FromClient::Had(id)) => Ok(Decoded::Had(id)),
                 Err(error) => Err(Close::new(CloseCode::Protocol, error.to_string())),
             },
             None if self.postman.is_some() => Err(Close::new(
@@ -371,7 +378,10 @@ const MARK_WITHIN: Duration = Duration::from_millis(750);
 
 /// The maximum delay of a mark for a postman client. It is short, because the client's application
 /// acknowledges, and others may be waiting for that.
-const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
+pub(in crate::server) const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
+
+/// The same for a patient client, while nobody waits.
+const PATIENT_MARK_WITHIN: Duration = Duration::from_secs(6);
 
 #[cfg(test)]
 mod tests {

@@ -33,6 +33,8 @@ pub(crate) struct Negotiation {
     pub(crate) closes: bool,
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
+    /// True if a postman client wants few marks on its WebSocket.
+    pub(crate) patient: bool,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
     pub(crate) vantage: Option<Vantage>,
     /// The people for whom the client requests presence updates, in the topic of its path.
@@ -95,6 +97,7 @@ impl Negotiation {
             },
             closes: parameters.has(name::CLOSES),
             parts: parameters.has(name::PARTS),
+            patient: parameters.has(name::PATIENT),
             vantage: None,
             presence: match parameters.get(name::PRESENCE, Viewed::MAX_BYTES) {
                 None if parameters.has(name::PRESENCE) => Viewed::Invalid,
@@ -340,6 +343,7 @@ pub(crate) mod name {
     pub(crate) const HEARTBEAT: &str = "x-heartbeat-server";
     pub(crate) const HISTORY: &str = "x-exosphere-history";
     pub(crate) const PARTS: &str = "x-exosphere-parts";
+    pub(crate) const PATIENT: &str = "x-exosphere-patient";
     pub(crate) const POSITION: &str = "x-exosphere-position";
     pub(crate) const POSTMAN: &str = "x-exosphere-postman";
     pub(crate) const PRESENCE: &str = "x-exosphere-presence";

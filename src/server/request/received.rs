@@ -230,6 +230,7 @@ fn read(
         match FromClient::decode(line)? {
             FromClient::Push { key, message } => pushes.push((key, message)),
             FromClient::Fleeting { message, .. } => fleeting.push(message),
+            FromClient::Had(_) => {} // Only WebSockets are patient.
             FromClient::Confirm(number) => {
                 let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
                 confirmed = Some((name, Mark::new(number)));

@@ -34,12 +34,12 @@ use crate::{
         logging::{debug, trace},
     },
     hub::{Call, Full, WantedMark},
-    id::{PushKey, TopicName},
+    id::{MessageId, PushKey, TopicName},
     message::Message,
-    proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
+    proto::{Batch, Close, CloseCode, Detachment, Mark, Patience, Position, Push},
     server::{
         Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
-        encoding::dialect::{Decoded, Dialect},
+        encoding::dialect::{Decoded, Dialect, POSTMAN_MARK_WITHIN},
         feed::BUDGET,
         http::Io,
         marking::Marking,
@@ -49,6 +49,9 @@ use crate::{
 
 /// How often a client gets a sign of life while its long message is arriving.
 const SHOW_PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+/// After how many bytes a patient client is asked to confirm promptly. A reconnect repeats little more.
+const MAX_UNMARKED_BYTES: usize = 16 << 10;
 
 /// How serving a client ended.
 enum End {
@@ -69,6 +72,9 @@ struct SessionProtocol {
     blocked: Option<Blocked>,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
     marked: Option<(Mark, u64)>,
+    /// The last message that was written, unless a gap has followed.
+    last: Option<MessageId>,
+    unmarked_bytes: usize,
     /// The number of the heartbeat ping that is unanswered.
     beaten: Option<u64>,
     /// The number of the last ping.
@@ -125,12 +131,17 @@ pub(in crate::server) fn serve<IO: Io>(
     };
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
+    if dialect.is_patient {
+        hub.with(|core, _| Patience::allow(core, key));
+    }
     let protocol = SessionProtocol {
         feed,
         marking: Marking::new(dialect.marks_within(), now),
         dialect,
         blocked: Some(Blocked::Takeover),
         marked: None,
+        last: None,
+        unmarked_bytes: 0,
         beaten: None,
         pings: 0,
         heartbeat,
@@ -194,13 +205,20 @@ impl SocketProtocol for SessionProtocol {
 
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
         let topic = self.dialect.mark_topic();
-        let from = self.marking.with_messages_from();
+        let mut from = self.marking.with_messages_from();
         let mark = self.marked.is_none().then_some(WantedMark { from, topic });
         let polled =
             self.feed.poll(BUDGET, mark, cx).map_err(|close| End::Closed(close, Detachment::Other));
         let Poll::Ready((mut batch, now)) = polled? else {
             return Ok(false);
         };
+        if batch.hurry {
+            // Without new messages, a receipt has just begun to wait for earlier ones.
+            let within =
+                if batch.entries.is_empty() { Duration::ZERO } else { POSTMAN_MARK_WITHIN };
+            self.marking.hurry(within, now);
+            from = self.marking.with_messages_from();
+        }
         let is_mark_due = self.marked.is_none() && now >= from;
         self.write_batch(socket, &mut batch, is_mark_due, now);
         Ok(batch.more)
@@ -311,6 +329,8 @@ impl SessionProtocol {
             }
             Decoded::Heartbeat => self.tell(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
+            Decoded::Had(id) if self.last == Some(id) => self.acknowledge_all(),
+            Decoded::Had(_) => {}
             Decoded::Push(key, message) => self.push(socket, key, message),
         }
         Ok(())
@@ -324,7 +344,8 @@ impl SessionProtocol {
 
     /// Passes a push to the core, or keeps it until the core accepts it.
     fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
-        match self.feed.push(&key, &message) {
+        // So the acknowledgement shares a write with what the handler publishes before it first waits.
+        match self.feed.mailbox().call_after(|| self.feed.push(&key, &message)) {
             Ok(Push::Later) => self.blocked = Some(Blocked::Push(key.into(), message.into())),
             Ok(Push::Refused(refused)) => {
                 socket.push(self.dialect.refused(key, &refused.to_string()));
@@ -342,6 +363,17 @@ impl SessionProtocol {
         }
     }
 
+    /// Acknowledges everything that was written.
+    fn acknowledge_all(&mut self) {
+        if let Some((mark, _)) = self.marked.take() {
+            self.feed.acknowledge(mark);
+        }
+        if let Some((mark, _)) = self.feed.mark(None) {
+            self.feed.acknowledge(mark);
+        }
+        self.marking.handle_mark();
+    }
+
     fn write_batch(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -352,12 +384,19 @@ impl SessionProtocol {
         for acknowledgement in batch.acknowledged.drain(..) {
             socket.push(self.dialect.acknowledged(acknowledgement));
         }
-        self.dialect.write(batch, |frame| socket.push_shared(frame));
+        self.dialect.write(batch, |frame| {
+            self.unmarked_bytes = self.unmarked_bytes.saturating_add(frame.len());
+            socket.push_shared(frame);
+        });
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
             self.heartbeat.written = true;
+            self.last = batch.entries.last().map(|entry| entry.id());
             self.marking.handle_messages(now);
+            if self.dialect.is_patient && self.unmarked_bytes > MAX_UNMARKED_BYTES {
+                self.marking.hurry(POSTMAN_MARK_WITHIN, now);
+            }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
             // ask for the mark separately.
             if mark.is_none() && is_mark_due {
@@ -372,6 +411,7 @@ impl SessionProtocol {
     /// Asks the client to confirm what it was sent, if there is a mark for that.
     fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
         self.marking.handle_mark();
+        self.unmarked_bytes = 0;
         let Some((mark, position)) = mark else { return };
         if !self.dialect.is_postman() {
             self.ping(socket);

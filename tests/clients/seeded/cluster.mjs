@@ -235,19 +235,25 @@ export class Cluster {
     this.#write(session);
   }
 
-  #write({ link, frames }) {
+  #write(session, isDue = false) {
+    const { link, frames, request } = session;
     if (link === null) return;
     for (const frame of frames.filter((frame) => !link.sent.has(frame))) {
       link.sent.add(frame);
       link.write(typeof frame === "function" ? frame() : frame);
     }
     if (link.marked !== null || frames.length === 0) return;
+    if (!isDue && link.marks > 0 && request.query.has("X-Exosphere-Patient") && frames.every(({ topic }) => topic?.startsWith("/")) && JSON.stringify(frames).length < PART_BYTES) {
+      link.patience ??= this.#clock.after(6000, () => ((link.patience = null), link.isCurrent() && this.#write(session, true)));
+      return;
+    }
     link.marked = new Set(frames);
     link.write({ mark: ++link.marks, position: `p${this.#count + 1}` });
   }
 
   /** Handles a frame of a client. Returns the acknowledgements. */
   #receive(session, frame, link) {
+    if (link && frame.had !== undefined && frame.had === session.frames.at(-1)?.id) [session.frames, link.marked] = [[], null];
     if (frame.confirm !== undefined) {
       if (link?.marks !== frame.confirm || link.marked === null) return [];
       session.frames = session.frames.filter((sent) => !link.marked.has(sent));

@@ -12,7 +12,10 @@
 
 use std::time::Instant;
 
-use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey, core::Core};
+use crate::proto::{
+    AttachmentKey, LiveTopic, Loan, TopicKey,
+    core::{Core, Patience},
+};
 
 impl Core {
     /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.
@@ -33,6 +36,7 @@ impl Core {
             return None;
         }
         let log = &self.replica.topics().try_get(live.topic)?.log;
+        live.has_patient |= self.attachments.get(key)?.is_patient();
         self.attachments.lend(key, log, live, waiter)
     }
 
@@ -52,11 +56,13 @@ impl Core {
     /// happened in the topic, this ends all its loans instead.
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
-        if let Some(log) = log.filter(|log| live.can_append(log)) {
+        let must_hurry = live.has_patient && Patience::are_urgent(self, [live.topic].into_iter());
+        if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
             self.flight.set_now(now);
             let has_grown = live.append(log, now, self.flight.micros());
             return if has_grown { live.take_waiting() } else { Vec::new() };
         }
+        live.has_patient = false;
         let waiting = live.take_waiting();
         for loan in live.loans() {
             self.take_back(loan, live);

@@ -1,6 +1,7 @@
 //! Tests of the traffic between nodes that messages and new nodes cause.
 
 use super::*;
+use crate::proto::{LiveTopic, core::Patience};
 use crate::proto::{Selection, StartAt};
 
 const MESSAGES: usize = 200;
@@ -259,4 +260,69 @@ fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
         rounds.push(frames.filter(|frame| matches!(frame, Frame::Report(_))).count());
     }
     assert_eq!(rounds, [32, 8]);
+}
+
+/// Goal: a patient client is hurried whenever a receipt of any node waits for it, and soon left alone again.
+#[test]
+fn a_patient_client_is_hurried_exactly_while_somebody_waits() {
+    for seed in 0..50 {
+        let mut dice = crate::proto::dice::Dice::new(seed);
+        let mut nodes = Nodes::new([1, 2]);
+        let key = patient_client(&mut nodes);
+        for _ in 0..20 {
+            let (publisher, now) = (1 + dice.roll() % 2, nodes.now);
+            let core = nodes.get(publisher);
+            let id = core.publish(&topic(), Recipients::Everyone, "x".into(), now).unwrap();
+            if dice.below(2) == 0 {
+                nodes.settle();
+                assert!(!nodes.get(1).read(key, ALL).hurry, "seed {seed}");
+            }
+            if dice.below(2) == 0 {
+                let watch = Patience::await_settled(nodes.get(publisher), id);
+                if dice.below(3) == 0 {
+                    let relinked = nodes.cores.pop_last().unwrap().1;
+                    nodes.add(relinked);
+                }
+                nodes.pass(Duration::from_secs(dice.roll() % 4), Duration::from_millis(250));
+                nodes.settle();
+                assert!(nodes.get(1).read(key, ALL).hurry, "seed {seed}");
+                nodes.receive(1, key);
+                nodes.pass(Duration::from_secs(3), Duration::from_millis(250));
+                let verdicts = take(nodes.get(publisher).outputs().verdicts);
+                assert_eq!(verdicts, [(watch, Verdict::Settled(Some(Ending::Acknowledged)))]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_filling_topic_and_an_earlier_version_hurry_a_patient_client_also_while_it_is_lent() {
+    let fill = |nodes: &mut Nodes| (0..1_250).for_each(|_| nodes.publish(1));
+    let link = |nodes: &mut Nodes| {
+        let now = nodes.now;
+        nodes.get(1).handle_link_up(NodeId::from_bits(2), Position::new(), now);
+    };
+    for cause in [fill, link] {
+        let mut nodes = Nodes::new([1]);
+        let key = patient_client(&mut nodes);
+        for _ in 0..3 {
+            nodes.publish(1);
+            assert!(!nodes.get(1).read(key, ALL).hurry);
+        }
+        let mut live = LiveTopic::new(nodes.get(1).busy_topic(key).unwrap());
+        nodes.get(1).lend(key, &mut live, ()).unwrap();
+        cause(&mut nodes);
+        let now = nodes.now;
+        assert_eq!(nodes.get(1).supply(&mut live, now).len(), 1, "the reader is woken");
+        assert!(live.is_empty() && nodes.get(1).read(key, ALL).hurry);
+    }
+}
+
+fn patient_client(nodes: &mut Nodes) -> AttachmentKey {
+    let key = nodes.attach(1);
+    Patience::allow(nodes.get(1), key);
+    let now = nodes.now;
+    nodes.get(1).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    key
 }

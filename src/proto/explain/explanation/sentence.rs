@@ -32,6 +32,8 @@ pub(super) const ORIGIN_SILENT: &str = "what became of the message: no node that
 pub(super) const FILTERED: &str = "a filter withheld it from the session";
 pub(super) const TAKEN_BACK_LATE: &str = "it was taken back after it had been handed to the connection of the \
      session's client, which has not confirmed that it has it";
+pub(super) const ENDED_UNCONFIRMED: &str = "it was handed to the connection of the session's client, and the \
+     session ended before the client confirmed that it has it";
 pub(super) const NOT_TAKEN: &str =
     "it is on the session's node, and the session's connection has not taken it yet";
 pub(super) const NOT_THERE: &str = "it has not reached the session's node yet";
@@ -43,7 +45,7 @@ pub(super) fn of(outcome: Outcome) -> &'static str {
         Outcome::Closed => "the session ended before its client had it",
         Outcome::Delivered => {
             "it was handed to the connection of the session's client, which has not confirmed that it \
-             has it"
+             has it; a client confirms only every few seconds"
         }
         Outcome::Dropped(cause) => dropped(cause),
         Outcome::Expired => "it waited too long for the session's client, and was dropped",

@@ -12,6 +12,7 @@ fn client_frames_survive_encoding_and_decoding() {
         FromClient::Push { key: "any".parse().unwrap(), message: Message::text("") },
         FromClient::Fleeting { key: "any".parse().unwrap(), message: Message::text("x") },
         FromClient::Confirm(7),
+        FromClient::Had("0000000000000009-17".parse().unwrap()),
     ] {
         assert_eq!(FromClient::decode(&said.encode()).unwrap(), said);
     }

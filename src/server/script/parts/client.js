@@ -159,6 +159,7 @@ export class Client {
     if (name === "closed") return Promise.resolve();
     /** @type {Promise<void>} */
     const renewed = new Promise((resolve) => this.#renewals.push(resolve));
+    this.#confirm();
     if (forget) wire?.close(1000);
     this.#dialing.reset();
     this.#dialing.forgetWaits();
@@ -228,6 +229,7 @@ export class Client {
     if (this.#phase.name === "open") this.#lostAt = this.#heard;
     timers.forEach(clearTimeout);
     if (wire !== kept.wire) {
+      this.#confirm();
       wire?.close();
       this.#postman.lost();
     }
@@ -250,8 +252,8 @@ export class Client {
       offline: () => this.#state === "reconnecting" && this.#tell("offline"),
       pageshow: () => this.#hurry(),
       // Without `persist`, no later page load could resume the session.
-      pagehide: ({ persisted }) => !persisted && this.#slot === null && this.#phase.wire?.close(1000),
-      visibilitychange: () => this.#hurry(),
+      pagehide: ({ persisted }) => (this.#confirm(), !persisted && this.#slot === null && this.#phase.wire?.close(1000)),
+      visibilitychange: () => (this.#confirm(), this.#hurry()),
     });
     this.#outage.end();
     this.#tell("connecting");
@@ -501,6 +503,11 @@ export class Client {
     if (this.#state === "offline" || name === "open") this.#tell("reconnecting");
   }
 
+  /** Only a WebSocket leaves messages unconfirmed for long. */
+  #confirm() {
+    if (this.#phase.wire?.beat !== undefined) this.#postman.confirmNow();
+  }
+
   #hear() {
     this.#heard = now();
     this.#heardAt = Date.now();
@@ -558,6 +565,7 @@ export class Client {
 
   /** @type {(name: "ended" | "closed", why: Error) => void} */
   #end(name, why) {
+    this.#confirm();
     this.#phase.wire?.close(1000);
     const phase = this.#enter(name);
     const slot = this.#slot;

@@ -38,7 +38,7 @@ export class Limit {
 
 /**
  * Notices that the line is busy with a long frame, or with a backlog of messages. What waits behind those is not late.
- * Lively topics on a fast line do not count, because a mark follows their messages at once.
+ * Lively topics on a fast line do not count, because a mark follows their messages soon.
  */
 export class Progress {
   /** When a long transfer has last advanced. */

@@ -36,6 +36,11 @@ export class Inbox {
     return this.#items.length >= INBOX_LIMIT && !this.isPaused;
   }
 
+  /** True if the application has all items. */
+  get isIdle() {
+    return this.#items.length === 0 && !this.#isBusy;
+  }
+
   /** @type {(item: any, key?: string) => void} */
   put(item, key) {
     if (key !== undefined && this.#keys.has(key)) return;

@@ -12,6 +12,8 @@ export const VERSION = 1;
 // After how long a promise of `onMessage` is reported, because it holds up all messages.
 const CALLBACK_LIMIT_MS = 60_000;
 const ASK_AGAIN_MS = 1000;
+// After so many characters, a node sends a mark at once, unless the last one is stuck in a backlog.
+const MARK_AFTER = 1 << 14;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
 
@@ -50,6 +52,9 @@ export class Postman {
   progress = new Progress();
   /** True while the application holds up a confirmation. Then the node sends no further mark. */
   #owesConfirmation = false;
+  /** @type {string | undefined} The id of the last message, unless a mark has followed it. */
+  #unmarked;
+  #unmarkedLength = 0;
   /** The callbacks that were added later, by the name of their option. */
   #listeners = new Map();
   #options;
@@ -161,8 +166,12 @@ export class Postman {
   receive(text) {
     const frame = JSON.parse(text);
     this.#owesConfirmation ||= frame.mark !== undefined;
-    if ((frame.id ?? frame.answer) !== undefined && !this.#owesConfirmation) this.progress.advance();
+    const isMessage = (frame.id ?? frame.answer) !== undefined;
+    if (frame.mark !== undefined) this.#unmarkedLength = 0;
+    else if (isMessage) this.#unmarkedLength += text.length;
+    if (isMessage && this.#unmarkedLength > MARK_AFTER && !this.#owesConfirmation) this.progress.advance();
     else this.progress.finish();
+    if ((frame.id ?? frame.mark) !== undefined) this.#unmarked = frame.id;
     if (frame.hello !== undefined) this.#greet(frame);
     else if (frame.cluster !== undefined) this.#count(frame.cluster);
     else if (frame.id !== undefined || frame.gap !== undefined) {
@@ -191,8 +200,17 @@ export class Postman {
     return true;
   }
 
+  /** Confirms without a mark, because the page or its WebSocket may be gone before the next one. */
+  confirmNow() {
+    if (this.#unmarked === undefined || !this.inbox.isIdle) return;
+    this.wire.send(JSON.stringify({ confirm: 0, had: this.#unmarked }));
+    this.#unmarked = undefined;
+    this.#unmarkedLength = 0;
+  }
+
   /** The connection is lost. */
   lost() {
+    this.#unmarked = undefined;
     this.isOpen = false;
     this.connection += 1;
     this.#owesConfirmation = false;

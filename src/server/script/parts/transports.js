@@ -64,7 +64,7 @@ class Socket {
    */
   constructor(address, { heard, receive, lost, progress, isAlone }) {
     // With Atmosphere's protocol, the node sends heartbeats on an idle connection.
-    const query = { "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true", "X-Exosphere-Closes": 1, "X-Exosphere-Parts": 1 };
+    const query = { "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true", "X-Exosphere-Closes": 1, "X-Exosphere-Parts": 1, "X-Exosphere-Patient": 1 };
     let parts = "";
     let heartbeatAt = -Infinity;
     let wasOpen = false;
