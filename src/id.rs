@@ -1,6 +1,7 @@
 //! Identifiers of nodes, sessions, browsers, operations, messages, topics, pushes and principals. Each is a
 //! type of its own, so that one kind cannot be passed for another.
 
+mod digits;
 #[cfg(feature = "node")]
 pub(crate) mod path;
 mod principal;
@@ -280,7 +281,7 @@ impl MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.origin, self.seq)
+        f.write_str(digits::Digits::new(self.origin.to_bits(), b'-', self.seq.get()).as_str())
     }
 }
 

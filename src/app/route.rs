@@ -10,7 +10,6 @@ mod table;
 mod versions;
 
 use std::{
-    collections::HashMap,
     fmt,
     sync::{Arc, Weak},
 };
@@ -19,6 +18,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tracing::Span;
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct Mailboxes {
-    by_session: HashMap<(SessionId, Queue), Weak<Mailbox>>,
+    by_session: FxHashMap<(SessionId, Queue), Weak<Mailbox>>,
     /// The map size that triggers a sweep of the entries of dropped mailboxes.
     sweep_at: usize,
 }

@@ -33,9 +33,10 @@ mod trial;
 mod user_keys;
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     fmt,
-    panic::AssertUnwindSafe,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -368,7 +369,7 @@ impl Gate {
             pass.set_identity(hub, principal, intent)?;
         }
         if has_guard && intent.asks_route() {
-            pass.granted = in_time(routes.ask_guard(&pass.applicant, &topic)).await??;
+            pass.granted = in_time(|| routes.ask_guard(&pass.applicant, &topic)).await??;
         }
         if intent.reads() {
             self.authorize(&pass.applicant, &topic, false).await?;
@@ -392,7 +393,7 @@ impl Gate {
             && pass.route.as_ref().is_some_and(|route| !self.guards_route(route))
         {
             let session = SessionId::random();
-            let tried = in_time(routes.try_ready(&pass.applicant, &topic, session)).await?;
+            let tried = in_time(|| routes.try_ready(&pass.applicant, &topic, session)).await?;
             pass.visitor = tried.map_err(Denial::of_trial)?.map(|visit| (session, visit));
         }
         Ok(())
@@ -406,13 +407,14 @@ impl Gate {
     ) -> Result<(Option<Principal>, HeaderMap), Denial> {
         let (principal, headers) = match &self.authenticate {
             Some(authenticate) => {
-                let mut request = applicant.head().clone();
-                if let Some(topic) = topic {
-                    path::replace(&mut request.uri, topic);
-                }
-                in_time(async { authenticate(request).await })
-                    .await?
-                    .map_err(Denial::of_response)?
+                let ask = || {
+                    let mut request = applicant.head().clone();
+                    if let Some(topic) = topic {
+                        path::replace(&mut request.uri, topic);
+                    }
+                    authenticate(request)
+                };
+                in_time(ask).await?.map_err(Denial::of_response)?
             }
             // The server that the node is mounted in may have authenticated the request.
             None => (applicant.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
@@ -433,8 +435,8 @@ impl Gate {
     ) -> Result<(), Denial> {
         for (template, guard) in &self.guards {
             let Some(params) = template.params(topic) else { continue };
-            let access = Access::new(applicant.clone(), topic.clone(), params, is_write);
-            in_time(async { guard(access).await }).await?.map_err(Denial::from)?;
+            let access = || Access::new(applicant.clone(), topic.clone(), params, is_write);
+            in_time(|| guard(access())).await?.map_err(Denial::from)?;
         }
         Ok(())
     }
@@ -446,15 +448,20 @@ impl fmt::Debug for Gate {
     }
 }
 
-/// Waits for a guard's answer. The timer is boxed, so that requests without a guard reserve no memory for it.
-fn in_time<'a, T>(guard: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, Result<T, Denial>> {
-    Box::pin(async {
-        match tokio::time::timeout(GUARD_TIMEOUT, AssertUnwindSafe(guard).catch_unwind()).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(panic)) => Err(Denial::failed(format!("it panicked: {}", message_of(&*panic)))),
-            Err(_) => Err(Denial::failed(format!("it did not answer within {GUARD_TIMEOUT:?}"))),
-        }
-    })
+/// Waits for a guard's answer. Only a guard that has to wait gets a timer.
+async fn in_time<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Denial> {
+    let panicked = |panic: Box<dyn Any + Send>| {
+        Denial::failed(format!("it panicked: {}", message_of(&*panic)))
+    };
+    let guard = catch_unwind(AssertUnwindSafe(ask)).map_err(panicked)?;
+    let mut guard = AssertUnwindSafe(guard).catch_unwind();
+    if let Some(answer) = (&mut guard).now_or_never() {
+        return answer.map_err(panicked);
+    }
+    match Box::pin(tokio::time::timeout(GUARD_TIMEOUT, guard)).await {
+        Ok(answer) => answer.map_err(panicked),
+        Err(_) => Err(Denial::failed(format!("it did not answer within {GUARD_TIMEOUT:?}"))),
+    }
 }
 
 impl Intent {

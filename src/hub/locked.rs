@@ -111,6 +111,8 @@ pub(crate) struct Hub {
     heartbeat_millis: AtomicU64,
     filters: Filters,
     gate: Gate,
+    /// Changed under the lock, and read without it.
+    removals: Arc<super::gate::Removals>,
     pub(super) arrival: Arc<Arrival>,
     pub(super) catching_up: Progress,
     incidents: super::Incidents,
@@ -146,7 +148,7 @@ struct State {
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
     /// The presence state that is sent to clients, by topic.
     boards: BTreeMap<TopicName, PresenceBoard>,
-    removals: super::gate::Removals,
+    removals: Arc<super::gate::Removals>,
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
@@ -189,6 +191,7 @@ impl Hub {
     /// Creates the hub of node `id`.
     pub(crate) fn new(id: NodeId, limits: CoreLimits, tasks: Tasks) -> Self {
         let core = Core::new(id, limits);
+        let removals = Arc::default();
         let now = clock::now();
         Self {
             id,
@@ -206,7 +209,7 @@ impl Hub {
                 questions: Default::default(),
                 audiences: BTreeMap::new(),
                 boards: BTreeMap::new(),
-                removals: Default::default(),
+                removals: Arc::clone(&removals),
                 closing: None,
                 early: Some(Vec::new()),
                 expiries: BTreeSet::new(),
@@ -223,6 +226,7 @@ impl Hub {
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
             filters: Filters::default(),
             gate: Gate::default(),
+            removals,
             arrival: Arc::default(),
             catching_up: Progress::default(),
             incidents: Default::default(),

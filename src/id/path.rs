@@ -68,11 +68,15 @@ pub(crate) fn replace(uri: &mut Uri, topic: &TopicName) {
         return;
     }
     let target = match uri.query() {
-        Some(query) => format!("{path}?{query}"),
+        Some(query) => [&path, "?", query].concat(),
         None => path.into_owned(),
     };
     let target =
         PathAndQuery::try_from(target).expect("the path is escaped, and the query was valid");
+    if uri.authority().is_none() {
+        *uri = Uri::from(target);
+        return;
+    }
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(target.clone());
     *uri = Uri::from_parts(parts).unwrap_or_else(|_| Uri::from(target));

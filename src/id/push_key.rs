@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-use super::SessionId;
+use super::{SessionId, digits::Digits};
 
 /// The name that a client gives to a push. It is unique within the client's session, so a push that is sent
 /// again is not handled again.
@@ -61,7 +61,9 @@ impl PushKey {
 impl fmt::Display for PushKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Counted { epoch, number } => write!(f, "{epoch:016x}.{number}"),
+            Self::Counted { epoch, number } => {
+                f.write_str(Digits::new(*epoch, b'.', *number).as_str())
+            }
             Self::Named(name) => f.write_str(name),
         }
     }
@@ -80,13 +82,21 @@ impl FromStr for PushKey {
 
 impl Serialize for PushKey {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        match self {
+            Self::Counted { epoch, number } => {
+                serializer.serialize_str(Digits::new(*epoch, b'.', *number).as_str())
+            }
+            Self::Named(name) => serializer.serialize_str(name),
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for PushKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
+        #[derive(Deserialize)]
+        #[serde(transparent)]
+        struct Text<'a>(#[serde(borrow)] std::borrow::Cow<'a, str>);
+        let Text(text) = Text::deserialize(deserializer)?;
         text.parse().map_err(de::Error::custom)
     }
 }
@@ -94,11 +104,10 @@ impl<'de> Deserialize<'de> for PushKey {
 /// Parses a counted key. The text must be exactly what the key is displayed as.
 pub(super) fn counted(text: &str) -> Option<PushKey> {
     let (epoch, number) = text.split_once('.')?;
-    let key = PushKey::Counted {
-        epoch: u64::from_str_radix(epoch, 16).ok()?,
-        number: number.parse().ok().filter(|&number| number > 0)?,
-    };
-    (key.to_string() == text).then_some(key)
+    let epoch = u64::from_str_radix(epoch, 16).ok()?;
+    let number = number.parse().ok().filter(|&number| number > 0)?;
+    (Digits::new(epoch, b'.', number).as_str() == text)
+        .then_some(PushKey::Counted { epoch, number })
 }
 
 /// The cause of an operation: the push that a handler received, and how many operations the push had led to

@@ -13,7 +13,8 @@
 use std::{fmt, str::FromStr};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::id::{MessageId, NodeId, Seq};
@@ -22,9 +23,8 @@ use crate::id::{MessageId, NodeId, Seq};
 pub(crate) const PAST: NodeId = NodeId::from_bits(0);
 
 /// A version vector: the next unseen operation of each origin. By default, nothing was seen.
-#[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize)]
-#[serde(transparent)]
-pub struct Position(Vec<(NodeId, Seq)>);
+#[derive(Debug, Default, Eq, Hash, PartialEq)]
+pub struct Position(SmallVec<[(NodeId, Seq); 2]>); // Most topics have one or two origins.
 
 impl Position {
     /// The most origins that a position from a peer or a client may name.
@@ -41,7 +41,7 @@ impl Position {
 
     /// Creates a position at which nothing was seen.
     pub const fn new() -> Self {
-        Self(Vec::new())
+        Self(SmallVec::new_const())
     }
 
     /// Records that everything of `origin` before `next` was seen. Never moves back. Returns
@@ -95,12 +95,12 @@ impl Position {
 
     /// Removes `origin`, as if nothing of it had been seen.
     pub fn forget(&mut self, origin: NodeId) {
-        self.0.retain(|&(node, _)| node != origin);
+        self.0.retain(|(node, _)| *node != origin);
     }
 
     /// Removes the origins for which `keep` returns false.
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
-        self.0.retain(|&(origin, _)| keep(origin));
+        self.0.retain(|(origin, _)| keep(*origin));
     }
 
     /// Records that a message was seen, and all earlier ones of its origin.
@@ -180,7 +180,8 @@ impl Position {
     fn from_entries(entries: Vec<(NodeId, Seq)>) -> Option<Self> {
         let ascending = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let positive = entries.iter().all(|&(_, next)| next > Seq::FIRST);
-        (ascending && positive && entries.len() <= Self::MAX_ORIGINS).then_some(Self(entries))
+        (ascending && positive && entries.len() <= Self::MAX_ORIGINS)
+            .then(|| Self(SmallVec::from_slice(&entries)))
     }
 }
 
@@ -197,6 +198,19 @@ impl FromStr for Position {
 
     fn from_str(token: &str) -> Result<Self, InvalidToken> {
         Self::parse_token(token)
+    }
+}
+
+impl Clone for Position {
+    /// A derived clone would round the capacity up.
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
+    }
+}
+
+impl Serialize for Position {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.as_slice().serialize(serializer)
     }
 }
 

@@ -79,7 +79,7 @@ impl BoundSession {
         let (directory, applicant) = (self.session.directory(), self.session.applicant());
         let hub = &directory.hub;
         directory.check_open(&applicant, topic)?;
-        let asked = (self.id(), topic, self.intent_for(topic));
+        let asked = (self.id(), topic, hub.look(|core| self.intent_for(core, topic)));
         hub.gate().admit_again(hub, directory, &applicant, asked).await
     }
 
@@ -87,19 +87,25 @@ impl BoundSession {
     async fn admit_stored(&self, topic: &TopicName, key: &PushKey) -> Option<Result<Pass, Denial>> {
         use Standing::{Away, Connected, Elsewhere, Ended, Ending};
         let (directory, hub) = (self.session.directory(), self.session.hub());
-        if let Err(denial) = directory.check_open(&self.session.applicant(), topic) {
+        if !hub.gate().covers(topic)
+            && let Err(denial) = directory.check_open(&self.session.applicant(), topic)
+        {
             return Some(Err(denial));
         }
         let mut give_up_at: Option<Instant> = None;
         let mut renewed_by: Option<Instant> = None;
         for pause in pauses() {
-            let before = hub.look(|core| self.standing(core, key))?;
-            let answer = self.ask_gate(topic, before).await;
+            let (before, intent) =
+                hub.look(|core| Some((self.standing(core, key)?, self.intent_for(core, topic))))?;
+            let answer = self.ask_gate(topic, intent, before).await;
+            if let Some(Ok(_)) = answer {
+                return answer
+                    .filter(|_| hub.look(|core| core.replica().is_open_push(self.id(), key)));
+            }
             let (standing, kept) =
                 hub.look(|core| Some((self.standing(core, key)?, core.limits().session_kept)))?;
             let now = clock::now();
             let is_decided = match (&answer, before, standing) {
-                (Some(Ok(_)), ..) => true,
                 // The client has come back with a newer request, or its credential has ended with its session.
                 (Some(Err(_)), Away | Elsewhere, Connected) => continue,
                 (Some(Err(_)), _, Ended) if before != Ended => continue,
@@ -129,11 +135,11 @@ impl BoundSession {
     async fn ask_gate(
         &self,
         topic: &TopicName,
+        intent: Intent,
         standing: Standing,
     ) -> Option<Result<Pass, Denial>> {
         let directory = self.session.directory();
         let mut applicant = self.session.applicant();
-        let intent = self.intent_for(topic);
         // The request may be on a node that has died.
         let lacks_request = !applicant.has_request() && directory.hub.gate().authenticate.is_some();
         match standing {
@@ -159,9 +165,8 @@ impl BoundSession {
         clock::now() + RENEWAL_TIMEOUT
     }
 
-    fn intent_for(&self, topic: &TopicName) -> Intent {
-        let is_admitted = |core: &Core| Memberships::is_admitted(core, self.id(), topic);
-        if self.session.hub().look(is_admitted) {
+    fn intent_for(&self, core: &Core, topic: &TopicName) -> Intent {
+        if Memberships::is_admitted(core, self.id(), topic) {
             Intent::Member
         } else {
             Intent::Further { is_write: true }

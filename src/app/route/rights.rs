@@ -2,13 +2,13 @@
 //! whenever the client shows other claims. The core [holds](Memberships) their messages meanwhile.
 
 use std::{
-    collections::HashMap,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
 use tracing::Span;
 
@@ -191,7 +191,7 @@ fn is_alike(one: &Applicant, other: &Applicant) -> bool {
 /// The latest request of each session whose client may name further topics. Each lasts as long as the session's
 /// mailbox.
 #[derive(Default)]
-pub(super) struct Applicants(Mutex<HashMap<SessionId, Latest>>);
+pub(super) struct Applicants(Mutex<FxHashMap<SessionId, Latest>>);
 
 struct Latest {
     mailbox: Weak<Mailbox>,

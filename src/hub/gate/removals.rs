@@ -1,7 +1,12 @@
 //! Notices that a person was removed while a guard was deciding. The guard may then have read what no longer holds,
 //! and the removal has found nothing to end.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::{
+    hash::BuildHasher,
+    sync::atomic::{AtomicU32, Ordering::SeqCst},
+};
+
+use rustc_hash::FxBuildHasher;
 
 use crate::{
     id::Principal,
@@ -13,28 +18,27 @@ const COUNTERS: usize = 256;
 
 /// Counts the removals of people that this node has heard of.
 #[derive(Debug)]
-pub(in crate::hub) struct Removals([u32; COUNTERS]);
+pub(in crate::hub) struct Removals([AtomicU32; COUNTERS]);
 
 impl Default for Removals {
     fn default() -> Self {
-        Self([0; COUNTERS])
+        Self([const { AtomicU32::new(0) }; COUNTERS])
     }
 }
 
 impl Removals {
-    pub(in crate::hub) fn note(&mut self, dismissal: &Dismissal) {
+    pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
         if let Dismissed::Person { principal, .. } = &dismissal.whom {
-            let count = &mut self.0[index(principal)];
-            *count = count.wrapping_add(1);
+            self.0[index(principal)].fetch_add(1, SeqCst);
         }
     }
 
     /// Returns a number that changes with each removal of this person.
     pub(in crate::hub) fn of(&self, principal: &Principal) -> u32 {
-        self.0[index(principal)]
+        self.0[index(principal)].load(SeqCst)
     }
 }
 
 fn index(principal: &Principal) -> usize {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(principal) as usize % COUNTERS
+    FxBuildHasher.hash_one(principal) as usize % COUNTERS
 }

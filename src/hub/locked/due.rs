@@ -34,6 +34,8 @@ struct Due {
     wakers: Vec<Waker>,
     writables: Vec<Weak<dyn FanOutTarget>>,
     lanes: Vec<(Lane, Option<NodeId>)>,
+    /// Calls to session handlers, for events that do not come from a client's connection.
+    calls: Vec<(SessionRecord, Call)>,
     notices: Option<Box<Notices>>,
     is_sweep_earlier: bool,
     is_store_due: bool,
@@ -60,8 +62,6 @@ impl Due {
 /// What the application and its callers are told. Most changes have nothing for them.
 #[derive(Default)]
 struct Notices {
-    /// Calls to session handlers, for events that do not come from a client's connection.
-    calls: Vec<(SessionRecord, Call)>,
     access: Vec<AccessNews>,
     verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
     posted: Vec<(oneshot::Sender<Posted>, Posted)>,
@@ -80,7 +80,12 @@ impl State {
         let now = self.now;
         if self.core.outputs().has_notices() {
             self.collect_events(due, now);
-            self.collect_results(due.notices(), now);
+            if let Some(early) = &mut self.early {
+                early.append(&mut due.calls);
+            }
+            if self.core.outputs().has_notices() {
+                self.collect_results(due.notices(), now);
+            }
         }
         self.collect_readers(due, now);
         let out = self.core.outputs();
@@ -119,14 +124,10 @@ impl State {
             due.audiences.extend(self.audiences.get(&key).cloned());
         }
         due.events = out.node_events(now);
-        if let Some(early) = &mut self.early {
-            early.append(&mut due.calls);
-        }
     }
 
     /// Collects what the core's events ask for.
-    fn collect_events(&mut self, Due { wakers, notices, .. }: &mut Due, now: Instant) {
-        let due = notices.get_or_insert_default();
+    fn collect_events(&mut self, due: &mut Due, now: Instant) {
         while let Some(event) = self.core.outputs().events.pop_front() {
             match event {
                 CoreEvent::SessionEnded { session, reason } => {
@@ -145,7 +146,7 @@ impl State {
                         }
                     }
                     self.removals.note(&dismissal);
-                    due.access.push(AccessNews::Dismissed { dismissal, at: now });
+                    due.notices().access.push(AccessNews::Dismissed { dismissal, at: now });
                 }
                 CoreEvent::DismissedBefore { dismissal, at, attachment } => {
                     let slot = attachment.and_then(|key| self.slots.get_mut(&key));
@@ -153,12 +154,12 @@ impl State {
                         slot.ended.get_or_insert_with(|| dismissal.close.clone());
                     }
                     self.removals.note(&dismissal);
-                    due.access.push(AccessNews::Dismissed { dismissal, at });
+                    due.notices().access.push(AccessNews::Dismissed { dismissal, at });
                 }
                 CoreEvent::Held { session, topic } => {
                     // Usually the same change has brought the gate's consent.
                     if !Memberships::is_admitted(&self.core, session, &topic) {
-                        due.access.push(AccessNews::Held { session, topic });
+                        due.notices().access.push(AccessNews::Held { session, topic });
                     }
                 }
                 CoreEvent::ChannelChanged { session, topic, is_open } => {
@@ -178,7 +179,7 @@ impl State {
                     if let Some(slot) = self.slots.get_mut(&key) {
                         self.live.take_back(&mut self.core, slot);
                         slot.ended.get_or_insert_with(|| farewell::closing(why));
-                        wakers.extend(slot.waker.take());
+                        due.wakers.extend(slot.waker.take());
                     }
                 }
             }
@@ -244,6 +245,9 @@ impl Hub {
         {
             scribe.wake();
         }
+        if !due.calls.is_empty() {
+            self.call(due.calls.drain(..));
+        }
         if let Some(notices) = due.notices.take() {
             self.give_notices(*notices);
         }
@@ -260,7 +264,6 @@ impl Hub {
     }
 
     fn give_notices(&self, due: Notices) {
-        self.call(due.calls);
         for news in due.access {
             self.handlers.tell(news);
         }

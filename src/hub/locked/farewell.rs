@@ -13,7 +13,7 @@ use crate::{
 impl Hub {
     /// Returns a number that changes each time that a person is removed from a topic or signed out.
     pub(crate) fn removals_of(&self, principal: &crate::id::Principal) -> u32 {
-        self.locked(|state| state.removals.of(principal))
+        self.removals.of(principal)
     }
 
     /// Refuses new clients from now on, which receive `close`. Clients that are attached stay. A

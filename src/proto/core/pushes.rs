@@ -96,10 +96,14 @@ impl Core {
         let recorded = is_known.then(|| self.disk.recorded());
         let key = key.clone();
         self.pushes.add(Unstored { next, recorded, attachment, post, key });
+        let mut before = None;
         if let Some(attached) = self.attachments.get_mut(attachment) {
             attached.unstored += 1;
+            before = attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_known);
         }
-        self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
+        if self.pushes.sharing.asks(before, now) {
+            self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
+        }
         self.acknowledge_pushes(now);
         Push::Accepted
     }

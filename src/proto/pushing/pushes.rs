@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::durability::StoredPush;
+use super::{durability::StoredPush, sharing::Sharing};
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
     message::Message,
@@ -61,6 +61,7 @@ pub(crate) struct Pushes {
     closing: BTreeMap<SessionId, CloseReason>,
     /// The sessions whose next push cannot begin yet, and must be reported again.
     held: BTreeSet<SessionId>,
+    pub(crate) sharing: Sharing,
     /// True if this node leaves further pushes to its peers.
     pub(crate) is_stopped: bool,
 }

@@ -95,6 +95,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) acknowledged: Vec<StoredPush>,
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(in crate::proto) unstored: usize,
+    pub(in crate::proto) pushed_at: Option<Instant>,
     /// True if the client's return to any node implicitly confirms the outstanding mark.
     pub(in crate::proto) implied: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
@@ -143,6 +144,7 @@ impl Attachment {
             fleeting: ClientQueue::default(),
             acknowledged: Vec::new(),
             unstored: 0,
+            pushed_at: None,
             implied: false,
             away: false,
             parting: None,

@@ -4,7 +4,10 @@
 
 use std::{
     ops::{Bound, RangeBounds},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 /// A chunk is split when it reaches this many entries.
@@ -15,6 +18,17 @@ const CHUNK_ENTRIES: usize = 128;
 pub struct SharedMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
     len: usize,
+    last: LastFound,
+}
+
+/// Where the last search has ended, as a guess for the next one. A push looks its session up some twenty times.
+#[derive(Debug, Default)]
+struct LastFound(AtomicUsize);
+
+impl Clone for LastFound {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -27,7 +41,7 @@ struct Chunk<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), len: 0 }
+        Self { chunks: Vec::new(), len: 0, last: LastFound::default() }
     }
 }
 
@@ -138,9 +152,19 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
 
     /// Returns the index of the chunk for `key`, and where the key is or would be in that chunk.
     fn find(&self, key: &K) -> (usize, Result<usize, usize>) {
+        let last = self.last.0.load(Relaxed);
+        let guess = self
+            .chunks
+            .get(last / CHUNK_ENTRIES)
+            .and_then(|chunk| chunk.entries.get(last % CHUNK_ENTRIES));
+        if guess.is_some_and(|(other, _)| other == key) {
+            return (last / CHUNK_ENTRIES, Ok(last % CHUNK_ENTRIES));
+        }
         let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
         let chunk = later.partition_point(|chunk| chunk.from <= *key);
-        (chunk, self.chunks[chunk].entries.binary_search_by(|(other, _)| other.cmp(key)))
+        let at = self.chunks[chunk].entries.binary_search_by(|(other, _)| other.cmp(key));
+        self.last.0.store(chunk * CHUNK_ENTRIES + at.unwrap_or(0), Relaxed);
+        (chunk, at)
     }
 
     fn iter_from(&self, chunk: usize, at: usize) -> impl Iterator<Item = (&K, &V)> + Clone {

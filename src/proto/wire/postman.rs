@@ -219,13 +219,16 @@ pub(crate) enum InvalidFrame {
 impl FromClient {
     /// Reads a client's frame.
     pub(crate) fn decode(text: &str) -> Result<Self, InvalidFrame> {
+        /// Within an `Option`, a `Cow` would always be a copy.
+        #[derive(Deserialize)]
+        struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
         #[derive(Deserialize)]
         struct Fields<'a> {
             id: Option<PushKey>,
             #[serde(borrow)]
             message: Option<&'a RawValue>,
             #[serde(borrow)]
-            binary: Option<Cow<'a, str>>,
+            binary: Option<Text<'a>>,
             confirm: Option<u64>,
             had: Option<String>,
             #[serde(default)]
@@ -234,7 +237,7 @@ impl FromClient {
         let Fields { id, message, binary, confirm, had, fleeting } = serde_json::from_str(text)?;
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
-            (Some(key), None, Some(binary), None) => {
+            (Some(key), None, Some(Text(binary)), None) => {
                 (key, Message::binary(STANDARD.decode(&*binary)?))
             }
             (None, None, None, Some(0)) if had.is_some() => return Ok(Self::Had(parse(had)?)),
@@ -294,7 +297,7 @@ impl Serialize for FromNode {
                 .optional("cluster", cluster)?,
             Self::Cluster(view) => out.field("cluster", view)?,
             Self::Message { id, topic, cause, message, ask } => out
-                .field("id", id.to_string())?
+                .field("id", format_args!("{id}"))?
                 .field("topic", topic)?
                 .optional("cause", &cause.as_ref().map(|cause| &cause.name))?
                 .optional("keyed", &cause.as_ref().and_then(|cause| cause.keyed_at))?
@@ -497,7 +500,9 @@ fn text_of(value: &RawValue) -> String {
 }
 
 fn to_text(frame: &impl Serialize) -> String {
-    serde_json::to_string(frame).expect("every frame can be written as JSON")
+    let mut json = Vec::with_capacity(512); // Most frames then need no second allocation.
+    serde_json::to_writer(&mut json, frame).expect("every frame can be written as JSON");
+    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! Atmosphere client may speak postman too, with a plugin. It keeps Atmosphere's framing, handshake
 //! and heartbeats, and carries each postman frame as a message.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
 use base64::{
     Engine as _,
@@ -341,10 +341,12 @@ fn is_final(code: CloseCode) -> bool {
 /// Returns a stable hash of a message's `Cause` (the push or publish key that produced it). The hash hides the
 /// session's id, with which anybody could take over the session.
 pub(in crate::server) fn name_of(cause: &Cause, topic: &TopicName) -> String {
-    let named = match cause.published_key() {
-        Some(key) => format!("{topic} {key}"),
-        None => format!("{} {} {}", cause.session, cause.index, cause.key),
+    let mut named = String::with_capacity(128);
+    let written = match cause.published_key() {
+        Some(key) => write!(named, "{topic} {key}"),
+        None => write!(named, "{} {} {}", cause.session, cause.index, cause.key),
     };
+    written.expect("writing to memory does not fail");
     let digest = digest::digest(&digest::SHA256, named.as_bytes());
     URL_SAFE_NO_PAD.encode(&digest.as_ref()[..CAUSE_BYTES])
 }

@@ -382,7 +382,7 @@ impl SessionProtocol {
         now: Instant,
     ) {
         for acknowledgement in batch.acknowledged.drain(..) {
-            socket.push(self.dialect.acknowledged(acknowledgement));
+            socket.push_shared(&self.dialect.acknowledged(acknowledgement));
         }
         self.dialect.write(batch, |frame| {
             self.unmarked_bytes = self.unmarked_bytes.saturating_add(frame.len());

@@ -104,9 +104,9 @@ impl Patience {
         topics.bytes() > limits.logs_bytes / 2
             || limits.log.unread_for < limits.session_kept.saturating_add(MARGIN)
             || keys.any(|key| {
-                topics
-                    .try_get(key)
-                    .is_some_and(|topic| topic.log.is_filling() || is_awaited(&topic.name))
+                topics.try_get(key).is_some_and(|topic| {
+                    !topic.log.is_empty() && (topic.log.is_filling() || is_awaited(&topic.name))
+                })
             })
     }
 

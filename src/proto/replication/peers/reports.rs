@@ -12,6 +12,11 @@ use crate::{
     proto::{Lane, TopicKey, Topics, progress::Report, wire::Encoded},
 };
 
+/// With new reports on so many topics, most others get theirs within seconds too, once their patient clients confirm.
+/// Then some repetitions are left out.
+const BUSY_TOPICS: usize = 32;
+const MAX_LEFT_OUT: usize = 6;
+
 /// The topics on which all linked peers get reports.
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
@@ -21,12 +26,19 @@ pub(super) struct Reporting {
     fresh: BTreeSet<TopicKey>,
     /// The topics that the last repetition left to the next one, because they were fresh.
     skipped: BTreeSet<TopicKey>,
+    /// How many repetitions in a row were left out.
+    left_out: usize,
 }
 
 impl Reporting {
     /// Returns the topics whose reports are repeated now. While new reports keep coming, they replace a lost one.
     pub(super) fn repeat(&mut self, unsettled: &[TopicKey]) -> Vec<TopicKey> {
         let fresh = take(&mut self.fresh);
+        if fresh.len() >= BUSY_TOPICS && self.left_out < MAX_LEFT_OUT {
+            self.left_out += 1;
+            return Vec::new();
+        }
+        self.left_out = 0;
         self.skipped.extend(unsettled);
         self.skipped.extract_if(.., |topic| !fresh.contains(topic)).collect()
     }

@@ -1,0 +1,65 @@
+//! Lets the pushes of different clients share one confirmation of a peer.
+//!
+//! A confirmation wakes two threads on each node. So while pushes keep coming, one that is the only recent push of its
+//! client does not ask for its own. The next request, or else the peer's next beat, covers it. That delays only its
+//! acknowledgement: the handler runs at once, and the operations are sent at once.
+
+use std::time::{Duration, Instant};
+
+/// Pushes keep coming if they have been more frequent than this for a while.
+const DENSE_EVERY: Duration = Duration::from_millis(10);
+
+/// How far they must be ahead of that pace. A short burst shares nothing.
+const DENSE_AHEAD: Duration = Duration::from_secs(1);
+
+/// A client that pushes again within this time may be waiting for each acknowledgement.
+const EAGER_WITHIN: Duration = Duration::from_millis(100);
+
+/// After this time, the next push asks for all that wait.
+const SHARED_FOR: Duration = Duration::from_millis(15);
+
+#[derive(Debug, Default)]
+pub(crate) struct Sharing {
+    /// When the pushes so far would have come at the pace of [`DENSE_EVERY`].
+    paced_until: Option<Instant>,
+    /// When the first push came that has not asked.
+    since: Option<Instant>,
+}
+
+impl Sharing {
+    /// Returns whether a push asks for a confirmation. `before` is the time of its client's previous push.
+    pub(crate) fn asks(&mut self, before: Option<Instant>, now: Instant) -> bool {
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + DENSE_EVERY;
+        self.paced_until = Some(paced_until.min(now + DENSE_AHEAD + EAGER_WITHIN));
+        let asks = paced_until <= now + DENSE_AHEAD
+            || before.is_none_or(|before| now < before + EAGER_WITHIN)
+            || now >= *self.since.get_or_insert(now) + SHARED_FOR;
+        if asks {
+            self.since = None;
+        }
+        asks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of the last 100 of 1,000 pushes ask.
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn asking(every_ms: u64, clients: u32) -> usize {
+        let mut sharing = Sharing::default();
+        let start = Instant::now();
+        let at = |number| start + Duration::from_millis(every_ms) * number;
+        let asks: Vec<_> =
+            (0..1_000).map(|number| sharing.asks(Some(at(number)), at(number + clients))).collect();
+        asks[900..].iter().filter(|asks| **asks).count()
+    }
+
+    #[test]
+    fn only_frequent_pushes_of_many_clients_share_confirmations() {
+        assert_eq!(asking(4, 500), 20);
+        assert_eq!(asking(4, 16), 100);
+        assert_eq!(asking(20, 500), 100);
+    }
+}
