@@ -141,7 +141,7 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("report-behind", Frame::Report(report(2))),
         ("pull", Frame::Pull { origin: node(2), from: Seq::new(300) }),
         ("goodbye", Frame::Goodbye),
-        ("awaits", Frame::Awaits { topic: "/a".parse().ok(), is_awaited: true }),
+        ("awaits", Frame::Awaits { topic: TopicName::parse("/a").ok(), is_awaited: true }),
         ("needs", Frame::Needs { all_messages: true }),
         ("tick", Frame::Tick(exosphere::proto::Tick::default())),
         ("confirm", Frame::Confirm),
