@@ -92,6 +92,8 @@ pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
+#[cfg(feature = "node")]
+pub(crate) use pushing::sharing::Sharing;
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     inbox::{Inbox, InboxMemory, OpenPush},

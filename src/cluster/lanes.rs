@@ -13,10 +13,11 @@ use tokio::{sync::watch, task::JoinSet, time::sleep_until};
 use tracing::{debug, trace};
 
 use crate::{
+    base::clock::far_off,
     hub::Hub,
     id::NodeId,
     proto::{
-        Lane, ReportLane,
+        Lane, ReportLane, Sharing,
         wire::{Encoded, Frame, Hello, ProtocolRange, WireError, split_frame},
     },
 };
@@ -102,7 +103,11 @@ pub(super) async fn send(
                 may_compress = reports.may_compress;
             }
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
-            let later = if lane == Lane::Progress { core.poll_reports(peer) } else { None };
+            let later = match lane {
+                Lane::Progress => core.poll_reports(peer),
+                Lane::Journal if !frames.is_empty() => Sharing::of(core).pause(now),
+                _ => None,
+            };
             (frames, later, may_compress)
         });
         let (mut frames, later, may_compress) = taking.await;
@@ -128,15 +133,12 @@ pub(super) async fn send(
         } else if let Some(mut stream) = stream.take_if(|_| lane == Lane::Snapshot) {
             let _ = stream.finish(); // It fails only if the stream is gone.
         }
-        if later.is_none() && reporting.is_empty() {
-            due.await;
-            continue;
-        }
+        let timer = async { sleep_until(later.unwrap_or_else(far_off).into()).await };
         tokio::select! {
             biased;
-            () = due => {}
-            Some(Ok(sent)) = reporting.join_next() => sent?,
-            () = sleep_until(later.unwrap_or_else(crate::base::clock::far_off).into()), if later.is_some() => {}
+            () = due, if lane != Lane::Journal || later.is_none() => {}
+            Some(Ok(sent)) = reporting.join_next(), if !reporting.is_empty() => sent?,
+            () = timer, if later.is_some() => {}
         }
     }
 }

@@ -6,5 +6,5 @@ pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
 pub(super) mod runner;
-mod sharing;
+pub(super) mod sharing;
 pub(super) mod watches;

@@ -251,3 +251,10 @@ impl Core {
         matches!(self.limits.durability, Durability::Strict(wanted) if self.peers.liveness.live().len() < wanted)
     }
 }
+
+#[cfg(feature = "node")]
+impl crate::proto::Sharing {
+    pub(crate) fn of(core: &Core) -> &Self {
+        &core.pushes.sharing
+    }
+}

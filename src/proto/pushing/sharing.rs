@@ -2,7 +2,7 @@
 //!
 //! A confirmation wakes two threads on each node. So while pushes keep coming, one that is the only recent push of its
 //! client does not ask for its own. The next request, or else the peer's next beat, covers it. That delays only its
-//! acknowledgement: the handler runs at once, and the operations are sent at once.
+//! acknowledgement: the handler runs at once. From about 1,000 such pushes a second, they also share datagrams.
 
 use std::time::{Duration, Instant};
 
@@ -18,12 +18,19 @@ const EAGER_WITHIN: Duration = Duration::from_millis(100);
 /// After this time, the next push asks for all that wait.
 const SHARED_FOR: Duration = Duration::from_millis(15);
 
+/// If so many pushes have shared a confirmation, the journal pauses after each datagram. A timer adds up to a millisecond.
+const PAUSE_FROM: u32 = 14;
+const PAUSE: Duration = Duration::from_micros(500);
+
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
     /// When the pushes so far would have come at the pace of [`DENSE_EVERY`].
     paced_until: Option<Instant>,
     /// When the first push came that has not asked.
     since: Option<Instant>,
+    /// How many have come since.
+    count: u32,
+    pauses_until: Option<Instant>,
 }
 
 impl Sharing {
@@ -36,8 +43,17 @@ impl Sharing {
             || now >= *self.since.get_or_insert(now) + SHARED_FOR;
         if asks {
             self.since = None;
+            self.pauses_until =
+                (std::mem::take(&mut self.count) >= PAUSE_FROM).then(|| now + SHARED_FOR * 2);
         }
+        self.count += 1;
         asks
+    }
+
+    /// Returns until when a lane that sends operations now should gather the next ones.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has lanes"))]
+    pub(crate) fn pause(&self, now: Instant) -> Option<Instant> {
+        self.pauses_until.filter(|until| now < *until).map(|_| now + PAUSE)
     }
 }
 
@@ -54,6 +70,22 @@ mod tests {
         let asks: Vec<_> =
             (0..1_000).map(|number| sharing.asks(Some(at(number)), at(number + clients))).collect();
         asks[900..].iter().filter(|asks| **asks).count()
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn the_journal_pauses_only_while_pushes_are_very_dense() {
+        for (every_us, pauses) in [(500, true), (4_000, false)] {
+            let mut sharing = Sharing::default();
+            let start = Instant::now();
+            let mut now = start;
+            for _ in 0..1_000 {
+                now += Duration::from_micros(every_us);
+                sharing.asks(Some(start), now);
+            }
+            assert_eq!(sharing.pause(now).is_some(), pauses);
+            assert_eq!(sharing.pause(now + EAGER_WITHIN), None);
+        }
     }
 
     #[test]

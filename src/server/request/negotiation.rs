@@ -434,6 +434,9 @@ mod tests {
              &Content-Type=application%2Fjson&X-atmo-protocol=true&_=1724300000000",
         );
         let expected = Negotiation {
+            parts: false,
+            patient: false,
+            vantage: None,
             asked: TrackingId::New,
             client: ClientVersion::Legacy,
             purpose: Purpose::Connect(Transport::LongPolling),
