@@ -2,7 +2,7 @@
 //! instances are one server.
 //!
 //! Clients connect to any instance over WebSocket, event streams, long polling or gRPC. They publish and read
-//! topics, and miss nothing when an instance dies. There is no broker.
+//! topics, and get what they missed when an instance dies. There is no broker.
 //!
 //! ```no_run
 //! # #[cfg(feature = "node")]

@@ -50,6 +50,7 @@ groups:
         annotations:
           summary: "{{ $value }} messages expired in ten minutes before all clients had them"
       # Each node counts for the whole cluster. Messages that only a history keeps do not count.
+      # Pages confirm within 6 s, so keep the threshold above the messages of that time.
       - alert: ExosphereBacklog
         expr: max by (job) (exosphere_messages_awaited) > 50000
         for: 10m

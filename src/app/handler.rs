@@ -30,7 +30,7 @@ pub use state::{WithState, with_state};
 ///
 /// For each session, the node makes one call at a time, in the order in which things happened. Calls for different
 /// sessions run at the same time, so a slow call delays only its own client. A call that waits without `.await` also
-/// delays delivery to that client: use `tokio::task::spawn_blocking` for it.
+/// delays that client's deliveries and acknowledgements: use `tokio::task::spawn_blocking` for it.
 ///
 /// If a client posts or reconnects to another node, both nodes can run methods for its session at the same time.
 ///

@@ -266,7 +266,7 @@ pub struct Statistics {
     /// was connected all that time. One wake-up in 16 is sampled.
     pub delivery: Times,
     /// The time from when a message was published on this node until every session that was to get
-    /// it had it or was gone. One message is sampled every 250 ms.
+    /// it had confirmed it or was gone. Pages may take 6 s to confirm. One message is sampled every 250 ms.
     pub settled: Times,
     /// How long calls to handlers took.
     pub handler: Times,

@@ -188,7 +188,7 @@ impl Builder {
     }
 
     /// Adds an origin, such as `https://chat.example`, whose pages may connect, in addition to the pages
-    /// that this node's own host serves. May be called several times. Defaults to none.
+    /// that this node's own host or a peer on loopback serves. May be called several times. Defaults to none.
     ///
     /// `https://*.chat.example` allows all subdomains, and `http://localhost:*` every port of a host. `*` allows all
     /// origins, but ignores their cookies.

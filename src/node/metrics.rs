@@ -276,7 +276,7 @@ fn write_deliveries(page: &mut MetricsPage, statistics: &Statistics) {
     page.counter("fleeting_messages_dropped_total", help).value(statistics.fleeting_dropped);
     let help = "Time from storing a message on this node to handing it to the connection of a client that was connected all the while; one wake-up in 16.";
     page.histogram("delivery_seconds", help, &statistics.delivery);
-    let help = "Time from publishing a message on this node until all its recipients had it; one message every quarter of a second.";
+    let help = "Time from publishing a message on this node until all its recipients confirmed it, which pages may put off for 6 s; one message every quarter of a second.";
     page.histogram("settled_seconds", help, &statistics.settled);
     let help = "Time that handlers took for a call.";
     page.histogram("handler_seconds", help, &statistics.handler);

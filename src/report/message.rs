@@ -102,7 +102,7 @@ pub struct AccountingReport {
     pub acknowledged: u64,
     /// Messages that are still kept, also if only for a history.
     pub pending: u64,
-    /// The kept messages that a session or a subscription has yet to get. None if they were not counted. Tower Control
+    /// The kept messages that a session or a subscription has yet to confirm. None if they were not counted. Tower Control
     /// counts them for topics and for the cluster, there including the messages of nodes that are gone.
     pub awaited: Option<u64>,
     /// Messages that expired, because a recipient did not fetch them in time.

@@ -456,7 +456,7 @@ pub struct StatisticsReport {
     /// The time from storing a message on the node to handing it to a connection. Measured for a sample of
     /// messages.
     pub delivery: TimesReport,
-    /// The time from publishing a message on the node until all its recipients had it. Measured for a sample of
+    /// The time from publishing a message on the node until all its recipients confirmed it. Measured for a sample of
     /// messages.
     pub settled: TimesReport,
     /// The time that handlers took for a call.

@@ -107,7 +107,8 @@ impl Receipt {
 
     /// Returns what became of the message, as far as this node can tell at this moment.
     ///
-    /// The call looks at every session of the message's topic.
+    /// The call looks at every session of the message's topic. A page may confirm up to 6 s late, unless
+    /// [`settled`](Self::settled) waits for it.
     pub fn report(&self) -> MessageReport {
         self.hub.with(|core, _| {
             let nodes = core.stored_on(self.id);

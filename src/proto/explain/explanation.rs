@@ -28,7 +28,7 @@ pub enum Outcome {
     LeftBefore,
     /// The message was for other sessions of the topic.
     NotAddressed,
-    /// The session ended before its client had the message.
+    /// The session ended before its client had confirmed the message.
     Closed,
     /// The message was dropped at a limit before the client had it.
     Dropped(DropCause),
