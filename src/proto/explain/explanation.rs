@@ -337,6 +337,9 @@ impl Evidence<'_> {
             return self.unknown(sentence::OWNER_UNKNOWN);
         };
         let why = match (owner.away, owner.kept) {
+            (Some(why), _) if self.has_step(What::Given) => {
+                sentence::away(why) + sentence::GIVEN_BEFORE
+            }
             (Some(why), _) => sentence::away(why),
             (None, Kept::Still) => sentence::NOT_TAKEN.to_owned(),
             (None, _) => sentence::NOT_THERE.to_owned(),

@@ -52,6 +52,10 @@ export class Cluster {
     for (const session of this.#sessions.values()) if (session.topics.has(topic)) this.#queue(session, frame);
   }
 
+  get unconfirmed() {
+    return [...this.#sessions.values()].flatMap(({ frames }) => frames).length;
+  }
+
   /** Joins a user's sessions to a topic, as a handler does. */
   join(user, topic) {
     for (const session of this.#sessions.values()) if (session.user === user) session.topics.add(topic);

@@ -22,6 +22,8 @@ export class Line {
   /** The fault of single hosts, which may also be "no cookies". */
   hosts = {};
   slowBytesPerMs = 6;
+  /** How much later the answer to a POST ends. */
+  postMs = 0;
   /** How many bytes have passed in each direction, and which hosts were dialed. */
   sent = { up: 0, down: 0, hosts: new Set() };
   #clock;
@@ -181,6 +183,8 @@ export class Line {
         },
         end: () => pipe.down(() => (pipe.done(), signal?.removeEventListener("abort", abort), stream.put(null))),
       };
+      const { end } = client;
+      if (method === "POST" && this.postMs > 0) client.end = () => this.#clock.after(this.postMs, end);
       const cookie = pipe.hasCookies ? page.cookie() : undefined;
       page.onAttempt(method === "GET" ? query.get("X-Atmosphere-Transport") : "post", query, host);
       const [status, headers] = ANSWERS[pipe.fault] ?? [];

@@ -39,6 +39,31 @@ export const ON_EACH_TRANSPORT = {
     }
   },
 
+  async "a mark that comes during a slow POST is confirmed"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    line.postMs = 400;
+    client.push("one");
+    await clock.pass(10_000);
+    assert.equal(cluster.unconfirmed, 0);
+  },
+
+  async "a node that has fallen silent is tried last"({ open, clock, cluster, line }) {
+    cluster.setNodes(["http://site", "http://site:2"]);
+    const { client, heard } = await open();
+    line.setHost("site", "dead");
+    client.push("one");
+    await clock.pass(7000);
+    assert.deepEqual(heard, ["one"]);
+  },
+
+  async "the reason names a learned node that cannot be reached"({ open, clock, cluster, line }) {
+    cluster.setNodes(["http://other"]);
+    const { errors } = await open();
+    line.set("down");
+    await clock.pass(20_000);
+    assert.match(String(errors), /site cannot be reached.*other cannot be reached, or does not allow the page's origin/);
+  },
+
   async "long transfers pass once, and nothing behind them is late"({ open, clock, cluster, line }) {
     const late = [];
     cluster.board.change(LONG + LONG);

@@ -34,6 +34,7 @@ pub(super) const TAKEN_BACK_LATE: &str = "it was taken back after it had been ha
      session's client, which has not confirmed that it has it";
 pub(super) const ENDED_UNCONFIRMED: &str = "it was handed to the connection of the session's client, and the \
      session ended before the client confirmed that it has it";
+pub(super) const GIVEN_BEFORE: &str = "; it was sent before, so the client may have it";
 pub(super) const NOT_TAKEN: &str =
     "it is on the session's node, and the session's connection has not taken it yet";
 pub(super) const NOT_THERE: &str = "it has not reached the session's node yet";

@@ -460,6 +460,7 @@ export class Client {
     if (code === SUPERSEDED) this.#gaveUp = -Infinity;
     const error = new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
     this.#outage.note(error, name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
+    if (isUnproven) this.#outage.elsewhere = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
     if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
     const phase = this.#wait(name === "open" ? dialing.lose(loss, now() - since) : dialing.fail(loss));

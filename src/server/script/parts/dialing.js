@@ -24,6 +24,8 @@ export class Dialing {
   #own;
   /** @type {string[]} */
   #learned = [];
+  /** True if the application's only URL is that of a node, and not of a balancer. */
+  #isDirect = false;
   #url;
   #transports;
   /** The URL and the transport of the last connection. */
@@ -97,6 +99,7 @@ export class Dialing {
   /** @param {string[]} origins The public URLs of the nodes. They replace those that were learned before. */
   learn(origins) {
     const urls = origins.map((origin) => this.#at(origin)).filter((url) => url !== null && !this.#own.includes(url) && (isLoopback(this.#url) || !isLoopback(url)));
+    this.#isDirect = this.#own.length === 1 && origins.some((origin) => this.#at(origin) === this.#own[0]);
     // The clients of a dead node spread over the others.
     urls.push(...urls.splice(0, Math.random() * urls.length));
     this.#learned = urls.slice(0, LEARNED_LIMIT);
@@ -148,7 +151,8 @@ export class Dialing {
     else if (this.#shorts === 0 && this.#by === 0) this.#trustBest();
     this.#begin(this.#first);
     if (code === 1001 || isLate) this.#putLast();
-    this.#url = this.#at(origin) ?? this.#own[0];
+    const isOwnSilent = isLate && this.#isDirect && !this.#isLearned;
+    this.#url = this.#at(origin) ?? (isOwnSilent ? this.#learned[0] : null) ?? this.#own[0];
     const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);
     return this.delay(isBroken ? Math.min(1000, delay) : delay);
   }

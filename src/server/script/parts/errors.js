@@ -45,6 +45,8 @@ export class Outage {
   #rounds = 0;
   /** How much `error` says, among the failures of this round. */
   #rank = -1;
+  /** @type {Error | null} Why a learned node has failed. It is reported after `error`. */
+  elsewhere = null;
   #reported = new Set();
   #fail;
 
@@ -63,7 +65,9 @@ export class Outage {
   /** @param {number} patience How many rounds may fail before that is reported. */
   endRound(patience) {
     this.#rank = -1;
-    if (++this.#rounds > patience) this.report(this.error);
+    if (++this.#rounds <= patience) return;
+    this.report(this.error);
+    if (this.elsewhere !== null) this.report(this.elsewhere);
   }
 
   /** @param {Error} error */
@@ -75,7 +79,7 @@ export class Outage {
   }
 
   end() {
-    this.error = null;
+    this.error = this.elsewhere = null;
     this.#rounds = 0;
     this.#rank = -1;
     this.#reported.clear();

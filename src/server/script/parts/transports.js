@@ -303,7 +303,10 @@ class Requests {
   }
 
   #confirmLater() {
-    this.#timer ??= setTimeout(() => this.#post(), CONFIRM_AFTER_MS);
+    this.#timer ??= setTimeout(() => {
+      this.#timer = null;
+      this.#post();
+    }, CONFIRM_AFTER_MS);
   }
 
   /** Posts everything, until the node has accepted it. */
