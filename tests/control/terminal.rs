@@ -192,6 +192,7 @@ async fn the_clients_of_a_drained_node_move_to_another() {
     );
     assert!(said.ends_with(&format!("node {leaving} has stopped\n")), "{said}");
     sees(&towers[0].node, 2).await;
+    sees(&towers[1].node, 2).await;
     assert_eq!(asked(&towers[0], &["members"]).await.lines().count(), 3);
 
     let own = towers[0].node.id().to_string();

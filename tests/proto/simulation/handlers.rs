@@ -110,7 +110,9 @@ impl World {
             // So may two nodes that take it over at once from a node that has died.
             let are_rivals = both_adopted || self.ghost.orphans.contains(&session);
             let is_known = !begun.strangers.contains(&other) && !are_rivals;
-            if other == node || (is_there && is_known && !is_split) {
+            // Without a link, the new owner waits only some seconds for what the other one has done.
+            let is_linked = is_there && self.core(node).is_linked(self.core(other).id());
+            if other == node || (is_linked && is_known && !is_split) {
                 violated("S2 once", text(&format!("as does n{other}, which is still alive")))?;
             }
             self.seen.handled_again += 1;
