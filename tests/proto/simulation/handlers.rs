@@ -110,9 +110,11 @@ impl World {
             // So may two nodes that take it over at once from a node that has died.
             let are_rivals = both_adopted || self.ghost.orphans.contains(&session);
             let is_known = !begun.strangers.contains(&other) && !are_rivals;
-            // Without a link, the new owner waits only some seconds for what the other one has done.
-            let is_linked = is_there && self.core(node).is_linked(self.core(other).id());
-            if other == node || (is_linked && is_known && !is_split) {
+            // Without a link, or if the handover is lost, the new owner waits only some seconds for it.
+            let is_told = is_there
+                && self.core(node).is_linked(self.core(other).id())
+                && self.ghost.missing_handovers.iter().all(|(of, _)| *of != session);
+            if other == node || (is_told && is_known && !is_split) {
                 violated("S2 once", text(&format!("as does n{other}, which is still alive")))?;
             }
             self.seen.handled_again += 1;
