@@ -96,8 +96,8 @@ pub(super) struct Ghost {
     pub(super) hurried: BTreeSet<SessionId>,
     /// Sessions whose owner has died, in the view of any node.
     pub(super) orphans: BTreeSet<SessionId>,
-    /// Each RELEASED that was sent and has not arrived, with its session.
-    pub(super) missing_handovers: BTreeSet<(SessionId, Vec<u8>)>,
+    /// Sessions whose new owner has given up waiting for the handover, which faulty links lose or delay.
+    pub(super) timed_out: BTreeSet<SessionId>,
     /// Sessions that the application closed, even if they had open pushes.
     pub(super) cut_off: BTreeSet<SessionId>,
     /// Sessions that were closed or have expired at any time.

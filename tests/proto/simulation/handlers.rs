@@ -110,11 +110,8 @@ impl World {
             // So may two nodes that take it over at once from a node that has died.
             let are_rivals = both_adopted || self.ghost.orphans.contains(&session);
             let is_known = !begun.strangers.contains(&other) && !are_rivals;
-            // Without a link, or if the handover is lost, the new owner waits only some seconds for it.
-            let is_told = is_there
-                && self.core(node).is_linked(self.core(other).id())
-                && self.ghost.missing_handovers.iter().all(|(of, _)| *of != session);
-            if other == node || (is_told && is_known && !is_split) {
+            let is_handed_over = !self.ghost.timed_out.contains(&session);
+            if other == node || (is_there && is_known && is_handed_over && !is_split) {
                 violated("S2 once", text(&format!("as does n{other}, which is still alive")))?;
             }
             self.seen.handled_again += 1;

@@ -136,9 +136,6 @@ impl World {
             return violated("S7 names", format!("n{from} sent n{to} an invalid frame"));
         };
         self.say(|| format!("n{from} -> n{to} {:?} {}", parcel.lane, describe(&frame)));
-        if let Frame::Released(released) = &frame {
-            self.ghost.missing_handovers.remove(&(released.session, parcel.bytes.to_vec()));
-        }
         if matches!(frame, Frame::Snapshot { .. }) {
             self.seen.snapshot_parts += 1;
         }
@@ -257,11 +254,6 @@ impl World {
         let mut delay = self.dice.between(500, 20_000);
         if is_slow {
             delay += 300_000;
-        }
-        if lane == Lane::Control
-            && let Ok(Frame::Released(released)) = Frame::decode(&frame.to_bytes())
-        {
-            self.ghost.missing_handovers.insert((released.session, frame.to_bytes().to_vec()));
         }
         let (mut copies, mut in_order) = (1, true);
         if self.chaos {

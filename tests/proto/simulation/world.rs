@@ -432,7 +432,12 @@ impl World {
         self.nodes[node].timer = Micros::MAX;
         self.publish_due(node)?;
         let now = self.instant();
-        self.core_mut(node).handle_timeout(now);
+        let core = self.core_mut(node);
+        let sessions = core.replica().sessions().map(|session| session.id);
+        let mut waiting: Vec<_> = sessions.filter(|&id| core.is_taking_over(id)).collect();
+        core.handle_timeout(now);
+        waiting.retain(|&id| !core.is_taking_over(id));
+        self.ghost.timed_out.extend(waiting);
         self.after(node)
     }
 
