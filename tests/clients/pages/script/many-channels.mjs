@@ -126,7 +126,9 @@ await run(400_000 + 20_000 * Number(kills), async () => {
       assert.deepEqual(got, id === "20" ? of(id).slice(0, got.length) : of(id), `${user} in project ${id}`);
     }
   }
-  assert.deepEqual([heard.secret, heard[20].length, heard.me, await read("troubles")], [undefined, before, ["to me"], []]);
+  // The page is told of the time in which it was cut off.
+  const troubles = (await read("troubles")).filter((trouble) => !/^ConnectionError: .*; trying again$/.test(trouble));
+  assert.deepEqual([heard.secret, heard[20].length, heard.me, troubles], [undefined, before, ["to me"], []]);
   await browser.close();
   return { transport, kills, messages: Object.values(heard).flat().length };
 });
