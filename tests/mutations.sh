@@ -205,7 +205,7 @@ mutate 'a takeover waits for nothing' sessions/takeovers.rs \
 mutate 'every node tells the handler' core/pushes/turns.rs \
   's/if !is_own \|\| .* \{/if false {/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
-  's/released\.running = running\.map.*;//'
+  's/released\.running = running\.map.*;/drop(running);/'
 mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
