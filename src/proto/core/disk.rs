@@ -58,7 +58,7 @@ impl Core {
     /// Ends the loading, after the last record.
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.leavers.clear(); // They have left before this node began.
-        self.replica.keys.skip(self.disk.uptime.downtime());
+        self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         ages::add(self, now, |id| replay.age_of(id), now);
         self.retire_dead(now); // A node in a crash loop does not live until its first sweep.

@@ -54,7 +54,7 @@ struct KnownKey {
     id: MessageId,
     /// When the message was published, as the time since 1970.
     time: Option<Duration>,
-    /// True if the message was old when it came here, so that all nodes may have been down since its publication.
+    /// True if the message came here old or from a store, so that all nodes may have been down since its publication.
     came_late: bool,
     /// True if this node had the message.
     was_here: bool,
@@ -83,6 +83,12 @@ impl PublishedKeys {
     /// Makes all keys older, by time that has passed in a store.
     pub(crate) fn skip(&mut self, time: Duration) {
         self.skipped = self.skipped.saturating_add(time);
+    }
+
+    /// Ends the loading of a store. `downtime` is only the latest one: a stored message may have outlasted others.
+    pub(crate) fn finish_loading(&mut self, downtime: Duration) {
+        self.skip(downtime);
+        self.known.values_mut().for_each(|known| known.came_late = true);
     }
 
     /// Forgets up to `at_most` keys that are too old, or beyond the limit.
@@ -249,6 +255,17 @@ mod tests {
         assert_eq!(remember(1, 999), (true, None));
         assert_eq!(remember(2, 1_000), (false, None), "it is a twin of the first");
         assert_eq!(remember(3, 1_599), (true, Some(id(3))));
+    }
+
+    #[test]
+    fn a_key_of_the_last_moment_before_a_crash_stays_old_after_a_second_restart() {
+        let (mut keys, now) = (PublishedKeys::default(), start());
+        keys.calendar.set(1_000 * SECOND + KEPT_FOR, now);
+        let mut stored = message(1, Duration::ZERO).caused_by(Some(Cause::published(key(1))));
+        stored.time = Time::of(999 * SECOND);
+        keys.remember(&key(1), &stored, now);
+        keys.finish_loading(SECOND);
+        assert_eq!(keys.get(&topic("/a"), &key(1), now), None);
     }
 
     #[test]
