@@ -2,7 +2,8 @@
 //! its rows. The list is also restored from backups, and made again.
 //!
 //! The rule "state": what a device shows as confirmed is a window of the database at one version, without a hole. At rest,
-//! that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice.
+//! that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice. The mix may
+//! stay only in a row whose change has used a version again, and was never published.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -50,6 +51,8 @@ pub(super) struct Board {
     handled: BTreeMap<u64, (u64, Row)>,
     /// The lowest version that the list has gone back to.
     restored: Option<u64>,
+    /// The row of each item that has used a version again, until it is published.
+    unseen: BTreeMap<u64, i64>,
     pub(super) lists: [Option<List>; 4],
 }
 
@@ -63,6 +66,9 @@ impl Board {
             let n = if item.is_multiple_of(3) { 1 + item / 6 % newest } else { newest };
             let row = Row { n: n as i64, item };
             apply(&mut self.now.1, &row, false);
+            if self.earlier.iter().any(|(version, _)| *version == self.now.0) {
+                self.unseen.insert(item, row.n);
+            }
             (self.now.0, row)
         })
     }
@@ -103,6 +109,7 @@ pub(super) async fn change(
     if item.is_multiple_of(11) {
         return Err("the database has not confirmed the commit".into());
     }
+    record.lock().board.unseen.remove(&item);
     session.publish_change(version, row).await.map_err(Close::into)
 }
 
@@ -145,10 +152,16 @@ pub(super) async fn watch(
 
 /// Returns the devices that do not show what the database has.
 pub(super) fn differing(record: &Record) -> impl Iterator<Item = String> {
-    let Board { now, lists, .. } = &record.board;
+    let Board { now, lists, unseen, .. } = &record.board;
     lists.iter().enumerate().filter_map(move |(device, list)| {
         let list = list.as_ref()?;
-        let is_right = is_window(list, now) && list.state() == list.confirmed().1;
+        let (version, shown) = list.confirmed();
+        let seen = |rows: &[Row]| -> Vec<Row> {
+            rows.iter().copied().filter(|row| unseen.values().all(|n| *n != row.n)).collect()
+        };
+        let is_mix =
+            !unseen.is_empty() && version == now.0 && seen(&now.1).ends_with(&seen(&shown));
+        let is_right = (is_window(list, now) || is_mix) && list.state() == shown;
         (!is_right)
             .then(|| format!("state: device {device} ends with {:?}, not {now:?}", list.state()))
     })

@@ -71,6 +71,8 @@ struct Push {
     is_acknowledged: Option<bool>,
     /// The first session for which a handler has had it.
     handled_for: Option<SessionId>,
+    /// True if a handler has had it again during a partition.
+    has_twin: bool,
     is_told: bool,
 }
 
@@ -311,8 +313,15 @@ impl Record {
     fn add_push(&mut self, text: &str, device: usize, topic: &str) {
         self.step(format!("device {device} pushes {text} to {topic}"));
         let (topic, at) = (topic.to_owned(), self.now());
-        let push =
-            Push { device, topic, at, is_acknowledged: None, handled_for: None, is_told: false };
+        let push = Push {
+            device,
+            topic,
+            at,
+            is_acknowledged: None,
+            handled_for: None,
+            has_twin: false,
+            is_told: false,
+        };
         self.pushes.insert(text.to_owned(), push);
     }
 
@@ -330,6 +339,7 @@ impl Record {
         let is_fleeting = text.starts_with('~');
         let push = self.pushes.get_mut(text).unwrap();
         let was_handled = push.handled_for.is_some();
+        push.has_twin |= was_handled && self.counts.get("partitions") > self.counts.get("heals");
         let is_first_session = *push.handled_for.get_or_insert(session) == session;
         let (device, is_there) = (push.device, push.topic == topic);
         let mut since = push.at.saturating_sub(if is_fleeting { REUSE + DECIDING } else { 0 });
@@ -395,7 +405,16 @@ impl Record {
             return broken(format!("gets {twice} twice"));
         }
         let is_kept = |message: &&Published| self.kept[topic].contains(&message.text);
-        let all: Vec<_> = self.messages.iter().filter(is_kept).collect();
+        // A node may keep the other side's twin of an older message, which is not before the channel's start.
+        let is_in_no_page = |Published { text, at, .. }: &Published| {
+            let has_twin = self.pushes.get(text).is_some_and(|push| push.has_twin);
+            has_twin
+                && *at < reading.asked_at
+                && reading.older.is_some()
+                && !received.contains(text)
+        };
+        let all: Vec<_> =
+            self.messages.iter().filter(is_kept).filter(|it| !is_in_no_page(it)).collect();
         for publisher in all.iter().map(|message| &message.publisher).collect::<BTreeSet<_>>() {
             let own = all.iter().filter(|message| message.publisher == *publisher);
             let own: Vec<_> = own.map(|message| &message.text).collect();
