@@ -152,7 +152,7 @@ mutate 'handlers are told while a snapshot is taken over' core/pushes/turns.rs \
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
 mutate 'a claim ends no older attachment elsewhere' core/takeover.rs \
-  's/self\.end_attachment\(session, Ended::Superseded\);\n(\s+self\.release)/$1/'
+  's/self\.end_attachment\(session, why\);\n(\s+self\.release)/$1/'
 mutate 'a closed session may be claimed' replica/fold.rs \
   's/if !self\.tombstones\.contains_key\(&id\) \{\n(\s+self\.upsert)/if true {\n$1/'
 mutate 'a departed session may be told to be a member' replica/fold.rs \
@@ -231,7 +231,11 @@ mutate 'a log drops what a subscription has not read' replica/readers.rs \
 mutate 'what a handler did is forgotten when its node dies' replica.rs \
   's/known\.inbox\.note\(cause, id\);/let _ = (\&known.inbox, cause);/'
 mutate 'what was done before need not come before' core.rs \
-  's/self\.follow_journal\(id\.origin, id\.seq\.next\(\), now\);//'
+  's/self\.follow_journal\(id\.origin, id\.seq\.next\(\), now\);//' \
+  the_next_operations_follow_a_message_that_is_not_published_again
+mutate 'an adopted push does not wait for a rival' core/pushes/turns.rs \
+  's/self\.may_have_rival\(\)/false/' \
+  a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
 mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
 mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
@@ -287,7 +291,7 @@ whole deploys::ready gap 'the client takes no message for a duplicate' client/in
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
   's/self\.finish_pushes\(end\)\.await;//'
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/core/pushes/turns.rs \
-  's/self\.runs_elsewhere\(now\) \|\| //'
+  's/self\.runs_elsewhere\(now\)/false/'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
   's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \

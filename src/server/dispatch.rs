@@ -454,7 +454,10 @@ impl Server {
         }
         let (answer, token) = match (poll.answer(true).await, &negotiation.position) {
             // The claim of a node that the client has polled before may come late. The next poll wins again.
-            (Err(close), Some(position)) if close.code == crate::proto::CloseCode::Superseded => {
+            (Err(close), Some(position))
+                if close.code == crate::proto::CloseCode::Superseded
+                    || close == crate::proto::Close::connect_again() =>
+            {
                 (Bytes::new(), Some(position.token()))
             }
             (answer, _) => answer.map_err(responses::ended)?,

@@ -126,7 +126,7 @@ pub(super) fn closing(why: Ended) -> Close {
         Ended::Slow => {
             Close::new(CloseCode::SlowConsumer, "the client did not read messages fast enough")
         }
-        Ended::Resumed => Close::new(CloseCode::GoingAway, "connect again"),
+        Ended::Resumed => Close::connect_again(),
         // Use `GoingAway`, so that the client, which is still there, reconnects and begins a new session.
         Ended::Closed(CloseReason::Abandoned(_)) => {
             Close::new(CloseCode::GoingAway, "another node closed the session as abandoned")

@@ -353,6 +353,9 @@ impl Core {
         }
         self.acknowledge_pushes(now);
         self.check_takeovers(now);
+        if self.orphans.take_confirmed(&self.peers) {
+            Turns::resume_all(self, now);
+        }
         for name in std::mem::take(&mut self.exclusives.unanswered) {
             self.check_exclusive(&name, now);
         }

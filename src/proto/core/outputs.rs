@@ -234,7 +234,7 @@ pub enum Ended {
     /// The client did not read fast enough: see
     /// [`SlowConsumers::Close`](crate::SlowConsumers::Close). Its session is detached.
     Slow,
-    /// The client must connect again: see [`Core::resume`]. Its session is detached.
+    /// The client must connect again: after [`Core::resume`], or because its node may have attached it with an outdated claim.
     Resumed,
     /// The session has a newer attachment, here or on another node.
     Superseded,

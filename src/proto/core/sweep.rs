@@ -114,6 +114,7 @@ impl Core {
                     away => away,
                 };
                 self.claim(state, presence, now);
+                self.orphans.unconfirmed = self.replica.session(session).map(|known| known.claim);
                 self.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
                 let mut kept = self.limits.session_kept;
                 if session.is_for_one_connection() {

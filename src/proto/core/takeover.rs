@@ -55,11 +55,14 @@ impl Core {
             // this node has not noticed yet.
             let lost =
                 claimed.filter(|attachment| !attachment.away).map(|attachment| attachment.epoch);
+            // Claims lie in between, so this node may have lagged, and its connection may be the client's newest.
+            let is_doubtful = lost.is_some_and(|epoch| epoch.next() < state.session.claim.epoch);
+            let why = if is_doubtful { Ended::Resumed } else { Ended::Superseded };
             if let Some(epoch) = lost {
                 self.commit(Op::SessionDetached { session, epoch, why: Detachment::Lost }, now);
             }
             self.confirm_implied(session);
-            self.end_attachment(session, Ended::Superseded);
+            self.end_attachment(session, why);
             self.release(session, now);
         }
     }

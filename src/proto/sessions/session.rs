@@ -420,6 +420,12 @@ impl Close {
         Self::new(CloseCode::GoingAway, format!("{GO_TO}{url}"))
     }
 
+    /// Creates a close after which the client connects again, to any node.
+    #[cfg(feature = "node")]
+    pub(crate) fn connect_again() -> Self {
+        Self::new(CloseCode::GoingAway, "connect again")
+    }
+
     /// Returns the URL to which a close with this code and reason sends the client, if it does.
     pub fn destination(code: u16, reason: &str) -> Option<&str> {
         (code == CloseCode::GoingAway.get()).then(|| reason.strip_prefix(GO_TO)).flatten()

@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::{
     id::{MessageId, PushKey, SessionId},
     message::Message,
-    proto::{Core, CoreEvent, Op, OpenPush, core::standstill, pushing::runner::Runner},
+    proto::{Core, CoreEvent, Op, OpenPush, Presence, core::standstill, pushing::runner::Runner},
 };
 
 /// The open pushes of one session.
@@ -29,7 +29,10 @@ impl<'a> Turns<'a> {
         if !self.may_begin() {
             return None;
         }
-        if self.runs_elsewhere(now) || standstill::may_be_stale(self.core, now) {
+        if self.runs_elsewhere(now)
+            || self.may_have_rival()
+            || standstill::may_be_stale(self.core, now)
+        {
             self.core.pushes.hold(self.session);
             return None;
         }
@@ -152,6 +155,13 @@ impl<'a> Turns<'a> {
         running.any(|(_, runner)| {
             runner.node() != core.id && core.peers.liveness.is_live(runner.node())
         })
+    }
+
+    fn may_have_rival(&self) -> bool {
+        let Self { core, session } = self;
+        let known =
+            core.replica.session(*session).filter(|known| known.presence != Presence::Attached);
+        known.is_some_and(|known| core.orphans.may_have_rival(known.claim, &core.peers))
     }
 
     fn take(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {

@@ -149,6 +149,19 @@ fn a_message_is_not_published_again_after_its_handlers_node_died() {
     assert_ne!(publish(&mut nodes, 2, 1), first);
 }
 
+#[test]
+fn the_next_operations_follow_a_message_that_is_not_published_again() {
+    let mut nodes = Nodes::new([1, 2]);
+    let [first, second] = [1, 2].map(|id| {
+        let (now, core, cause) = (nodes.now, nodes.get(id), Some(Cause::published(key(1))));
+        let id = core.publish_because(&topic(), Recipients::Everyone, "m".into(), cause, now);
+        nodes.pass(Duration::from_millis(100), Duration::from_millis(100));
+        id.unwrap()
+    });
+    assert_eq!(first, second);
+    assert_eq!(nodes.get(2).replica().applied().get(NodeId::from_bits(2)), Seq::FIRST.next());
+}
+
 /// Goal: pushes are handled in their order, even by a node that lost the session and has it again.
 ///
 /// Method: the handler of the first node takes its time, and asks for more after each push.

@@ -1,7 +1,7 @@
 //! Goal: each push runs once, in order and alone, however the frames between nodes overtake each other.
 //!
 //! Method: a seed chooses each step. The client moves or pushes, a handler begins or returns, or one lane of one link
-//! delivers. No node dies, and no wait times out.
+//! delivers. No node dies, and no wait times out. Further tests each give one order of frames.
 
 use super::*;
 use crate::proto::dice::Dice;
@@ -98,4 +98,44 @@ fn each_push_runs_once_however_frames_overtake_each_other() {
         }
         assert_eq!(story.begun, story.pushed, "seed {seed}: the handover is lost");
     }
+}
+
+#[test]
+fn a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption() {
+    for home in 2..=NODES {
+        let mut story = Story::new(home);
+        story.push();
+        story.nodes.pass(Duration::from_secs(1), Duration::from_millis(100));
+        let (first, now) = (NodeId::from_bits(1), story.nodes.now);
+        story.move_to(home, false);
+        for id in 2..=NODES {
+            story.nodes.get(id).handle_link_down(first);
+            story.nodes.get(id).handle_dead(first, now);
+        }
+        story.nodes.cores.remove(&first);
+        let mut runs = 0;
+        for _ in 0..10 {
+            runs += (2..=NODES).map(|id| story.nodes.begun(id).len()).sum::<usize>();
+            story.nodes.pass(Duration::from_millis(100), Duration::from_millis(100));
+        }
+        assert_eq!(runs, 1, "on node {home}");
+    }
+}
+
+#[test]
+fn a_node_that_has_lagged_does_not_send_the_newest_connection_away_for_good() {
+    let mut story = Story::new(0);
+    for (from, to) in [(1, 2), (2, 1), (1, 3)] {
+        story.nodes.now += Duration::from_millis(100);
+        story.deliver(from, to, Lane::Journal);
+        story.move_to(to, true);
+    }
+    story.move_to(4, true);
+    story.nodes.now += Duration::from_millis(100);
+    story.deliver(3, 4, Lane::Journal);
+    let ended = story.nodes.get(4).outputs().events.iter().find_map(|event| match event {
+        CoreEvent::AttachmentEnded { why, .. } => Some(*why),
+        _ => None,
+    });
+    assert_eq!(ended, Some(Ended::Resumed));
 }
