@@ -159,9 +159,9 @@ pub(super) fn differing(record: &Record) -> impl Iterator<Item = String> {
         let seen = |rows: &[Row]| -> Vec<Row> {
             rows.iter().copied().filter(|row| unseen.values().all(|n| *n != row.n)).collect()
         };
-        let is_mix =
-            !unseen.is_empty() && version == now.0 && seen(&now.1).ends_with(&seen(&shown));
-        let is_right = (is_window(list, now) || is_mix) && list.state() == shown;
+        let (all, window) = (seen(&now.1), seen(&shown));
+        let has_rows = all.ends_with(&window) && (list.has_older() || all == window);
+        let is_right = version == now.0 && has_rows && list.state() == shown;
         (!is_right)
             .then(|| format!("state: device {device} ends with {:?}, not {now:?}", list.state()))
     })

@@ -82,6 +82,7 @@ struct Reading {
     topic: String,
     history: usize,
     asked_at: Millis,
+    began_in_partition: bool,
     confirmed_at: Option<Millis>,
     is_open: bool,
     received: Vec<String>,
@@ -237,6 +238,7 @@ impl Record {
             topic: topic.to_owned(),
             history,
             asked_at: self.now(),
+            began_in_partition: self.counts.get("partitions") > self.counts.get("heals"),
             confirmed_at: None,
             is_open: true,
             received: Vec::new(),
@@ -409,6 +411,7 @@ impl Record {
         let is_in_no_page = |Published { text, at, .. }: &Published| {
             let has_twin = self.pushes.get(text).is_some_and(|push| push.has_twin);
             has_twin
+                && reading.began_in_partition
                 && *at < reading.asked_at
                 && reading.older.is_some()
                 && !received.contains(text)
