@@ -32,6 +32,11 @@ pub(crate) fn number(entry: &Entry) -> u64 {
     entry.message().as_text().and_then(|text| text.parse().ok()).expect("a number")
 }
 
+/// Returns whether the dates of two messages differ by the life of a key.
+pub(crate) fn are_far_apart(one: Option<Duration>, other: Option<Duration>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one.abs_diff(other).as_secs() > 590)
+}
+
 /// What one reader has got.
 #[derive(Default)]
 pub(crate) struct Got {
@@ -193,7 +198,7 @@ impl World {
                     self.nodes.core(at).history(&topic("/chat"), reader, None, 1).entries[0]
                         .keyed_at()
                 });
-                if one.zip(other).is_some_and(|(one, other)| one.abs_diff(other).as_secs() > 590) {
+                if are_far_apart(one, other) {
                     self.misdated_twins.insert(self.count - 1);
                 }
             }

@@ -10,7 +10,7 @@ use exosphere::{
     proto::{CloseReason, HistoryReader, Holder, Older},
 };
 
-use crate::applications::{ALL, Got, World, number, topic};
+use crate::applications::{ALL, Got, World, are_far_apart, number, topic};
 
 /// The rules that are broken, and how.
 type Broken = BTreeMap<&'static str, String>;
@@ -135,11 +135,20 @@ impl World {
     fn answers(&mut self, at: usize) -> Answers {
         let now = self.nodes.now();
         let core = self.nodes.core(at);
-        let (mut history, mut before) = (Vec::new(), None);
+        let (mut history, mut dates, mut before) = (Vec::new(), BTreeMap::new(), None);
         let older = loop {
             let page =
                 core.history(&topic("/chat"), HistoryReader::Application, before.as_ref(), 7);
             history.extend(page.entries.iter().rev().map(|entry| number(entry)));
+            // A message of an old node is dated again on arrival, by a clock that may be wrong.
+            if self.plan.has_old_nodes && self.plan.has_wrong_clocks {
+                for entry in &page.entries {
+                    let twin = dates.insert(number(entry), entry.keyed_at()).flatten();
+                    if are_far_apart(twin, entry.keyed_at()) {
+                        self.misdated_twins.insert(number(entry));
+                    }
+                }
+            }
             // A client passes the position on as text.
             before = page.start.token().parse().ok();
             if page.older != Older::Kept || before.is_none() || history.len() > 10_000 {
