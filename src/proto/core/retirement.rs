@@ -44,8 +44,8 @@ impl Core {
                 known.presence == Presence::Attached && known.claim.node != self.id
             })
         };
-        // A retirement would hide such a gap. But positions must stay short.
-        due.retain(|&node| surely > 0 || !self.replica.topics().owes_gap(node, reads_elsewhere));
+        let would_hide = |node| self.replica.topics().retirement_would_hide(node, reads_elsewhere);
+        due.retain(|&node| surely > 0 || !would_hide(node)); // Positions must stay short.
         if due.is_empty() {
             return;
         }

@@ -1,7 +1,7 @@
 //! Tests of what decides when a message may be dropped: memberships, read positions, reports and copies.
 
 use super::*;
-use crate::proto::{Batch, LiveTopic, Stamp};
+use crate::proto::{Batch, History, LiveTopic, Stamp};
 
 #[test]
 fn a_session_that_rejoins_before_it_departs_misses_nothing() {
@@ -96,4 +96,45 @@ fn a_lent_reader_is_woken_for_each_message_and_keeps_its_position() {
     });
     core.take_back(loan, &mut live);
     assert!(core.given(key, &topic()).unwrap().covers(last));
+}
+
+/// Goal: the retirement of a node does not hide an earlier message of another dead node, or its gap.
+///
+/// Method: the later message arrives first, and the session reads only that one. Each may be kept or dropped.
+#[test]
+fn a_retirement_waits_for_earlier_messages_that_arrived_late() {
+    let (short, long) = (Duration::from_secs(8), Duration::from_secs(600));
+    let got = [(short, short), (short, long), (long, long)].map(|(kept_for, unread_for)| {
+        let mut limits = CoreLimits::default();
+        (limits.dead_kept, limits.log.unread_for) = (short * 2, unread_for);
+        let mut nodes = Nodes::new([2, 3]);
+        let (now, [one, three]) = (nodes.now, [1, 3].map(NodeId::from_bits));
+        nodes.add(Core::new(one, limits));
+        let history = History { kept_for, ..History::default() };
+        nodes.get(1).set_history(vec![("/a".parse().unwrap(), history)], now);
+        let key = nodes.attach(1);
+        nodes.get(1).join(session(), &topic(), now).unwrap();
+        nodes.settle();
+        for id in [2, 3] {
+            nodes.get(id).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+        }
+        for frame in nodes.get(3).poll_transmit(one, Lane::Journal, usize::MAX, now) {
+            nodes.get(1).handle_frame(three, Frame::decode(&frame.to_bytes()).unwrap(), now);
+        }
+        assert_eq!(nodes.receive(1, key), 1);
+        nodes.kill(2);
+        nodes.kill(3);
+        nodes.pass(short * 5, Duration::from_secs(1));
+
+        let key = nodes.attach(1);
+        let core = nodes.get(1);
+        let batch = core.read(key, ALL);
+        if let Some(mark) = core.mark(key) {
+            core.acknowledge(key, mark);
+        }
+        nodes.pass(short, Duration::from_secs(1));
+        assert!(nodes.get(1).replica().is_retired(three));
+        (batch.gaps.len(), batch.entries.len())
+    });
+    assert_eq!(got, [(1, 0), (0, 1), (0, 1)]);
 }

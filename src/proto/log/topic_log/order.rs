@@ -40,6 +40,11 @@ impl Order {
         self.ends.forget(origin);
     }
 
+    /// Returns the number in the past after the messages of an origin.
+    pub(super) fn end_of(&self, origin: NodeId) -> Seq {
+        self.ends.get(origin)
+    }
+
     /// Counts an entry that leaves the log.
     pub(super) fn remove(&mut self, entry: &Entry, is_last: bool) {
         if let Some(cause) = entry.cause().filter(|_| !self.causes.is_empty())

@@ -12,7 +12,7 @@
 //! 2. Messages move to the past only once all sessions and this node's subscriptions have them, and all earlier ones.
 //!    Without a history, they also wait for the exclusive subscriptions of other nodes.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::TopicLog;
 use crate::{
@@ -36,6 +36,20 @@ impl TopicLog {
         origins.sort_unstable();
         origins.dedup();
         origins
+    }
+
+    /// Returns the other origins with kept or lost messages that the past would pass at the retirement of `origin`.
+    /// A position that does not name one of them would then cover its messages.
+    pub(in crate::proto) fn origins_before(&self, origin: NodeId) -> BTreeSet<NodeId> {
+        let passed = self.past_end()..self.gone.last.end_of(origin).max(self.order.end_of(origin));
+        if self.history.messages == 0 || passed.is_empty() {
+            return BTreeSet::new();
+        }
+        let kept = self.iter().map(|entry| (entry.id, entry.time));
+        let kept = kept.take_while(|(_, time)| time.seq() < passed.end || self.is_mixed());
+        let lost = self.gone.last.iter().filter(|&(id, _)| self.lost().get(id.origin) > Seq::FIRST);
+        let earlier = kept.chain(lost).filter(|(_, time)| passed.contains(&time.seq()));
+        earlier.map(|(id, _)| id.origin).filter(|&other| other != origin).collect()
     }
 
     /// Moves the messages of `origins` to the past, and forgets them otherwise. Returns the number in [`PAST`] that

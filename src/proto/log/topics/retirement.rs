@@ -114,21 +114,28 @@ impl Topics {
         public.map(|(name, gone)| (name, &gone.last))
     }
 
-    /// Returns whether a session has yet to learn that it has lost messages of an origin.
+    /// Returns whether a session has yet to learn that it has lost messages of an origin, or to get earlier ones
+    /// that the origin's retirement would hide.
     ///
     /// A session that `reads_elsewhere` does not count. Its own node may have lost less, or have retired the origin,
     /// and then never reports such a gap.
-    pub(in crate::proto) fn owes_gap(
+    pub(in crate::proto) fn retirement_would_hide(
         &self,
         origin: NodeId,
         reads_elsewhere: impl Fn(SessionId) -> bool,
     ) -> bool {
         self.slots.iter().any(|(_, topic)| {
-            let lost = topic.log.lost().get(origin);
+            if topic.members.is_empty() {
+                return false;
+            }
+            let (lost, earlier) = (topic.log.lost().get(origin), topic.log.origins_before(origin));
+            let lacks = |has: &Position| {
+                has.get(origin) < lost || earlier.iter().any(|&other| has.get(other) == Seq::FIRST)
+            };
             let mut staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
-            lost > Seq::FIRST
+            (lost > Seq::FIRST || !earlier.is_empty())
                 && staying.any(|(&session, member)| {
-                    member.acknowledged.get(origin) < lost && !reads_elsewhere(session)
+                    lacks(&member.acknowledged) && !reads_elsewhere(session)
                 })
         })
     }
