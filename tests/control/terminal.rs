@@ -69,7 +69,7 @@ async fn an_operator_sees_the_cluster_and_publishes_to_clients_of_other_nodes() 
     let ids = towers.each_ref().map(|tower| tower.node.id().to_string());
 
     let members = asked(&towers[0], &["members"]).await;
-    assert_eq!(members.lines().count(), 4, "{members}");
+    assert_eq!(count_members(&members), 3, "{members}");
     for id in &ids {
         assert_eq!(row(&members, id)[2..4], ["active", "1"], "{members}");
     }
@@ -154,6 +154,11 @@ async fn the_top_command_keeps_updating_until_its_output_is_closed() {
     assert!(ended.success(), "{ended}");
 }
 
+/// Counts the lines below the heading of `members`. A node of another test may reuse a port, and cause a warning.
+fn count_members(output: &str) -> usize {
+    output.lines().skip(1).filter(|line| !line.contains("rejected a peer")).count()
+}
+
 /// Goal: the clients move one after the other, and the program shows the progress. It ends once the node is
 /// gone, even if it sends its requests to that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,7 +198,8 @@ async fn the_clients_of_a_drained_node_move_to_another() {
     assert!(said.ends_with(&format!("node {leaving} has stopped\n")), "{said}");
     sees(&towers[0].node, 2).await;
     sees(&towers[1].node, 2).await;
-    assert_eq!(asked(&towers[0], &["members"]).await.lines().count(), 3);
+    let members = asked(&towers[0], &["members"]).await;
+    assert_eq!(count_members(&members), 2, "{members}");
 
     let own = towers[0].node.id().to_string();
     let said = asked(&towers[0], &["drain", &own]).await;

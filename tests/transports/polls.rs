@@ -53,7 +53,7 @@ async fn follow(
 /// holds whether or not it sends its position, which stock clients do not.
 ///
 /// Method: the client polls faster than the nodes learn of each other's changes. `version` is that of a stock
-/// client.
+/// client. Its last response comes again unless the node that gave it answers the next one within a second.
 async fn polls_in_turn(name: &str, version: Option<&str>) {
     const COUNT: u64 = 300;
     let (_place, nodes, http) = three(name).await;
@@ -120,13 +120,13 @@ async fn follow_by_tag(http: [SocketAddr; 3], room: &str, session: &str, last: u
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: slow"]
-async fn a_stock_client_that_polls_nodes_in_turn_gets_every_message_once() {
+async fn a_stock_client_that_polls_nodes_in_turn_gets_every_message_once_in_time() {
     polls_in_turn("in-turn", Some(VERSIONS[0])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: slow"]
-async fn a_stock_client_of_version_5_that_polls_nodes_in_turn_gets_every_message_once() {
+async fn a_stock_client_of_version_5_that_polls_nodes_in_turn_gets_every_message_once_in_time() {
     polls_in_turn("five-in-turn", Some(VERSIONS[1])).await;
 }
 

@@ -48,7 +48,6 @@ async fn a_message_to_a_room_of_two_allocates_little() {
             if number < 2 {
                 let stream = TcpStream::connect(addr).unwrap();
                 stream.set_nodelay(true).unwrap();
-                stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
                 clients.push(tungstenite::client(format!("ws://{addr}{ROOM}"), stream).unwrap().0);
             }
             clients.last_mut().unwrap().send("x".repeat(128).into()).unwrap();
@@ -57,7 +56,9 @@ async fn a_message_to_a_room_of_two_allocates_little() {
             }
         }
     };
-    tokio::task::spawn_blocking(talk).await.unwrap();
+    // The sockets have no timeouts: a read with one fails if the process is stopped and continued.
+    let talking = tokio::task::spawn_blocking(talk);
+    tokio::time::timeout(Duration::from_secs(120), talking).await.unwrap().unwrap();
     node.shutdown().await;
 
     let mut counts = counts.lock().unwrap();
