@@ -286,3 +286,18 @@ async fn a_patient_client_confirms_on_demand_and_before_it_leaves_in_time() {
     client.client.send(json!({ "confirm": 0, "had": last["id"] }).to_string()).await;
     within(TIMEOUT, "the client has confirmed without a mark", receipt.settled()).await;
 }
+
+/// Goal: a line that keeps breaking does not carry each message twice.
+#[tokio::test]
+async fn a_patient_client_confirms_promptly_after_a_reconnect_in_time() {
+    let node = chat(&Place::new("unsteady")).await;
+    let (http, room) = (serve(&node), node.topic(ROOM).unwrap());
+    let first = Postman::with(http, "&X-Exosphere-Patient=1").await;
+    let mut client = Postman::again(http, &first, "&X-Exosphere-Patient=1").await;
+    for _ in 0..3 {
+        room.publish("m").await.unwrap();
+        assert_eq!(client.next().await["message"], "m");
+        let mark = within(Duration::from_secs(3), "a mark follows", client.next()).await;
+        client.confirm(&mark["mark"]).await;
+    }
+}

@@ -53,6 +53,9 @@ const SHOW_PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// After how many bytes a patient client is asked to confirm promptly. A reconnect repeats little more.
 const MAX_UNMARKED_BYTES: usize = 16 << 10;
 
+/// How long a patient client confirms promptly after a reconnect. A line that keeps breaking would fill up with repeats.
+const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
+
 /// How serving a client ended.
 enum End {
     /// The node ended it, and sends the client a close frame. The client may come back.
@@ -75,6 +78,7 @@ struct SessionProtocol {
     /// The last message that was written, unless a gap has followed.
     last: Option<MessageId>,
     unmarked_bytes: usize,
+    prompt_until: Instant,
     /// The number of the heartbeat ping that is unanswered.
     beaten: Option<u64>,
     /// The number of the last ping.
@@ -135,6 +139,7 @@ pub(in crate::server) fn serve<IO: Io>(
         hub.with(|core, _| Patience::allow(core, key));
     }
     let protocol = SessionProtocol {
+        prompt_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
         marking: Marking::new(dialect.marks_within(), now),
         dialect,
@@ -394,7 +399,8 @@ impl SessionProtocol {
             self.heartbeat.written = true;
             self.last = batch.entries.last().map(|entry| entry.id());
             self.marking.handle_messages(now);
-            if self.dialect.is_patient && self.unmarked_bytes > MAX_UNMARKED_BYTES {
+            let is_prompt = self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_until;
+            if self.dialect.is_patient && is_prompt {
                 self.marking.hurry(POSTMAN_MARK_WITHIN, now);
             }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
