@@ -37,9 +37,10 @@ async fn echo(session: Session, message: Message) -> Result<(), Close> {
     Ok(())
 }
 
+/// The cases have short time limits of their own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
-async fn a_node_passes_every_case_of_autobahn() {
+async fn a_node_passes_every_case_of_autobahn_in_time() {
     let Some(kosoku) = support::kosoku() else { return };
     let node = Place::new("autobahn").node().route("/echo", echo).start().await.unwrap();
     let http = support::serve(&node);
