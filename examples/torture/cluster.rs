@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     error::Error,
     io,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Stdio,
     sync::{Arc, Mutex, PoisonError},
@@ -16,7 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     process::{Child, Command},
     time::{sleep, timeout},
 };
@@ -46,6 +46,8 @@ pub(crate) struct Cluster {
     /// The network of its own that it is in; without, the nodes share the loopback interface.
     network: Option<Network>,
     nodes: Vec<Node>,
+    /// Sockets that keep other programs from taking the port of a node while it is down.
+    _reserved: Vec<TcpSocket>,
 }
 
 struct Node {
@@ -67,11 +69,21 @@ impl Cluster {
     ) -> Result<Self, Box<dyn Error>> {
         let name = format!("torture-{}", std::process::id());
         let dir = tempfile::tempdir()?;
-        let mut cluster = Self { dir, name, store, network, nodes: Vec::new() };
-        let addrs = match cluster.network {
-            Some(_) => (0..nodes).map(Network::http).collect(),
-            None => free_addrs(nodes)?,
-        };
+        let (mut addrs, mut reserved) = (Vec::new(), Vec::new());
+        for node in 0..nodes {
+            if network.is_some() {
+                addrs.push(Network::http(node));
+            } else {
+                let socket = reserve()?;
+                addrs.push(socket.local_addr()?);
+                reserved.push(socket);
+            }
+        }
+        if !cfg!(target_os = "linux") {
+            reserved.clear(); // Elsewhere they would keep the nodes out too.
+        }
+        let mut cluster =
+            Self { dir, name, store, network, nodes: Vec::new(), _reserved: reserved };
         for (at, http) in addrs.into_iter().enumerate() {
             let node = cluster.spawn(program, at, http).await?;
             cluster.nodes.push(node);
@@ -223,12 +235,12 @@ impl Cluster {
     }
 }
 
-/// Addresses of the loopback interface that are free.
-fn free_addrs(count: usize) -> io::Result<Vec<SocketAddr>> {
-    // All are held at once, so that no two are the same.
-    let held = (0..count).map(|_| TcpListener::bind("127.0.0.1:0"));
-    let held = held.collect::<Result<Vec<_>, _>>()?;
-    held.iter().map(TcpListener::local_addr).collect()
+/// Binds a socket to a free port of the loopback interface, without listening.
+fn reserve() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    Ok(socket)
 }
 
 /// Keeps the last lines of a log.

@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Client, Place, TIMEOUT, get, post, publish, request, spawn, within};
+use crate::support::{
+    Client, Place, TIMEOUT, get, post, publish, request, reserved_addr, spawn, within,
+};
 use axum::{
     Router,
     routing::{get as on_get, post as on_post},
@@ -28,7 +30,7 @@ async fn start(
         .route("/page", on_get(async || "a page"))
         .route("/echo", on_post(async |body: Bytes| body))
         .fallback_service(node.service());
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(reserved_addr()).unwrap();
     let (http, served) = (listener.local_addr().unwrap(), node.clone());
     (node, http, spawn(async move { served.listen(listener).unwrap().app(app).await }))
 }

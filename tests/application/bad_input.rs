@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use crate::support::{
@@ -236,7 +237,16 @@ async fn a_start_error_names_the_wrong_setting() {
     assert!(matches!(error, StartError::Bind { addr: told, .. } if told == addr), "{error:?}");
     assert!(said.contains("another process listens on"), "{said}");
     drop(taken);
-    assert_eq!(place.node().bind(addr).start().await.unwrap().addr(), addr);
+    // A UDP port cannot be reserved, so another test may have it for a while.
+    let started = async {
+        loop {
+            match place.node().bind(addr).start().await {
+                Err(StartError::Bind { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
+                started => return started.unwrap(),
+            }
+        }
+    };
+    assert_eq!(within(TIMEOUT, "the port is free", started).await.addr(), addr);
 }
 
 #[tokio::test]

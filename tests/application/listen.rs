@@ -2,7 +2,9 @@
 
 use std::{future::IntoFuture, net::SocketAddr};
 
-use crate::support::{Client, Place, Received, TIMEOUT, meet, publish, sees, spawn, until, within};
+use crate::support::{
+    Client, Place, Received, TIMEOUT, meet, publish, reserved_addr, sees, spawn, until, within,
+};
 use exosphere::{Node, NodeServer, ServeError};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -77,7 +79,7 @@ async fn a_signal_drains_the_node_and_ends_its_server() {
     })
     .await;
     let (signal, signalled) = oneshot::channel::<()>();
-    let server = leaving.listen("127.0.0.1:0").unwrap().shutdown_on(signalled);
+    let server = leaving.listen(reserved_addr()).unwrap().shutdown_on(signalled);
     let http = server.local_addr();
     let served = spawn(server.into_future());
     let mut client = Client::new(http, "/chat/room").await;
@@ -92,4 +94,17 @@ async fn a_signal_drains_the_node_and_ends_its_server() {
     assert!(TcpStream::connect(http).await.is_err());
     sees(&staying, 1).await;
     within(TIMEOUT, "the node has ended", leaving.ended()).await.unwrap();
+}
+
+/// Goal: a test that names a port in advance keeps it until its server starts, and after that has ended.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_reserved_port_stays_taken_while_no_server_listens() {
+    let node = start(&Place::new("reserved")).await;
+    let addr = reserved_addr();
+    let is_taken = || crate::support::reserve(addr.port()).is_err();
+    assert!(is_taken());
+    assert!(TcpStream::connect(addr).await.is_err());
+    drop(node.listen(addr).unwrap());
+    assert!(is_taken());
 }

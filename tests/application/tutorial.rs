@@ -6,15 +6,11 @@
 #[allow(dead_code, reason = "the test runs the built program instead")]
 mod program;
 
-use std::{
-    fs,
-    net::{SocketAddr, TcpListener},
-    path::Path,
-    process::Stdio,
-    time::Duration,
-};
+use std::{fs, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 
-use crate::support::{self, Place, Stream, TIMEOUT, example, post, request, within};
+use crate::support::{
+    self, Place, Stream, TIMEOUT, example, post, request, reserve, reserved_addr, within,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::TcpStream,
@@ -38,11 +34,11 @@ fn the_code_blocks_of_the_tutorial_make_up_the_example() {
     assert_eq!(code(&page, "html"), read("examples/tutorial/page.html"));
 }
 
-/// Returns a free port for clients. The port for operators, 1,000 above it, is free as well.
+/// Reserves a port for clients, and the port for operators 1,000 above it. Returns the first.
 fn port() -> u16 {
     loop {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        if port < 64_000 && TcpListener::bind(("127.0.0.1", port + 1_000)).is_ok() {
+        let port = reserved_addr().port();
+        if port < 64_000 && reserve(port + 1_000).is_ok() {
             return port;
         }
     }
@@ -66,7 +62,6 @@ async fn members(control: SocketAddr) -> usize {
 #[tokio::test]
 async fn three_nodes_of_the_tutorial_exchange_messages() {
     let place = Place::new("tutorial");
-    example("tutorial"); // During a build, other tests could take the ports.
     let ports = [port(), port(), port()];
     let nodes = ports.map(|port| start(place.dir(), port));
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));

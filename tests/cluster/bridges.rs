@@ -18,8 +18,8 @@ use redis::cmd;
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::support::{
-    Broker, Place, TIMEOUT, has_program, limit, nats_server, now, request, rounds, sees, spawn,
-    until, within,
+    Broker, Place, TIMEOUT, has_program, limit, nats_server, now, request, reserved_addr, rounds,
+    sees, spawn, until, within,
 };
 
 /// The time limit for another node to run the bridges of one that has died.
@@ -357,9 +357,7 @@ async fn leader(context: &jetstream::Context, stream: &str) -> usize {
 
 /// Starts three servers whose names are their numbers.
 async fn nats_cluster(server: std::path::PathBuf) -> Vec<Broker> {
-    let free = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let ports = free.map(|it| it.local_addr().unwrap().port());
-    let routes = ports.map(|port| format!("nats://127.0.0.1:{port}"));
+    let routes = [(); 3].map(|()| format!("nats://{}", reserved_addr()));
     let mut brokers = Vec::new();
     for (number, route) in routes.iter().enumerate() {
         let (number, routes) = (number.to_string(), routes.join(","));

@@ -191,7 +191,7 @@ async fn a_killed_node_rejoins_at_once_when_restarted_on_its_old_address_in_time
     let place = Place::new("again");
     let first = Chat::join(&place).await;
     // Not a default port: a node of another test would take that as soon as it is free.
-    let mut second = Chat::join_at(&place, "127.0.0.1:0", &["--node", "127.0.0.1:0"]).await;
+    let mut second = Chat::join_with(&place, &["--node", "127.0.0.1:0"]).await;
     let mut mark = Mark::default();
     let mut worst = Duration::ZERO;
     for _ in 0..rounds(3) {

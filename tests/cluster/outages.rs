@@ -10,8 +10,8 @@ use redis::{AsyncConnectionConfig, aio::MultiplexedConnection, cmd};
 use rustix::process::Signal;
 
 use crate::support::{
-    Broker, Place, Relay, TIMEOUT, free_port, has_program, limit, nats_server, now, sees, spawn,
-    until, within,
+    Broker, Place, Relay, TIMEOUT, has_program, limit, nats_server, now, reserved_addr, sees,
+    spawn, until, within,
 };
 
 /// Connects to Redis. A busy machine can exceed the client's default timeouts, which are at most a second.
@@ -137,7 +137,7 @@ async fn follow_a_switchover(forbidden: &str) {
 #[ignore = "full tier: other software"]
 async fn nodes_with_one_url_go_through_a_rolling_restart_of_nats() {
     let Some(program) = nats_server() else { return };
-    let routes = [(); 3].map(|()| format!("nats://127.0.0.1:{}", free_port()));
+    let routes = [(); 3].map(|()| format!("nats://{}", reserved_addr()));
     let mut servers = Vec::new();
     for own in &routes {
         let cluster = ["--cluster_name", "test", "--cluster", own, "--routes", &routes.join(",")];
@@ -164,7 +164,7 @@ async fn nodes_meet_through_a_primary_and_a_replica_of_redis_in_cluster_mode() {
         return;
     }
     let start = async || {
-        let bus = free_port();
+        let bus = reserved_addr().port();
         let arguments =
             format!("--port PORT --bind 127.0.0.1 --cluster-enabled yes --cluster-port {bus}");
         let arguments: Vec<_> = arguments.split(' ').collect();

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Place, TIMEOUT, publish, spawn, within};
+use crate::support::{Place, TIMEOUT, publish, reserved_addr, spawn, within};
 use exosphere::{
     Node, Pace,
     client::{Client, Event},
@@ -123,7 +123,7 @@ async fn a_rolling_upgrade_loses_and_repeats_nothing() {
     let place = Place::new("upgrade");
     let (mut nodes, mut addrs) = (Vec::<Node>::new(), Vec::<SocketAddr>::new());
     for _ in 0..3 {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = TcpListener::bind(reserved_addr()).unwrap();
         addrs.push(listener.local_addr().unwrap());
         nodes.push(start(&place, ProtocolRange::OURS, listener).await);
     }

@@ -6,7 +6,7 @@ use std::{fs, net::SocketAddr};
 
 use exosphere::{History, Node, Pace};
 
-use crate::support::{Place, TIMEOUT, free_port, repository, request, sees, within};
+use crate::support::{Place, TIMEOUT, repository, request, reserved_addr, sees, within};
 
 /// Each variable with a call that its token allows.
 const TOKENS: [[&str; 3]; 3] = [
@@ -23,7 +23,7 @@ fn fill(cell: &str, name: &str) -> String {
 
 /// Starts a node with the values of a step, in variables or in files.
 async fn start(place: &Place, step: &[&str], has_files: bool) -> (Node, SocketAddr) {
-    let control = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let control = reserved_addr();
     let secrets = [("SECRET", fill(step[0], "SECRET")), ("OTHER_SECRET", fill(step[1], "SECRET"))];
     let tokens = TOKENS.map(|[name, ..]| (name, fill(step[2], name)));
     let mut variables = vec![

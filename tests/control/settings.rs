@@ -157,7 +157,7 @@ async fn tokens_and_a_licence_come_from_files_that_end_with_a_newline() {
     fs::write(place.dir().join("admin"), "the token of admins\r\n").unwrap();
     fs::write(place.dir().join("backend"), "the token of backends\n").unwrap();
     let dir = place.dir().display();
-    let control = ([127, 0, 0, 1], support::free_port()).into();
+    let control = support::reserved_addr();
     let variables = format!(
         "LICENSE_FILE={dir}/license CONTROL={control} CONTROL_TOKEN_FILE={dir}/admin \
          CONTROL_HOSTS=ops.example PUBLISH_TOKEN_FILE={dir}/backend PUBLISH_TOPICS=/news/*"

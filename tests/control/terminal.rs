@@ -8,7 +8,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, sees, until, within,
+    self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, reserved_addr, sees, until,
+    within,
 };
 use exosphere::{Builder, Grant, License, SigningKey};
 use futures_util::future::join_all;
@@ -267,7 +268,7 @@ async fn the_licence_in_force_is_shown() {
 async fn a_proxy_is_not_used_for_local_nodes_and_is_named_if_it_fails() {
     let place = Place::new("proxy");
     let tower = Tower::start(chat(place.node())).await;
-    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = std::net::TcpListener::bind(reserved_addr()).unwrap();
     proxy.set_nonblocking(true).unwrap();
     let url = format!("http://ada:SECRET@{}\n", proxy.local_addr().unwrap());
     let ask = async |link: String, token: &str| {

@@ -157,9 +157,9 @@ fn publisher(nodes: &[Chat]) -> usize {
 async fn three(place: &Place, url: &str, variables: &[&str]) -> Vec<Chat> {
     let (mut nodes, buddies) = (Vec::new(), program("buddies"));
     for _ in 0..3 {
+        let http = support::reserved_addr().to_string();
         let args =
-            [variables, &[buddies.to_str().unwrap(), "--http", "127.0.0.1:0", "--database", url]]
-                .concat();
+            [variables, &[buddies.to_str().unwrap(), "--http", &http, "--database", url]].concat();
         nodes.push(Chat::start_program("env", place, &args).await);
     }
     for node in &nodes {
@@ -425,7 +425,7 @@ async fn bad_options_and_a_missing_database_are_explained() {
     let place = Place::new("buddies-errors");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = support::reserved_addr();
     let nobody = format!("postgres://ana:s3cret@{free}/chat");
     let cases = [
         (["--http", &taken], "cannot listen on"),

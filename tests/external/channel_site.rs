@@ -102,7 +102,7 @@ async fn main() {
         .nest_service("/rt", node.service())
         .fallback(async || "the application's own")
         .with_state(node.clone());
-    let server = node.listen("127.0.0.1:0").unwrap();
+    let server = node.listen(std::env::args().nth(1).unwrap().as_str()).unwrap();
     println!("listening http://{}", server.local_addr());
     server.app(app).await.unwrap();
 }

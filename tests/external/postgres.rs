@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls};
 
 use crate::certificates::certify;
-use crate::support::{Broker, Place, TIMEOUT, free_port, is_ci, spawn, within};
+use crate::support::{Broker, Place, TIMEOUT, is_ci, reserved_addr, spawn, within};
 
 /// A server with an empty database. It ends when this is dropped.
 pub(crate) struct Postgres {
@@ -51,7 +51,7 @@ impl Postgres {
         let Output { status, stderr, .. } =
             init.args(arguments).args(["-U", "postgres", "--no-sync"]).output().await.unwrap();
         assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
-        let port = free_port();
+        let port = reserved_addr().port();
         let server = serve(&programs, dir.path(), port);
         let postgres = Self { programs, dir, port, server };
         postgres.answers().await;
@@ -78,7 +78,7 @@ impl Postgres {
             );
             return None;
         }
-        let ([ca, cert, key], port) = (certify(place), free_port());
+        let ([ca, cert, key], port) = (certify(place), reserved_addr().port());
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 3\n\

@@ -1,6 +1,6 @@
 //! Servers of NATS and Redis on loopback.
 
-use std::{net::TcpListener, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
@@ -8,7 +8,7 @@ use tokio::{
     process::{Child, Command},
 };
 
-use super::{TIMEOUT, within};
+use super::{TIMEOUT, reserved_addr, within};
 
 /// A broker that can be killed and started again.
 pub(crate) struct Broker {
@@ -21,7 +21,7 @@ pub(crate) struct Broker {
 impl Broker {
     /// Starts a server, whose arguments may have `PORT` in them.
     pub(crate) async fn start(program: PathBuf, arguments: &[&str]) -> Self {
-        Self::start_at(free_port(), program, arguments).await
+        Self::start_at(reserved_addr().port(), program, arguments).await
     }
 
     pub(crate) async fn start_at(port: u16, program: PathBuf, arguments: &[&str]) -> Self {
@@ -62,10 +62,6 @@ impl Broker {
         };
         within(TIMEOUT, "the broker listens", connected).await;
     }
-}
-
-pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 fn run(command: &[String], dir: &tempfile::TempDir) -> Child {

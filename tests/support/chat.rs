@@ -45,7 +45,7 @@ impl Chat {
 
     /// Starts a process as [`join`](Self::join) does, with further arguments.
     pub(crate) async fn join_with(place: &Place, more: &[&str]) -> Self {
-        Self::join_at(place, "127.0.0.1:0", more).await
+        Self::join_at(place, &super::reserved_addr().to_string(), more).await
     }
 
     /// Starts a process as [`join`](Self::join) does, which serves clients at `http`.

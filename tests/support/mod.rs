@@ -15,6 +15,7 @@ mod handlers;
 mod hosts;
 mod http;
 mod log;
+mod ports;
 mod relay;
 mod sequence;
 mod stock;
@@ -34,13 +35,14 @@ use std::{
 pub(crate) use hosts::{Hosts, Switch};
 #[allow(unused_imports, reason = "each test uses its part of this")]
 pub(crate) use {
-    broker::{Broker, free_port},
+    broker::Broker,
     chat::{Chat, Mark, Stamp},
     client::{Client, Publisher, RawSocket, Received, frame},
     examples::{example, program},
     handlers::{publish, shout, signed},
     http::{Answer, get, post, request},
     log::Log,
+    ports::{reserve, reserved_addr},
     relay::Relay,
     sequence::Sequence,
     stock::{
@@ -106,7 +108,7 @@ pub(crate) fn limits(change: impl FnOnce(&mut exosphere::Limits)) -> exosphere::
 
 /// Serves a node of this process on a free port.
 pub(crate) fn serve(node: &exosphere::Node) -> std::net::SocketAddr {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = std::net::TcpListener::bind(reserved_addr()).unwrap();
     let addr = listener.local_addr().unwrap();
     let node = node.clone();
     spawn(async move { node.listen(listener).unwrap().await.unwrap() });

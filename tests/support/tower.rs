@@ -27,7 +27,7 @@ impl Tower {
     /// Starts a node.
     pub(crate) async fn start(builder: Builder) -> Self {
         let node = builder.start().await.unwrap();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind(super::reserved_addr()).unwrap();
         let control = listener.local_addr().unwrap();
         let tokens = TOKENS.into_iter();
         let named = Control::new().allow_host("ops.example");

@@ -9,7 +9,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -170,8 +170,7 @@ impl Proxy {
 
 /// Starts a proxy in front of some nodes, and returns its address.
 pub(super) async fn start(kind: Kind, place: &Place, nodes: &[String]) -> (SocketAddr, Child) {
-    // This port was free just now. A proxy cannot take over an open socket.
-    let http = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let http = support::reserved_addr();
     let config = place.dir().join("proxy.conf");
     let text = kind.config(place.dir().to_str().unwrap(), http.port(), nodes);
     std::fs::write(&config, text).unwrap();

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Place, TIMEOUT, meet, serve, spawn, until, within};
+use crate::support::{Place, TIMEOUT, meet, reserved_addr, serve, spawn, until, within};
 use bytes::Bytes;
 use exosphere::{
     Close, CloseCode, Message, Node, Session, TlsFiles, Transport,
@@ -272,9 +272,7 @@ async fn a_client_whose_credentials_are_refused_reports_it() {
 
 #[tokio::test]
 async fn an_unreachable_or_invalid_url_is_an_error() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("ws://{}/", listener.local_addr().unwrap());
-    drop(listener);
+    let url = format!("ws://{}/", reserved_addr());
     let failed = Client::builder([url]).connect().await.unwrap_err();
     assert!(matches!(failed, ConnectError::Unreachable { .. }), "{failed}");
     for url in ["", "http://127.0.0.1/", "ws:///", "wss:///", "\u{1f600}"] {

@@ -7,7 +7,6 @@ use std::process::Stdio;
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
-    net::TcpSocket,
     process::Child,
 };
 
@@ -23,8 +22,7 @@ const NODES: usize = 3;
 /// Three nodes behind nginx. When one is killed, another takes its address.
 struct Site {
     chats: Vec<Chat>,
-    /// Bound sockets that reserve the nodes' addresses while no node listens on them.
-    held: [TcpSocket; NODES],
+    addrs: [String; NODES],
     port: String,
     _nginx: Child,
     place: Place,
@@ -33,17 +31,12 @@ struct Site {
 impl Site {
     async fn start() -> Self {
         let place = Place::new("nginx");
-        let held = [(); NODES].map(|()| {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.set_reuseaddr(true).unwrap();
-            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            socket
-        });
+        let addrs = [(); NODES].map(|()| support::reserved_addr().to_string());
         // Without `max_fails=0`, nginx avoids a killed node's address for 10 s, even if a new node listens there.
-        let nodes = held.each_ref().map(|it| format!("{} max_fails=0", it.local_addr().unwrap()));
+        let nodes = addrs.each_ref().map(|addr| format!("{addr} max_fails=0"));
         let (http, nginx) = start(Kind::NginxWithUpgrades, &place, &nodes).await;
         let port = http.port().to_string();
-        let mut site = Self { chats: Vec::new(), held, port, _nginx: nginx, place };
+        let mut site = Self { chats: Vec::new(), addrs, port, _nginx: nginx, place };
         for node in 0..NODES {
             let chat = site.join(node).await;
             site.chats.push(chat);
@@ -55,8 +48,7 @@ impl Site {
     }
 
     async fn join(&self, node: usize) -> Chat {
-        let addr = self.held[node].local_addr().unwrap().to_string();
-        Chat::join_at(&self.place, &addr, &[]).await
+        Chat::join_at(&self.place, &self.addrs[node], &[]).await
     }
 
     /// Starts a new node in the place of a killed one.

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { isDeepStrictEqual } from "node:util";
 import { sleep } from "../support/clients.mjs";
-import { eventually, home, start } from "../support/processes.mjs";
+import { eventually, home, reservedPort, start } from "../support/processes.mjs";
 import { Line } from "./line.mjs";
 
 let names = 0;
@@ -41,7 +41,7 @@ export class Cluster {
 
   /** Starts a node, and waits until each node knows that all take clients. */
   async start(publicUrl = "") {
-    const variables = { EXOSPHERE_CLUSTER: this.#name, EXOSPHERE_BIND: "127.0.0.1:0", EXOSPHERE_PUBLIC_URL: publicUrl };
+    const variables = { EXOSPHERE_CLUSTER: this.#name, EXOSPHERE_BIND: "127.0.0.1:0", EXOSPHERE_HTTP: `127.0.0.1:${await reservedPort()}`, EXOSPHERE_PUBLIC_URL: publicUrl };
     const child = start(this.#program, [], { variables });
     const [line] = await once(createInterface({ input: child.stdout }), "line");
     const [port, id] = line.split(" ");

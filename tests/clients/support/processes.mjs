@@ -30,9 +30,19 @@ export function start(program, args, { variables = {}, log = "" } = {}) {
   return child;
 }
 
+/** Returns a port for a process to listen on. An idle connection to it keeps the system from giving it to another test. */
+export async function reservedPort() {
+  const server = net.createServer((accepted) => accepted.unref());
+  const port = await listen(server);
+  net.connect(port, "127.0.0.1").unref();
+  await once(server, "connection");
+  server.close();
+  return port;
+}
+
 /** Starts a node that prints its address. */
-export async function startNode(program, args = ["127.0.0.1:0"]) {
-  const child = start(program, args);
+export async function startNode(program, args) {
+  const child = start(program, args ?? [`127.0.0.1:${await reservedPort()}`]);
   const [line] = await once(createInterface({ input: child.stdout }), "line");
   const url = line.replace("listening ", "");
   const kill = () => (child.kill("SIGKILL"), once(child, "exit"));

@@ -173,7 +173,7 @@ async fn a_bridge_writes_to_redis_in_cluster_mode_and_waits_while_the_key_has_an
     if !has_program("redis-server") {
         return;
     }
-    let bus = crate::support::free_port().to_string();
+    let bus = crate::support::reserved_addr().port().to_string();
     let arguments = [
         "--port",
         "PORT",

@@ -6,10 +6,9 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
-import net from "node:net";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { listen, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { bundle, eventually, gateway, start } from "../../support/processes.mjs";
+import { bundle, eventually, gateway, reservedPort, start } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
 /** Stands in for a connection of psycopg, so that the test needs no package. */
@@ -183,9 +182,7 @@ async function sayInPython(room) {
 
 /** Starts a node on free ports, and waits until it is ready. */
 async function startNode(index) {
-  const servers = [net.createServer(), net.createServer()];
-  const [port, control] = await Promise.all(servers.map(listen));
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  const [port, control] = [await reservedPort(), await reservedPort()];
   const variables = {
     DATABASE: `${database}?application_name=node${index}`,
     EXOSPHERE_HTTP: `127.0.0.1:${port}`,
