@@ -236,6 +236,9 @@ mutate 'what was done before need not come before' core.rs \
 mutate 'an adopted push does not wait for a rival' core/pushes/turns.rs \
   's/self\.may_have_rival\(\)/false/' \
   a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
+mutate 'a push does not wait for a backlog' core/pushes/turns.rs \
+  's/self\.is_in_backlog\(now\)/false/' \
+  a_node_that_catches_up_runs_no_push_again
 mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
 mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \

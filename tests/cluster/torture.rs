@@ -18,10 +18,9 @@ fn run(args: &[&str]) -> ExitStatus {
     Command::new(example("torture")).args(args).args(["--rate", "200"]).status().unwrap()
 }
 
-/// The survivors' link must hold: the rule of order makes no exception for a partition here.
 #[test]
 #[ignore = "full tier: slow"]
-fn nothing_is_lost_repeated_or_disordered_when_nodes_are_killed_and_stopped_in_time() {
+fn nothing_is_lost_repeated_or_disordered_when_nodes_are_killed_and_stopped() {
     torture(&["--rounds", "6", "--fault", "kill"]);
     torture(&["--rounds", "1", "--fault", "stop"]);
 }

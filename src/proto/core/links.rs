@@ -8,7 +8,7 @@ use crate::{
     proto::{
         Op, Position,
         duties::lease::Awaited,
-        replication::{peers::Source, uptime::PRECISION},
+        replication::{backlog::Backlog, peers::Source, uptime::PRECISION},
         wire::{Encoded, Frame},
     },
 };
@@ -78,6 +78,9 @@ impl Core {
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
         if self.peers.liveness.handle_dead(node, now) {
+            if let Some(backlog) = self.peers.get_mut(node).and_then(|peer| peer.backlog.as_mut()) {
+                backlog.handle_lost(may_return, now);
+            }
             self.tell_for(node, now);
             self.adopt_orphans(now);
             // Exchange positions now: clients may wait for operations of the lost node that only one survivor
@@ -345,11 +348,18 @@ impl Core {
         self.handle_changes(now);
         self.release_reports(origin, now);
         self.check_takeovers(now);
+        Turns::end_backlogs(self, now);
     }
 
     fn handle_have(&mut self, peer: NodeId, have: &Position, now: Instant) {
         if let Some(before) = self.peers.handle_have(peer, have, &self.replica, now) {
             self.watches.handle_stored(&before, have, &self.peers);
+            // A peer that still has the client claims its session back as it learns of the adoption.
+            if self.orphans.unconfirmed.is_some_and(|claim| !claim.is_known_at(&before))
+                && let Some(peer) = self.peers.get_mut(peer)
+            {
+                peer.backlog = Some(Backlog::new(peer.have.clone(), now));
+            }
         }
         self.acknowledge_pushes(now);
         self.check_takeovers(now);

@@ -129,7 +129,7 @@ impl Core {
     /// - Another node owns the session, or owned it until now and is being asked.
     /// - This node is about to leave, so the next owner calls its handler.
     /// - An earlier owner's handler is still running a push. An event follows later.
-    /// - This node has stood still, or is restoring a snapshot, so it may not know what another handler has done.
+    /// - This node has stood still, or is catching up, so it may not know what another handler has done.
     ///   An event follows later.
     ///
     /// A handler that receives one push at a time receives them in the order in which the client sent them,

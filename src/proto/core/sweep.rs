@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd};
+use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -301,6 +301,7 @@ impl Core {
             self.adopt_orphans(now);
         }
         self.give_up_waiting(now);
+        Turns::end_backlogs(self, now);
         self.dependencies.trust_the_living(&mut self.replica, &self.peers, now);
         self.close_idle(now);
         self.peers.drop_stale_parts(now);

@@ -40,7 +40,7 @@ pub(crate) struct Batching {
     waiting: Option<(Instant, usize)>,
     /// The earliest time for the next progress reports.
     reports_at: Option<Instant>,
-    /// The end of the last operation that set a record. Confirmations name it, so that peers wait for it.
+    /// The end of the last operation that set a record or claimed a session. Confirmations name it, so that peers wait for it.
     pub(crate) urgent: Seq,
 }
 

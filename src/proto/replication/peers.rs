@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{batching::Batching, journal::Tails, peer::Peer};
+use super::{backlog::Backlog, batching::Batching, journal::Tails, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -83,6 +83,7 @@ impl Peers {
         peer.have_due = true;
         peer.unreported = topics;
         peer.sending.insert(self.own, have.get(self.own));
+        peer.backlog = Some(Backlog::new(have.clone(), now));
         peer.have = have;
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
@@ -90,7 +91,8 @@ impl Peers {
     /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, needs_all, handed_on, .. } = std::mem::take(peer);
+        let Peer { have, backlog, needs_all, handed_on, .. } = std::mem::take(peer);
+        peer.backlog = backlog;
         peer.have = have;
         peer.needs_all = needs_all;
         handed_on.into_unanswered().collect()

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long the death of a node that did not say goodbye is in doubt.
-const DOUBT_FOR: Duration = Duration::from_secs(5);
+pub(in crate::proto) const DOUBT_FOR: Duration = Duration::from_secs(5);
 
 /// The search for sessions to adopt, which goes through all sessions in slices.
 #[derive(Debug, Default)]

@@ -31,6 +31,7 @@ impl<'a> Turns<'a> {
         }
         if self.runs_elsewhere(now)
             || self.may_have_rival()
+            || self.is_in_backlog(now)
             || standstill::may_be_stale(self.core, now)
         {
             self.core.pushes.hold(self.session);
@@ -71,6 +72,17 @@ impl<'a> Turns<'a> {
     pub(in crate::proto::core) fn resume_all(core: &mut Core, now: Instant) {
         for session in core.pushes.release_all() {
             Turns::of(core, session).resume(now);
+        }
+    }
+
+    /// Goes on with the pushes that have waited for a [backlog](crate::proto::replication::backlog), if one is over.
+    pub(in crate::proto::core) fn end_backlogs(core: &mut Core, now: Instant) {
+        let mut has_ended = false;
+        for (_, peer) in core.peers.iter_mut() {
+            has_ended |= peer.backlog.take_if(|it| it.is_over(&core.replica, now)).is_some();
+        }
+        if has_ended {
+            Self::resume_all(core, now);
         }
     }
 
@@ -162,6 +174,16 @@ impl<'a> Turns<'a> {
         let known =
             core.replica.session(*session).filter(|known| known.presence != Presence::Attached);
         known.is_some_and(|known| core.orphans.may_have_rival(known.claim, &core.peers))
+    }
+
+    /// Returns whether a push that another node has accepted may only look open.
+    fn is_in_backlog(&self, now: Instant) -> bool {
+        let Self { core, session } = self;
+        core.peers.iter().filter_map(|(_, peer)| peer.backlog.as_ref()).any(|backlog| {
+            let open = core.replica.inbox(*session).into_iter().flat_map(|inbox| inbox.open());
+            open.filter(|push| push.id.origin != core.id && !push.is_request())
+                .any(|push| backlog.may_finish(push.id, &core.replica, now))
+        })
     }
 
     fn take(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {

@@ -36,7 +36,7 @@ impl Peers {
         replica: &Replica,
         now: Instant,
     ) {
-        if matches!(op, Op::RecordSet { .. }) {
+        if matches!(op, Op::RecordSet { .. } | Op::SessionClaimed(_)) {
             self.batching.urgent = id.seq.next();
         }
         let linked = self.all.values().filter(|peer| peer.linked).count();

@@ -15,13 +15,15 @@ struct Story {
     pushed: u64,
     begun: u64,
     runner: Option<u64>,
+    /// How many bytes a lane delivers in one step. It delivers at least one frame.
+    step_bytes: usize,
 }
 
 impl Story {
     fn new(seed: u64) -> Self {
         let mut nodes = Nodes::new(1..=NODES);
         let client = (1, nodes.attach(1));
-        Self { seed, nodes, client, pushed: 0, begun: 0, runner: None }
+        Self { seed, nodes, client, pushed: 0, begun: 0, runner: None, step_bytes: usize::MAX }
     }
 
     fn move_to(&mut self, id: u64, polls: bool) {
@@ -60,10 +62,38 @@ impl Story {
         }
     }
 
-    fn deliver(&mut self, from: u64, to: u64, lane: Lane) {
+    /// Ends the links of a node. Each side takes the other for dead.
+    fn cut_off(&mut self, id: u64) {
         let now = self.nodes.now;
+        for other in (1..=NODES).filter(|&other| other != id) {
+            for (at, peer) in [(id, other), (other, id)] {
+                self.nodes.get(at).handle_link_down(NodeId::from_bits(peer));
+                self.nodes.get(at).handle_dead(NodeId::from_bits(peer), now);
+            }
+        }
+    }
+
+    fn link(&mut self, one: u64, other: u64) {
+        let now = self.nodes.now;
+        for (at, peer) in [(one, other), (other, one)] {
+            let have = self.nodes.get(peer).replica().applied().clone();
+            self.nodes.get(at).handle_link_up(NodeId::from_bits(peer), have, now);
+        }
+    }
+
+    fn run_pushes(&mut self, count: u64) {
+        for _ in 0..count {
+            self.push();
+            self.begin();
+            self.finish();
+            self.nodes.settle();
+        }
+    }
+
+    fn deliver(&mut self, from: u64, to: u64, lane: Lane) {
+        let (now, step_bytes) = (self.nodes.now, self.step_bytes);
         let sender = self.nodes.get(from);
-        for frame in sender.poll_transmit(NodeId::from_bits(to), lane, usize::MAX, now) {
+        for frame in sender.poll_transmit(NodeId::from_bits(to), lane, step_bytes, now) {
             let frame = Frame::decode(&frame.to_bytes()).unwrap();
             self.nodes.get(to).handle_frame(NodeId::from_bits(from), frame, now);
         }
@@ -138,4 +168,81 @@ fn a_node_that_has_lagged_does_not_send_the_newest_connection_away_for_good() {
         _ => None,
     });
     assert_eq!(ended, Some(Ended::Resumed));
+}
+
+/// Goal: a node that was cut off does not run the pushes again that it learns of when it catches up.
+///
+/// Method: it has adopted the session, and then gets the journals frame by frame, while the client goes on. In half of
+/// the seeds, the client's first node has died meanwhile.
+#[test]
+fn a_node_that_catches_up_runs_no_push_again() {
+    for seed in 0..std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().unwrap()) {
+        let mut dice = Dice::new(seed);
+        let mut story = Story { step_bytes: 1, ..Story::new(seed) };
+        story.cut_off(NODES);
+        story.nodes.pass(Duration::from_secs(3), Duration::from_millis(100));
+        story.run_pushes(dice.between(0, 10));
+        if dice.chance(500) {
+            story.move_to(2, false);
+            story.nodes.pass(Duration::from_millis(200), Duration::from_millis(100));
+            story.cut_off(1);
+            story.run_pushes(dice.between(0, 10));
+        }
+        (story.client.0..NODES).for_each(|peer| story.link(NODES, peer));
+        for _ in 0..2_000 {
+            story.nodes.now += Duration::from_micros(500);
+            let (node, now) = (dice.between(1, NODES), story.nodes.now);
+            match dice.between(0, 100) {
+                0 => story.push(),
+                1..=3 => story.finish(),
+                4..=9 => story.nodes.get(node).handle_timeout(now),
+                _ => {
+                    let lane = Lane::ALL[dice.below(Lane::ALL.len())];
+                    story.deliver(node, dice.between(1, NODES), lane);
+                }
+            }
+            story.begin();
+        }
+        for _ in story.begun..story.pushed {
+            story.finish();
+            story.nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+            story.begin();
+        }
+        assert_eq!(story.begun, story.pushed, "seed {seed}");
+    }
+}
+
+/// Goal: a push that waits for a backlog is announced again once that has arrived, or its peer is surely dead, or after a minute.
+#[test]
+fn a_push_waits_for_a_backlog_only_while_that_can_arrive() {
+    let ends: [fn(&mut Nodes); 3] = [
+        |nodes| nodes.pass(Duration::from_millis(50), Duration::from_millis(10)),
+        |nodes| {
+            nodes.kill(2);
+            assert_eq!(nodes.begun(1), [], "the death may be false");
+            nodes.pass(Duration::from_secs(7), Duration::from_millis(100));
+        },
+        |nodes| {
+            for _ in 0..650 {
+                nodes.now += Duration::from_millis(100);
+                let now = nodes.now;
+                nodes.get(1).handle_timeout(now);
+            }
+        },
+    ];
+    for end in ends {
+        let mut story = Story::new(0);
+        story.move_to(3, false);
+        story.nodes.settle();
+        story.push();
+        story.nodes.settle();
+        story.move_to(1, false);
+        story.nodes.settle();
+        let now = story.nodes.now;
+        story.nodes.get(2).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+        story.link(1, 2);
+        assert_eq!(story.nodes.begun(1), []);
+        end(&mut story.nodes);
+        assert_eq!(story.nodes.begun(1), [key(1)]);
+    }
 }
