@@ -110,6 +110,15 @@ export const ON_EACH_TRANSPORT = {
     assert.deepEqual([client.state, client.error.message], ["reconnecting", "the node is silent; trying again"]);
   },
 
+  async "a line that dies while idle is noticed within 65 s"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    cluster.publish("/live", "last");
+    await clock.pass(500);
+    line.set("dead");
+    await clock.pass(65_000);
+    assert.equal(client.state, "reconnecting");
+  },
+
   async "a lively topic does not keep a question open"({ open, clock, cluster }) {
     const channel = (await open()).client.subscribe("/project/a");
     await clock.pass(1000);

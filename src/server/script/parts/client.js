@@ -515,7 +515,8 @@ export class Client {
   }
 
   #watchSilence() {
-    this.#after(LOOK_EVERY_MS, () => {
+    const left = Math.ceil(this.#heard + this.#limits.silence.ms - now());
+    this.#after(left > 0 ? Math.min(left, LOOK_EVERY_MS) : LOOK_EVERY_MS, () => {
       this.#watchSilence();
       this.#checkSilence(0);
     });
