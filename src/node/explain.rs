@@ -84,6 +84,7 @@ impl Node {
         let (answers, _) =
             self.gather::<Vec<RefusalReport>>(&Question::Refusals { session, principal }).await;
         let mut refusals = answers.concat();
+        refusals.reverse(); // Nodes list the latest first, and sorting keeps the order within a millisecond.
         refusals.sort_by_key(|refusal| refusal.at_ms);
         refusals
     }

@@ -141,8 +141,9 @@ async fn a_push_that_a_guard_refuses_after_a_sign_out_is_counted_logged_and_expl
     tower.node.cluster().close_sessions(&bob, close).await.unwrap();
     ban.send(true).unwrap();
 
-    let shown = shows(&tower, "users/bob", "/refusals/0/action", "lost").await;
-    assert_eq!(shown["refusals"][0]["reason"], "banned");
+    let shown = shows(&tower, "users/bob", "/refusals/1/action", "lost").await;
+    assert_eq!(shown["refusals"][0]["action"], "refused");
+    assert_eq!(shown["refusals"][1]["reason"], "banned");
     assert_metric(&tower, r#"exosphere_pushes_lost_total{route="/room",cause="guard"} 1"#).await;
     assert!(log.line_with("acknowledged push dropped").contains("banned"));
     let explain = format!("/api/v1/explain?message={}&session={}", news.id(), client.session());
