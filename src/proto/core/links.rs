@@ -356,6 +356,7 @@ impl Core {
             self.watches.handle_stored(&before, have, &self.peers);
             // A peer that still has the client claims its session back as it learns of the adoption.
             if self.orphans.unconfirmed.is_some_and(|claim| !claim.is_known_at(&before))
+                && self.peers.liveness.is_live(peer)
                 && let Some(peer) = self.peers.get_mut(peer)
             {
                 peer.backlog = Some(Backlog::new(peer.have.clone(), now));

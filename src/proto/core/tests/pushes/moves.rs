@@ -215,7 +215,13 @@ fn a_node_that_catches_up_runs_no_push_again() {
 /// Goal: a push that waits for a backlog is announced again once that has arrived, or its peer is surely dead, or after a minute.
 #[test]
 fn a_push_waits_for_a_backlog_only_while_that_can_arrive() {
-    let ends: [fn(&mut Nodes); 3] = [
+    let ends: [fn(&mut Nodes); 4] = [
+        |nodes| {
+            nodes.get(1).limits.dead_kept = Duration::from_secs(1); // Its retirement comes first.
+            nodes.kill(2);
+            assert_eq!(nodes.begun(1), []);
+            nodes.pass(Duration::from_secs(7), Duration::from_millis(100));
+        },
         |nodes| nodes.pass(Duration::from_millis(50), Duration::from_millis(10)),
         |nodes| {
             nodes.kill(2);
