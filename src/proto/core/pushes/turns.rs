@@ -79,7 +79,10 @@ impl<'a> Turns<'a> {
     pub(in crate::proto::core) fn end_backlogs(core: &mut Core, now: Instant) {
         let mut has_ended = false;
         for (_, peer) in core.peers.iter_mut() {
-            has_ended |= peer.backlog.take_if(|it| it.is_over(&core.replica, now)).is_some();
+            if peer.backlog.as_ref().is_some_and(|backlog| backlog.is_over(&core.replica, now)) {
+                peer.backlog = None;
+                has_ended = true;
+            }
         }
         if has_ended {
             Self::resume_all(core, now);
