@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 root=$PWD
-commit=$(git rev-parse --short=12 --verify "${1:-f88091c8}^{commit}")
+commit=$(git rev-parse --short=12 --verify "${1:-3fd43d68}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 released=$target/released
 old_chat=$released/chat-$commit

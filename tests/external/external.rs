@@ -22,6 +22,8 @@ mod released_interface;
 #[path = "../released/b0ac285.rs"]
 mod released_interface_b0ac285;
 // After the module whose macros it uses.
+#[path = "../released/3fd43d68.rs"]
+mod released_interface_3fd43d68;
 #[path = "../released/784da0be.rs"]
 mod released_interface_784da0be;
 #[path = "../released/f88091c8.rs"]
