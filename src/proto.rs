@@ -92,14 +92,14 @@ pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
-#[cfg(feature = "node")]
-pub(crate) use pushing::sharing::Sharing;
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     inbox::{Inbox, InboxMemory, OpenPush},
     post::{Post, PostKey, Posted},
     watches::{Verdict, WatchKey},
 };
+#[cfg(feature = "node")]
+pub(crate) use pushing::{fence::Missing, sharing::Sharing};
 pub use readers::{
     attachment::Parting,
     batch::{AttachmentKey, Batch, Budget, Gap, Mark},

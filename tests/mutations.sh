@@ -97,7 +97,7 @@ mutate 'a log drops what not all live nodes have' log/topic_log.rs \
   's/entry\.is_past \|\| stable\.covers/true || stable.covers/g' \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
 mutate 'a handover overtakes the end of an earlier run' core/takeover.rs \
-  's/self\.follow_handled\(session, now\);//' \
+  's/core\.follow_handled\(\*session, now\);//' \
   each_push_runs_once_however_frames_overtake_each_other
 mutate 'a log drops what not all sessions have' log/topic_log.rs \
   's/if is_settled && \(/if (true || is_settled) && (/'
@@ -152,7 +152,7 @@ mutate 'handlers are told while a snapshot is taken over' core/pushes/turns.rs \
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
 mutate 'a claim ends no older attachment elsewhere' core/takeover.rs \
-  's/self\.end_attachment\(session, why\);\n(\s+self\.release)/$1/'
+  's/core\.end_attachment\(\*session, why\);/let _ = why;/'
 mutate 'a closed session may be claimed' replica/fold.rs \
   's/if !self\.tombstones\.contains_key\(&id\) \{\n(\s+self\.upsert)/if true {\n$1/'
 mutate 'a departed session may be told to be a member' replica/fold.rs \
@@ -199,13 +199,24 @@ mutate 'nobody waits for what an operation follows' replication/dependencies.rs 
   's/if id\.seq != replica\.applied/if true || id.seq != replica.applied/'
 mutate 'a takeover says nothing of what it follows' replication/dependencies.rs \
   's/if \*followed >= next/if true || *followed >= next/'
-mutate 'a takeover waits for nothing' sessions/takeovers.rs \
-  's/Some\(next\) => here >= next,/Some(_) => true,/; s/WAIT_FOR(;| \})/Duration::ZERO$1/g; s/any\(is_coming\)/take(0).$&/' \
-  a_takeover_is_done_once_the_operations_that_the_last_owner_names_are_applied
+mutate 'a fence waits for no operation' pushing/fence.rs \
+  's/replica\.missing\(&self\.awaited\)/replica.missing(&Position::new())/'
 mutate 'every node tells the handler' core/pushes/turns.rs \
-  's/if !is_own \|\| .* \{/if false {/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
+  's/if core\.replica\.owner\(\*session\) != Some\(core\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
-  's/released\.running = running\.map.*;/drop(running);/'
+  's/released\.running = wait\.running;/released.running = Running::default();/'
+mutate 'an answer names no running push' core/takeover.rs \
+  's/answer\.running = self\.own_runs\(\);/answer.running = Running::default();/' \
+  a_third_node_passes_queries_around_a_broken_link
+mutate 'an owner that answers a higher claim goes on' core/takeover.rs \
+  's/known\.node == core\.id && known < claim/false && known < claim/' \
+  a_node_that_has_answered_a_higher_claim_begins_no_push
+mutate 'a promise is forgotten' core/takeover.rs \
+  's/can_answer && !has_promised/can_answer && (true || has_promised)/' \
+  a_node_that_has_answered_a_higher_claim_takes_no_handover
+mutate 'a weak claim ends a connection for good' sessions/evidence.rs \
+  's/is_away \|\| !is_weak &&/is_away ||/' \
+  a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection
 mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
@@ -233,12 +244,15 @@ mutate 'what a handler did is forgotten when its node dies' replica.rs \
 mutate 'what was done before need not come before' core.rs \
   's/self\.follow_journal\(id\.origin, id\.seq\.next\(\), now\);//' \
   the_next_operations_follow_a_message_that_is_not_published_again
-mutate 'an adopted push does not wait for a rival' core/pushes/turns.rs \
-  's/self\.may_have_rival\(\)/false/' \
+mutate 'a fence waits for no answer' pushing/fence.rs \
+  's/peers\.liveness\.live\(\)\.map/peers.liveness.live().take(0).map/' \
   a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
-mutate 'a push does not wait for a backlog' core/pushes/turns.rs \
-  's/self\.is_in_backlog\(now\)/false/' \
-  a_node_that_catches_up_runs_no_push_again
+mutate 'a node that catches up is not in doubt' core/pushes/turns.rs \
+  's/core\.peers\.has_backlog\(&core\.replica\)/false/' \
+  a_node_that_returns_begins_no_push_that_its_peers_have_handled
+mutate 'a push of another node raises no fence' core/pushes/turns.rs \
+  's/\.is_some_and\(is_foreign\)/$& && false/' \
+  a_push_just_after_a_partition_runs_once
 mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
 mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
@@ -293,8 +307,8 @@ whole deploys::ready gap 'the client takes no message for a duplicate' client/in
   's/self\.seen\.record\([^()]*cause\)/(true | $&)/'
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
   's/self\.finish_pushes\(end\)\.await;//'
-whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/core/pushes/turns.rs \
-  's/self\.runs_elsewhere\(now\)/false/'
+whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushing/waits.rs \
+  's/ && wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
   's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \

@@ -129,6 +129,8 @@ incidents! {
     Frame, "frame": "closed the link to a peer that sent an invalid frame";
     Gossip, "gossip": "ignored an invalid gossip message";
     CatchingUp, "catching_up": "catching up timed out: this node serves what it has. Replace one node at a time";
+    PushWait, "push_wait": "pushes have waited for over 5 s for a node that may have had their session: look at the load \
+        of that node, and at the link to it";
     Accept, "accept": "cannot accept connections, retrying after a pause: raise the limit of open files";
     Connections, "connections": "refused a connection: raise `Limits::connections`, or add a node";
     Head, "head": "refused a request with more than 16 KiB of headers, or more than 64: look for large cookies";

@@ -51,11 +51,7 @@ use super::{
     explain::flight::{Flight, Happened},
     limits::check_message,
     log::entry::GAP_KEY,
-    pushing::{
-        posts::Posts,
-        pushes::{PATIENT_FOR, Pushes},
-        watches::Watches,
-    },
+    pushing::{posts::Posts, pushes::Pushes, waits::Waits, watches::Watches},
     readers::{attachments::Attachments, large_topics::LargeTopics, subscriptions::Subscriptions},
     replication::{
         dependencies::Dependencies,
@@ -65,7 +61,7 @@ use super::{
         records::{DISMISSAL, SCHEDULE, SUBSCRIPTION},
         uptime::PRECISION,
     },
-    sessions::{audience::Audiences, orphans::Orphans, takeovers::Takeovers},
+    sessions::{audience::Audiences, orphans::Orphans},
     time::Calendar,
     tools::deadlines::Deadlines,
     wire::Encoded,
@@ -81,6 +77,7 @@ pub(crate) use reading::memberships::Memberships;
 pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
 pub(crate) use standstill::{hold_back, is_cut_off, linked_peers, note_gone, unshared};
+use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
@@ -119,7 +116,7 @@ pub struct Core {
     attachments: Attachments,
     /// When the detached sessions of this node will be closed.
     deadlines: Deadlines<SessionId>,
-    takeovers: Takeovers,
+    waits: Waits,
     orphans: Orphans,
     pushes: Pushes,
     posts: Posts,
@@ -155,7 +152,7 @@ impl Core {
             disk: Disk::default(),
             attachments: Attachments::default(),
             deadlines: Deadlines::default(),
-            takeovers: Takeovers::default(),
+            waits: Waits::default(),
             orphans: Orphans::default(),
             pushes: Pushes::default(),
             posts: Posts::default(),
@@ -438,7 +435,7 @@ impl Core {
                     }
                     if lost == Some(self.id) {
                         self.note_claimed(session);
-                        self.handle_lost_claim(session, now);
+                        Takeover::of(self, session).handle_lost_claim(now);
                     }
                 }
                 Change::Closed { session, owner, reason, topics } => {
@@ -450,7 +447,8 @@ impl Core {
                     self.end_attachment(session.id, Ended::Closed(reason));
                     self.deadlines.clear(&session.id);
                     self.pushes.forget_giving_up(session.id);
-                    self.pushes.release(session.id);
+                    self.waits.remove(session.id);
+                    self.waits.confirmed.remove(&session.id);
                     self.watches.handle_session(session.id, &mut self.replica);
                     if owner == self.id {
                         self.queues.push(CoreEvent::SessionEnded { session, reason });
@@ -466,8 +464,10 @@ impl Core {
                 Change::Missing { topic, before } => {
                     self.subscriptions.handle_missing(&topic, &before);
                 }
-                Change::Pushed { session, key } => Turns::of(self, session).handle_accepted(&key),
-                Change::RunEnded(session) => Turns::of(self, session).resume(now),
+                Change::Pushed { session, key } => {
+                    Turns::of(self, session).handle_accepted(&key, now)
+                }
+                Change::RunEnded(session) => Turns::of(self, session).look(now),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
                 Change::RetiredElsewhere => self.retire_dead(now),

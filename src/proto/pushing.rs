@@ -1,10 +1,12 @@
 //! What clients send: pushes and posts, and how safely they must be stored before they are acknowledged.
 
 pub(super) mod durability;
+pub(super) mod fence;
 pub(super) mod inbox;
 pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
 pub(super) mod runner;
 pub(super) mod sharing;
+pub(super) mod waits;
 pub(super) mod watches;

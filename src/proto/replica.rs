@@ -383,15 +383,29 @@ impl Replica {
         self.known_mut(session)?.inbox.begin(runner, is_request)
     }
 
-    /// Notes that another node runs a push, unless this one does so too.
-    pub(super) fn set_runner(&mut self, session: SessionId, key: &PushKey, runner: Runner) {
+    /// Notes that this node stops to work for a session. The next owner must follow all that it has done so far.
+    pub(super) fn note_work(&mut self, session: SessionId) {
         let own = self.origins.own();
-        if let Some(known) = self.known_mut(session).and_then(|known| known.inbox.runner_mut(key))
-            && runner.node() != own
-            && known.is_none_or(|known| known.node() != own)
-        {
-            *known = Some(runner);
+        let next = self.applied.get(own);
+        if let Some(known) = self.known_mut(session) {
+            known.inbox.note_work(own, next);
         }
+    }
+
+    /// Returns what a node must have applied before it runs the pushes of a session that it owns by `claim`.
+    pub(super) fn awaited_by(&self, session: SessionId, claim: Stamp) -> Position {
+        let Some(known) = self.sessions.get(&session) else {
+            let has_ended =
+                self.tombstones.contains_key(&session) || claim.is_known_at(&self.known);
+            return if has_ended { self.applied.clone() } else { Position::new() };
+        };
+        let mut awaited = known.inbox.last_operations();
+        awaited.merge(&self.told);
+        let highest = known.session.claim;
+        if highest > claim {
+            awaited.advance(highest.node, highest.seq.next());
+        }
+        awaited
     }
 
     /// Marks an open push as not begun. Returns who had begun it.

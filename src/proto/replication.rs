@@ -1,6 +1,5 @@
 //! Copies of a node's journal and of its replica, for its peers and for its disk.
 
-pub(super) mod backlog;
 pub(super) mod batching;
 pub(super) mod dependencies;
 pub(super) mod disk;

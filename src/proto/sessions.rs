@@ -4,9 +4,9 @@ pub(super) mod attributes;
 pub(super) mod audience;
 pub(super) mod choice;
 pub(super) mod dismissal;
+pub(super) mod evidence;
 #[cfg(feature = "socketio")]
 pub(super) mod offsets;
 pub(super) mod orphans;
 pub(super) mod pace;
 pub(super) mod session;
-pub(super) mod takeovers;

@@ -31,6 +31,7 @@ mod later;
     allow(dead_code, reason = "a client and a node each use their half of the frames")
 )]
 pub(crate) mod postman;
+mod queries;
 #[cfg(any(feature = "client", feature = "node"))]
 #[cfg_attr(
     not(all(feature = "client", feature = "node")),
@@ -51,6 +52,7 @@ use crate::proto::{Choice, SessionState};
 pub use encoded::Encoded;
 pub use frame::{Frame, SnapshotPart};
 pub use hello::{Hello, Proof, ProtocolRange, Refusal};
+pub use queries::{ClaimAnswer, ClaimQuery};
 
 /// The largest message that can be published, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 1 << 20;
@@ -110,6 +112,9 @@ mod kind {
     pub(super) const RETIRED: u8 = 41;
     pub(super) const TICK: u8 = 48;
     pub(super) const AWAITS: u8 = 49;
+    pub(super) const ANSWERS_QUERIES: u8 = 50;
+    pub(super) const CLAIM_QUERY: u8 = 51;
+    pub(super) const CLAIM_ANSWER: u8 = 52;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

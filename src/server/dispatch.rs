@@ -409,6 +409,9 @@ impl Server {
                 }
                 let feed = self.open(negotiation, pass).await?;
                 self.count_client(parts);
+                if negotiation.series.is_some() || !negotiation.postman {
+                    feed.finish_move().await;
+                }
                 let parting = if waits && lost.is_none() { feed.parting().await } else { None };
                 is_certain |= parting == Some(Parting::Whole);
                 let session = feed.session();

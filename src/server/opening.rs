@@ -28,6 +28,9 @@ const NEWS_TIMEOUT: Duration = Duration::from_millis(300);
 /// and what it sends waits for the handler.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a poll waits for the takeover of its session.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The longest life of a connection whose credential expires.
 const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
 
@@ -115,6 +118,13 @@ impl Feed {
     fn is_back(&self, negotiation: &Negotiation) -> bool {
         let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
         resumed && !ready_due && (was_gone || !negotiation.purpose.is_polled())
+    }
+
+    /// Waits until this node has taken the session over from a live one. A polling client in a busy room could
+    /// otherwise move on each time before any node may run its pushes.
+    pub(super) async fn finish_move(&self) {
+        let moved = self.hub().until(|core| !core.is_asking(self.session()));
+        let _ = tokio::time::timeout(MOVE_TIMEOUT, moved).await;
     }
 
     /// Returns how the client left its previous node, if that node reports it within `NEWS_TIMEOUT`.

@@ -151,7 +151,7 @@ fn an_incomplete_header_is_an_error() {
         for end in 0..header.len() {
             let cut = frame(bytes[4], bytes[5], &header[..end], payload);
             match Frame::decode(&cut) {
-                Ok(Frame::Confirm | Frame::Goodbye | Frame::Unknown) => {}
+                Ok(Frame::AnswersQueries | Frame::Confirm | Frame::Goodbye | Frame::Unknown) => {}
                 Ok(Frame::Operation { op: Op::Unknown, .. }) => {}
                 read => assert_eq!(read.err(), Some(WireError::Malformed), "{name} cut at {end}"),
             }
@@ -261,7 +261,8 @@ fn a_header_that_is_nested_too_deeply_is_refused() {
             for start in 0..header.len() {
                 let deep = [&header[..start], &bomb].concat();
                 let read = Frame::decode(&frame(bytes[4], bytes[5], &deep, payload));
-                let may_pass = start > 0 || matches!(read, Ok(Frame::Confirm | Frame::Goodbye));
+                let may_pass = start > 0
+                    || matches!(read, Ok(Frame::AnswersQueries | Frame::Confirm | Frame::Goodbye));
                 assert!(may_pass || read.is_err(), "{name} with a bomb for a header");
             }
         }

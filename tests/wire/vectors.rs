@@ -20,7 +20,7 @@ use exosphere::{
         OpenPush, Position, Post, Posted, Presence, Recipients, Released, SessionState, Stamp,
         StoredPush, Time,
         progress::Report,
-        wire::{Encoded, Frame, Hello, Proof, SnapshotPart},
+        wire::{ClaimQuery, Encoded, Frame, Hello, Proof, SnapshotPart},
     },
 };
 
@@ -105,6 +105,9 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
         Frame::Fleeting(message) => Encoded::fleeting(message),
         Frame::Goodbye => Encoded::goodbye(),
         Frame::Confirm => Encoded::confirm(),
+        Frame::AnswersQueries => Encoded::answers_queries(),
+        Frame::ClaimQuery(query) => Encoded::claim_query(query),
+        Frame::ClaimAnswer(answer) => Encoded::claim_answer(answer),
         Frame::Awaits { topic, is_awaited } => Encoded::awaits(topic.as_ref(), *is_awaited),
         Frame::Needs { all_messages } => Encoded::needs(*all_messages),
         Frame::Tick(tick) => Encoded::tick(tick),
@@ -132,7 +135,12 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         let sessions = sessions.into_iter().take(count);
         Report::of(position(&[(1, 41), (2, 7)]), topic(), sessions).expect("it has sessions")
     };
+    let claim = Stamp::new(Epoch::new(2), node(2), Seq::new(7));
+    let query = ClaimQuery::new(node(1), session(1), 5, claim);
     vec![
+        ("answers-queries", Frame::AnswersQueries),
+        ("claim-answer", Frame::ClaimAnswer(query.answer(position(&[(1, 41)])))),
+        ("claim-query", Frame::ClaimQuery(query)),
         ("hello", hello("127.0.0.1:5701", position(&[(2, 7)]))),
         ("hello-ipv6", hello("[fd00::1]:5701", Position::new())),
         ("have", Frame::Have(position(&[(1, 41), (2, 7)]))),

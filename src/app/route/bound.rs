@@ -53,6 +53,8 @@ pub(super) struct BoundSession {
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
     /// to check.
     was_ready: AtomicBool,
+    /// True once this node has left a push to the next owner, because it shuts down. Later pushes must follow that one.
+    pub(super) has_left_push: AtomicBool,
     /// The visit of a client without a session. It must not end before the handler has returned.
     _visit: Option<Visit>,
 }
@@ -74,6 +76,7 @@ impl BoundSession {
             share: directory.hub.gate().limiter().share_of(path, id, principal),
             channel_route: Mutex::default(),
             was_ready: false.into(),
+            has_left_push: false.into(),
             _visit: None,
         })
     }

@@ -1,6 +1,9 @@
 //! Runs the pushes of a session, and runs a handler again that asks for it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tracing::Span;
 
@@ -21,6 +24,9 @@ impl BoundSession {
     /// Passes the next push to the handler. Does nothing if no push is pending, or if it is another node's turn.
     pub(super) async fn push(&self) -> Result<(), Close> {
         let (id, hub) = (self.id(), self.session.hub());
+        if self.has_left_push.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let _running = hub.begin_run();
         self.ready_for_message().await?;
         let begun = hub.with(|core, now| {
@@ -73,6 +79,9 @@ impl BoundSession {
             }
         }
         hub.with(|core, now| Turns::of(core, id).resign(key, now));
+        // A node that shuts down would begin the same push again, without any pause.
+        self.has_left_push
+            .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
         Ok(())
     }
 

@@ -3,7 +3,10 @@
 use std::{task::Waker, time::Instant};
 
 use super::{EXPIRED, Hub, State};
-use crate::proto::{AttachmentKey, Close, CloseCode, Core, Detachment};
+use crate::{
+    hub::Incident,
+    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing, Turns},
+};
 
 /// How many slices of long work the sweeper does before it lets other tasks run.
 const SLICES_AT_ONCE: usize = 32;
@@ -48,9 +51,19 @@ impl Hub {
                         }
                     }
                     for waker in self.change(State::end_expired) { waker.wake(); }
+                    self.warn_of_waits();
                 }
             }
         }
+    }
+
+    fn warn_of_waits(&self) {
+        let (node, why) = match self.locked(|state| Turns::take_overdue(&mut state.core)) {
+            Some(Missing::Answer(node)) => (node, "it has not answered"),
+            Some(Missing::Operation(id)) => (id.origin, "its operations have not arrived"),
+            None => return,
+        };
+        self.incidents().note(Incident::PushWait, format_args!("node {}", node.short()), why);
     }
 }
 

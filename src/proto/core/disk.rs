@@ -335,6 +335,7 @@ mod tests {
         core.handle_link_up(peer, Position::new(), now);
         let encoded = Encoded::op(id, &op);
         core.handle_frame(peer, Frame::Operation { id, op, encoded }, now);
+        core.waits.remove(SESSION); // This peer answers no query.
         assert_eq!(core.push(attachment, &key, &message, now), Push::Accepted);
         let have = core.replica().applied().clone();
         core.handle_frame(peer, Frame::Have(have), now);

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use super::{Core, Lane, Patience, Turns, disk::ages};
+use super::{Core, Lane, Patience, Takeover, Turns, disk::ages};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
         Op, Position,
         duties::lease::Awaited,
-        replication::{backlog::Backlog, peers::Source, uptime::PRECISION},
+        replication::{peers::Source, uptime::PRECISION},
         wire::{Encoded, Frame},
     },
 };
@@ -36,6 +36,8 @@ impl Core {
                 *self.replica.known() == Position::new() && peer.have != Position::new();
         }
         self.tell_needs();
+        self.peers.push_control(peer, Encoded::answers_queries());
+        self.waits.handle_new_peers(now);
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
         Patience::handle_link_up(self, peer);
         self.handle_live(peer, now);
@@ -54,6 +56,9 @@ impl Core {
     pub fn handle_live(&mut self, node: NodeId, now: Instant) {
         self.queues.note_news();
         if node != self.id {
+            if !self.peers.liveness.is_live(node) {
+                self.waits.handle_new_peers(now);
+            }
             self.peers.handle_live(node);
             self.replica.set_alive(node, true);
             self.recall_origin(node);
@@ -78,9 +83,7 @@ impl Core {
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
         if self.peers.liveness.handle_dead(node, now) {
-            if let Some(backlog) = self.peers.get_mut(node).and_then(|peer| peer.backlog.as_mut()) {
-                backlog.handle_lost(may_return, now);
-            }
+            self.waits.handle_new_peers(now);
             self.tell_for(node, now);
             self.adopt_orphans(now);
             // Exchange positions now: clients may wait for operations of the lost node that only one survivor
@@ -89,8 +92,7 @@ impl Core {
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
             self.handle_reachable(may_return, now);
-            self.check_takeovers(now);
-            Turns::resume_all(self, now);
+            Turns::look_at_due(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
         }
@@ -137,7 +139,16 @@ impl Core {
                 }
             }
             Frame::Goodbye => self.lose(peer, false, now),
-            Frame::Released(released) => self.handle_released(peer, released, now),
+            Frame::Released(released) => {
+                Takeover::of(self, released.session).handle_released(peer, released, now)
+            }
+            Frame::AnswersQueries => state.answers_queries = true,
+            Frame::ClaimQuery(query) => {
+                Takeover::of(self, query.session).handle_query(peer, &query, now)
+            }
+            Frame::ClaimAnswer(answer) => {
+                Takeover::of(self, answer.session).handle_answer(peer, answer, now)
+            }
             Frame::Hello(_) | Frame::Unknown => {}
         }
     }
@@ -322,8 +333,10 @@ impl Core {
             self.flight.set_now(now);
             self.take_last_words(&op);
             self.note_op(id.origin, &op, now);
-            if let Op::SessionClaimed(state) = &op {
-                self.note_rival(state);
+            if let Op::SessionClaimed(state) = &op
+                && let Some(attachment) = self.attachments.of_mut(state.session.id)
+            {
+                attachment.evidence.note_claim(state, self.id);
             }
         }
         self.replica.apply(id, op, now)
@@ -347,26 +360,15 @@ impl Core {
         self.dependencies.check_doubts(&mut self.replica, now);
         self.handle_changes(now);
         self.release_reports(origin, now);
-        self.check_takeovers(now);
-        Turns::end_backlogs(self, now);
+        self.waits.handle_applied(&self.replica, now);
+        Turns::look_at_due(self, now);
     }
 
     fn handle_have(&mut self, peer: NodeId, have: &Position, now: Instant) {
         if let Some(before) = self.peers.handle_have(peer, have, &self.replica, now) {
             self.watches.handle_stored(&before, have, &self.peers);
-            // A peer that still has the client claims its session back as it learns of the adoption.
-            if self.orphans.unconfirmed.is_some_and(|claim| !claim.is_known_at(&before))
-                && self.peers.liveness.is_live(peer)
-                && let Some(peer) = self.peers.get_mut(peer)
-            {
-                peer.backlog = Some(Backlog::new(peer.have.clone(), now));
-            }
         }
         self.acknowledge_pushes(now);
-        self.check_takeovers(now);
-        if self.orphans.take_confirmed(&self.peers) {
-            Turns::resume_all(self, now);
-        }
         for name in std::mem::take(&mut self.exclusives.unanswered) {
             self.check_exclusive(&name, now);
         }

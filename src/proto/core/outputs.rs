@@ -126,7 +126,7 @@ impl Core {
             audiences: &mut self.audiences.changed,
             published: &mut self.queues.published,
             has_news: &mut self.queues.has_news,
-            has_asked: self.takeovers.outputs(),
+            has_asked: &mut self.waits.has_asked,
             discarded: &mut ledger.discarded,
             node_events: &mut ledger.events,
         }

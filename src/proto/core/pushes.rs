@@ -74,12 +74,6 @@ impl Core {
         }
         let is_known = inbox.has(key, now);
         if !is_known {
-            let due =
-                self.attachments.get(attachment).and_then(|attachment| attachment.patient_until);
-            if let Some(due) = due.filter(|due| now < *due && inbox.lacks_before(key)) {
-                self.pushes.wait_for_earlier(session, due);
-                return Push::Later;
-            }
             // While peers lag behind, each client has one open push. Its handler may wait for an answer.
             let is_slowed = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
             if !inbox.has_room() || is_slowed {
@@ -126,11 +120,10 @@ impl Core {
     /// there is none for this node's handler now:
     ///
     /// - The handler has received all pushes.
-    /// - Another node owns the session, or owned it until now and is being asked.
+    /// - Another node owns the session.
     /// - This node is about to leave, so the next owner calls its handler.
+    /// - This node does not know yet what other nodes have done for the session. An event follows later.
     /// - An earlier owner's handler is still running a push. An event follows later.
-    /// - This node has stood still, or is catching up, so it may not know what another handler has done.
-    ///   An event follows later.
     ///
     /// A handler that receives one push at a time receives them in the order in which the client sent them,
     /// even if another node owned the session for a while. On every node, the handler's operations for this

@@ -7,13 +7,13 @@ pub(super) mod patience;
 
 use std::time::Instant;
 
-use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, PATIENT_FOR, Patience};
+use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, Patience, Takeover};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
         Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
         SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What,
-        readers::attachment::Attachment,
+        readers::attachment::Attachment, sessions::evidence::Evidence,
     },
 };
 
@@ -38,7 +38,8 @@ impl Core {
                 batch.acknowledged.append(&mut attachment.acknowledged);
             }
             let topic = |topic| self.replica.topics().get(topic);
-            let is_asking = self.takeovers.holds_reading(attachment.session);
+            let is_asking =
+                self.waits.get(attachment.session).is_some_and(|wait| wait.holds_reading);
             if is_slow || is_asking && !attachment.has_told() {
                 attachment.waiting = true;
                 return;
@@ -261,19 +262,21 @@ impl Core {
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         self.end_attachment(session, Ended::Superseded);
         self.pushes.cancel_close(session);
-        self.claim(state, Presence::Attached, now);
-        let epoch = self.replica.session(session).map(|known| known.claim.epoch);
-        let key = self.attachments.insert(session, epoch.unwrap_or_default());
+        // After a standstill, the request may be one that its client has given up long ago.
+        let is_weak = resumed && self.standstill.stale_until(now).is_some();
+        if is_weak {
+            Evidence::mark_weak(&mut state, self.id);
+        }
+        state.session.presence = Presence::Attached;
+        let claim = Takeover::of(self, session).claim(state, now);
+        let key = self.attachments.insert(session, Evidence::new(claim.epoch, is_weak));
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
         self.flight.record(session, Happened::Step(What::Attached { resumed, from }));
         for topic in self.replica.topics_of(session).to_vec() {
             self.attachments.follow(session, topic, self.replica.topics());
         }
-        if resumed && last_owner != self.id {
-            self.take_over(session, last_owner, now);
-        }
-        if resumed && let Some(attachment) = self.attachments.get_mut(key) {
-            attachment.patient_until = Some(now + PATIENT_FOR);
+        if resumed {
+            Takeover::of(self, session).begin(claim, last_owner, now);
         }
         Attached { key, session, resumed, ready_due, was_gone }
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Core, Turns};
+use super::Core;
 use crate::{
     id::{NodeId, Seq},
     proto::{Op, Position, Presence, TopicKey},
@@ -63,9 +63,6 @@ impl Core {
         let seems_empty = *self.replica.applied() == Position::new();
         if ends != Position::new() && (seems_empty || !self.peers.liveness.is_alone()) {
             self.commit(Op::Retired { ends }, now);
-        }
-        if !due.is_empty() {
-            Turns::resume_all(self, now); // The backlogs of these nodes are gone.
         }
     }
 

@@ -2,15 +2,18 @@
 
 use std::time::Instant;
 
-use super::{Core, Turns};
+use super::Core;
 use crate::{id::MessageId, proto::duties::lease::Awaited};
 
 impl Core {
     /// Notes that this node runs. If it stood still, asks its peers for an answer before it acts for the cluster.
     pub(super) fn check_standstill(&mut self, now: Instant) {
         let stood_still = self.standstill.handle_awake(!self.peers.liveness.is_alone(), now);
-        if stood_still && (self.scheduled() > 0 || !self.exclusives.is_empty()) {
-            ask_peers(self, now);
+        if stood_still {
+            self.waits.handle_new_peers(now);
+            if self.scheduled() > 0 || !self.exclusives.is_empty() {
+                ask_peers(self, now);
+            }
         }
         let is_over = match self.standstill.awaited() {
             Some(Awaited::Answers(id)) => {
@@ -23,29 +26,16 @@ impl Core {
         if self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now) || stood_still {
             self.check_exclusives(now);
             self.subscriptions.wake_all();
-            Turns::resume_all(self, now);
         }
     }
 }
 
-/// Returns whether a node has stood still, and does not know yet what its peers have done meanwhile.
-pub(super) fn may_be_stale(core: &mut Core, now: Instant) -> bool {
-    if core.standstill.stale_until(now).is_none() {
-        return false;
-    }
-    core.check_standstill(now);
-    ask_peers(core, now);
-    matches!(core.standstill.awaited(), Some(Awaited::Answers(_)))
-}
-
-/// Holds a node back until its peers have answered, once for each standstill.
+/// Holds a node back until its peers have answered.
 fn ask_peers(core: &mut Core, now: Instant) {
-    if core.standstill.take_unconfirmed() {
-        let next = core.replica.applied().get(core.id);
-        core.standstill.wait_for(Awaited::Answers(MessageId::new(core.id, next)), now);
-        // This changes nothing, but peers confirm it at once.
-        core.update_record(&"awake".into(), None, now);
-    }
+    let next = core.replica.applied().get(core.id);
+    core.standstill.wait_for(Awaited::Answers(MessageId::new(core.id, next)), now);
+    // This changes nothing, but peers confirm it at once.
+    core.update_record(&"awake".into(), None, now);
 }
 
 /// Keeps a node that is catching up, or whose cluster `is_too_small`, from acting for the cluster, for a moment.

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd, Turns};
+use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd, Takeover, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -29,9 +29,9 @@ impl Core {
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let deadline = self.deadlines.next();
-        let takeover = self.takeovers.next_due();
+        let look = self.waits.next_due();
         let sweep = self.restoring.as_ref().map(Restoration::due).or_else(|| self.sweeps.due());
-        let mut due = earlier(earlier(sweep, deadline), takeover);
+        let mut due = earlier(earlier(sweep, deadline), look);
         due = earlier(earlier(due, self.orphans.due()), self.pushes.next_due());
         earlier(earlier(due, self.audiences.next_due()), self.next_schedule())
     }
@@ -45,10 +45,9 @@ impl Core {
             let Some(session) = self.deadlines.pop_due(now) else { break };
             self.close_abandoned(session, now);
         }
-        self.expire_takeovers(now);
+        Turns::look_at_due(self, now);
         self.audiences.expire(now);
         self.acknowledge_pushes(now);
-        self.pushes.wake_patient(Some(now), &mut self.attachments);
         self.continue_restoration(now);
         if let Some(after) = self.orphans.take_due(now) {
             self.adopt_after(after, now);
@@ -94,7 +93,11 @@ impl Core {
                 break;
             }
             last = Some(session.id);
-            if self.is_orphan(session) && self.orphans.admit(session.claim.node, now) {
+            let has_pushes =
+                || self.replica.inbox(session.id).is_some_and(|inbox| !inbox.is_idle());
+            if self.is_orphan(session)
+                && (has_pushes() || self.orphans.admit(session.claim.node, now))
+            {
                 orphans.push(session.id);
             }
         }
@@ -103,25 +106,21 @@ impl Core {
             // The session may have a new owner by now, or have ended.
             let known = self.replica.session(session).filter(|session| self.is_orphan(session));
             if known.is_some()
-                && let Some(state) = self.replica.state_of(session)
+                && let Some(mut state) = self.replica.state_of(session)
             {
                 let last_owner = state.session.claim.node;
-                let presence = match state.session.presence {
-                    Presence::Attached => {
-                        self.queues.push(CoreEvent::NodeDied { session: state.session.clone() });
-                        Presence::Detached(Detachment::NodeDied)
-                    }
-                    away => away,
-                };
-                self.claim(state, presence, now);
-                self.orphans.unconfirmed = self.replica.session(session).map(|known| known.claim);
+                if state.session.presence == Presence::Attached {
+                    self.queues.push(CoreEvent::NodeDied { session: state.session.clone() });
+                    state.session.presence = Presence::Detached(Detachment::NodeDied);
+                }
+                let claim = Takeover::of(self, session).claim(state, now);
                 self.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
                 let mut kept = self.limits.session_kept;
                 if session.is_for_one_connection() {
                     kept = kept.min(UNTIL_SURELY_DEAD);
                 }
                 self.deadlines.set(session, now + kept);
-                self.take_over(session, last_owner, now);
+                Takeover::of(self, session).begin(claim, last_owner, now);
             }
         }
     }
@@ -301,7 +300,8 @@ impl Core {
             self.adopt_orphans(now);
         }
         self.give_up_waiting(now);
-        Turns::end_backlogs(self, now);
+        self.waits.forget_promises(&self.peers, &self.replica);
+        self.dependencies.pull_late(&mut self.peers, &self.replica, now);
         self.dependencies.trust_the_living(&mut self.replica, &self.peers, now);
         self.close_idle(now);
         self.peers.drop_stale_parts(now);

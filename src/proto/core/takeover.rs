@@ -1,13 +1,15 @@
-//! Claims sessions, and carries out [takeovers](crate::proto::sessions::takeovers).
+//! [`Takeover`]: how a session moves from node to node, and what its earlier owners tell the new one.
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Core, CoreEvent, Ended, SessionEnd, Turns};
+use super::{Core, CoreEvent, Ended, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
         AttachmentKey, Detachment, Op, Parting, Presence, Released, SessionState, Stamp,
-        sessions::takeovers::Takeover, wire::Encoded,
+        pushing::runner::Running,
+        sessions::evidence::{Evidence, Loss},
+        wire::{ClaimAnswer, ClaimQuery, Encoded},
     },
 };
 
@@ -15,12 +17,12 @@ impl Core {
     /// Returns whether a client must not be read from yet, as what it sent to its last node may still be on
     /// its way. Its attachment is [woken](super::Outputs::wakes) once it may be read from.
     pub fn is_taking_over(&self, session: SessionId) -> bool {
-        self.takeovers.contains(session)
+        self.waits.fence(session).is_some()
     }
 
     /// Returns whether the last owner of a session is still to report how far the client has read.
     pub fn is_asking(&self, session: SessionId) -> bool {
-        self.takeovers.holds_reading(session)
+        self.waits.get(session).is_some_and(|wait| wait.holds_reading)
     }
 
     /// Returns how a client left the last owner of its session. This is known once that node has reported all
@@ -29,257 +31,204 @@ impl Core {
         self.attachments.get(key)?.parting
     }
 
-    /// Handles a new claim of a session that this node owned, by another node or by this one again.
-    pub(super) fn handle_lost_claim(&mut self, session: SessionId, now: Instant) {
-        self.deadlines.clear(&session);
-        let Some(state) = self.replica.state_of(session) else {
-            return;
-        };
-        if state.session.claim.node == self.id {
-            return;
-        }
-        self.pushes.forget_giving_up(session);
-        self.pushes.release(session);
-        if self.keeps(&state) {
-            let last_owner = state.session.claim.node;
-            if state.session.presence != Presence::Attached {
-                self.queues.push(CoreEvent::NeverGone { session: state.session.clone() });
-                self.attachments.note_parting(session, Parting::Lost); // The last owner never had the client.
-            }
-            self.release(session, now); // That node passes the handover back.
-            self.claim(state, Presence::Attached, now);
-            self.take_over(session, last_owner, now);
-        } else {
-            let claimed = self.attachments.of(session);
-            // Only a polling client moves between requests. Any other client has lost its connection, even if
-            // this node has not noticed yet.
-            let lost =
-                claimed.filter(|attachment| !attachment.away).map(|attachment| attachment.epoch);
-            // Claims lie in between, so this node may have lagged, and its connection may be the client's newest.
-            let is_doubtful = lost.is_some_and(|epoch| epoch.next() < state.session.claim.epoch);
-            let why = if is_doubtful { Ended::Resumed } else { Ended::Superseded };
-            if let Some(epoch) = lost {
-                self.commit(Op::SessionDetached { session, epoch, why: Detachment::Lost }, now);
-            }
-            self.confirm_implied(session);
-            self.end_attachment(session, why);
-            self.release(session, now);
-        }
-    }
-
-    /// Notes a claim that is about to be applied. If it succeeds a rival of this node's claim, its node did not know of
-    /// this node's either. So it counts as a rival, too: see [`keeps`](Self::keeps).
-    pub(super) fn note_rival(&mut self, claimed: &SessionState) {
-        let Some(before) =
-            claimed.memberships.iter().filter_map(|(_, member)| member.carried).max()
-        else {
-            return;
-        };
-        let is_other = before.node != self.id && before.epoch.next() == claimed.session.claim.epoch;
-        if let Some(attachment) = self.attachments.of_mut(claimed.session.id)
-            && is_other
-            && attachment.epoch == before.epoch
-            && !attachment.away
-        {
-            attachment.epoch = claimed.session.claim.epoch;
-        }
-    }
-
-    /// Returns whether this node keeps a session that another node claimed, because its client is here.
-    ///
-    /// There are three such cases:
-    ///
-    /// - The other node took this one for dead and adopted the session, but the client has been here all
-    ///   along.
-    /// - The other node is dead, so it has no client.
-    /// - Neither node knew of the other's claim, so the claim that is heard of late may be the older one. The
-    ///   node that loses because of its id claims again, and wins, as the other claim is older then.
-    ///
-    /// In the last two cases, a polling client that has fetched its response does not count as connected here. It
-    /// belongs to the node that it polls next.
-    fn keeps(&self, state: &SessionState) -> bool {
-        let claim = state.session.claim;
-        let Some(attachment) = self.attachments.of(state.session.id) else { return false };
-        let is_doubtful =
-            !self.peers.liveness.is_live(claim.node) || attachment.epoch == claim.epoch;
-        state.session.presence != Presence::Attached || is_doubtful && !attachment.away
-    }
-
-    pub(super) fn claim(&mut self, mut state: SessionState, presence: Presence, now: Instant) {
-        let seq = self.replica.applied().get(self.id);
-        state.session.claim = Stamp::new(state.session.claim.epoch.next(), self.id, seq);
-        state.session.presence = presence;
-        let session = state.session.id;
-        let epoch = state.session.claim.epoch;
-        self.commit(Op::SessionClaimed(state), now);
-        if let Some(attachment) = self.attachments.of_mut(session) {
-            attachment.epoch = epoch;
-        }
-    }
-
     /// Returns the last owners that have not yet reported how far their former clients have read.
     pub fn asked(&self) -> BTreeSet<NodeId> {
-        self.takeovers.asked()
+        self.waits.asked()
     }
 
     /// Notes that the process of `node` is gone, although its link is still up and membership considers it
-    /// alive. Takeovers stop waiting for its answers.
+    /// alive. Its former clients are written to without its reports.
     pub fn handle_unreachable(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unreachable = true;
         }
-        self.takeovers.handle_unreachable(node, &mut self.attachments);
-    }
-
-    /// Starts to take over a session that this node has claimed from `from`.
-    pub(super) fn take_over(&mut self, session: SessionId, from: NodeId, now: Instant) {
-        let peer = self.peers.get(from).filter(|peer| peer.linked && !peer.unreachable);
-        let asking = self.peers.liveness.is_live(from) && peer.is_some();
-        self.takeovers.begin(session, from, asking, now);
-        self.attachments.recall(session);
-        self.check_takeover(session, now);
-    }
-
-    /// Gives the new owner of a session the handover, and tells it how far the client has read.
-    ///
-    /// If this node was still waiting for the handover, it passes that on when it comes. It still reports how far the
-    /// client has read, once no other node knows that better. Otherwise each node that a moving client reaches would
-    /// ask in vain until its timeout.
-    fn release(&mut self, session: SessionId, now: Instant) {
-        let Some(state) = self.replica.state_of(session) else {
-            return;
-        };
-        let positions = state.memberships.into_iter();
-        let positions = positions.map(|(topic, member)| (topic, member.acknowledged));
-        let mut released =
-            Released::new(session, state.session.claim.epoch, None, positions.collect());
-        match self.takeovers.remove(session) {
-            Some(Takeover { next: None, asking: true, .. }) => {} // The client was not written to.
-            Some(Takeover { next: None, .. }) => send_released(self, &released),
-            Some(Takeover { next: Some(next), from, awaited, running, .. }) => {
-                self.follow_journal(from, next, now);
-                released.awaited = awaited;
-                released.running = running;
-                self.hand_over(released);
-            }
-            None => {
-                let running =
-                    self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.running(now));
-                released.running = running.map(|(key, runner)| (key.clone(), runner)).collect();
-                // An earlier owner's handler may have returned meanwhile. The next owner must not run its push again.
-                self.follow_handled(session, now);
-                self.hand_over(released);
-            }
+        for session in self.waits.handle_unreachable(node) {
+            self.attachments.wake_session(session);
+            self.queues.note_news();
         }
-    }
-
-    /// Sends the handover of a session to its owner.
-    fn hand_over(&mut self, released: Released) {
-        if let Some(epoch) = self.replica.session(released.session).map(|known| known.claim.epoch) {
-            let next = Some(self.replica.applied().get(self.id));
-            send_released(self, &Released { epoch, next, ..released });
-        }
-    }
-
-    /// Handles the answer of an earlier owner of a session.
-    pub(super) fn handle_released(&mut self, peer: NodeId, mut released: Released, now: Instant) {
-        let session = released.session;
-        let Some(claim) = self.replica.session(session).map(|known| known.claim) else { return };
-        if claim.node != self.id {
-            if let Some(next) = released.next {
-                self.follow_journal(peer, next, now);
-                released.awaited.advance(peer, next);
-                self.hand_over(released);
-            }
-            return;
-        }
-        if released.next.is_none() && claim.epoch != released.epoch {
-            return;
-        }
-        self.takeovers.handle_answer(peer, &released);
-        for (key, runner) in &released.running {
-            self.replica.set_runner(session, key, *runner); // The takeover may have timed out.
-        }
-        for (topic, position) in released.positions {
-            if let Some(topic) = self.replica.topics().find(&topic) {
-                self.handle_acknowledged(session, vec![(topic, position)]);
-                self.attachments.follow(session, topic, self.replica.topics());
-            }
-        }
-        self.takeovers.end_asking(session, &mut self.attachments);
-        self.check_takeover(session, now);
-    }
-
-    /// Ends the takeovers whose previous owner's answer and operations have arrived.
-    pub(super) fn check_takeovers(&mut self, now: Instant) {
-        self.takeovers.set_resume_at(None);
-        let mut left = self.limits.at_once.get();
-        for owner in self.takeovers.owners() {
-            // Stop at the first takeover that still waits: all later ones do too, and there may be many.
-            for which in 0..2 {
-                while let Some(session) = self.takeovers.first_of(owner)[which]
-                    && self.check_takeover(session, now)
-                {
-                    left -= 1;
-                    if left == 0 {
-                        self.takeovers.set_resume_at(Some(now));
-                        return;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Ends the takeover waits that have timed out.
-    pub(super) fn expire_takeovers(&mut self, now: Instant) {
-        if self.takeovers.must_resume() {
-            self.check_takeovers(now);
-        }
-        for _ in 0..self.limits.at_once.get() {
-            let Some(session) = self.takeovers.overdue(now) else { return };
-            if self.is_asking(session) {
-                self.takeovers.end_asking(session, &mut self.attachments);
-                continue;
-            }
-            let claim = self.replica.session(session).map(|known| known.claim);
-            if !claim.is_some_and(|claim| self.takeovers.postpone(session, claim, &self.peers, now))
-                && let Some(takeover) = self.takeovers.remove(session)
-            {
-                self.end_takeover(session, takeover, now);
-            }
-        }
-    }
-
-    /// Ends a takeover if it is done. Returns whether it is.
-    fn check_takeover(&mut self, session: SessionId, now: Instant) -> bool {
-        let Some(done) = self.takeovers.take_done(session, self.replica.applied(), &self.peers)
-        else {
-            return false;
-        };
-        if done.next.is_some() && done.from == done.asked {
-            self.attachments.note_parting(session, Parting::Whole);
-        }
-        self.end_takeover(session, done, now);
-        true
-    }
-
-    /// Stops waiting for the last owner. This node's next operations follow those received from it.
-    fn end_takeover(&mut self, session: SessionId, takeover: Takeover, now: Instant) {
-        let Takeover { from, running, .. } = takeover;
-        self.follow_journal(from, self.replica.applied().get(from), now);
-        for (key, runner) in running {
-            self.replica.set_runner(session, &key, runner);
-        }
-        SessionEnd::of(self, session).check(now);
-        Turns::of(self, session).resume(now);
-        self.attachments.wake_session(session);
     }
 }
 
-/// Sends what this node knows of a session to its owner.
-fn send_released(core: &mut Core, released: &Released) {
-    if let Some(owner) = core.replica.owner(released.session).filter(|&owner| core.is_linked(owner))
-    {
-        core.peers.push_control(owner, Encoded::released(released));
+/// The owners of one session.
+#[derive(Debug)]
+pub(super) struct Takeover<'a> {
+    core: &'a mut Core,
+    session: SessionId,
+}
+
+impl<'a> Takeover<'a> {
+    pub(super) fn of(core: &'a mut Core, session: SessionId) -> Self {
+        Self { core, session }
+    }
+
+    /// Makes this node the owner. Returns its claim. [`begin`](Self::begin) must follow.
+    pub(super) fn claim(&mut self, mut state: SessionState, now: Instant) -> Stamp {
+        let core = &mut *self.core;
+        let seq = core.replica.applied().get(core.id);
+        let claim = Stamp::new(state.session.claim.epoch.next(), core.id, seq);
+        state.session.claim = claim;
+        core.commit(Op::SessionClaimed(state), now);
+        claim
+    }
+
+    /// Raises the fence for this node's new `claim` of a session that `last_owner` had.
+    pub(super) fn begin(&mut self, claim: Stamp, last_owner: NodeId, now: Instant) {
+        let Self { core, session } = self;
+        if last_owner != core.id {
+            let peer = core.peers.get(last_owner).filter(|peer| peer.linked && !peer.unreachable);
+            let can_answer = core.peers.liveness.is_live(last_owner) && peer.is_some();
+            let has_promised = core.waits.has_promised(*session, claim);
+            let fence = core.waits.raise(*session, &core.peers, now);
+            fence.last_owner = Some(last_owner);
+            if can_answer && !has_promised {
+                fence.expect_handover(claim.epoch);
+            }
+            core.waits.entry(*session).holds_reading = can_answer;
+            core.waits.has_asked |= can_answer;
+            core.attachments.recall(*session);
+        } else if core.is_taking_over(*session) {
+            core.waits.raise(*session, &core.peers, now); // The answers so far were about a lower claim.
+        }
+        Turns::of(core, *session).look(now);
+    }
+
+    /// Handles a new claim of a session that this node owned, by another node or by this one again.
+    pub(super) fn handle_lost_claim(&mut self, now: Instant) {
+        let session = self.session;
+        self.core.deadlines.clear(&session);
+        let Some(mut state) = self.core.replica.state_of(session) else { return };
+        let winner = state.session.claim.node;
+        if winner == self.core.id {
+            return;
+        }
+        self.core.pushes.forget_giving_up(session);
+        let attachment = self.core.attachments.of(session);
+        match attachment.map(|attachment| attachment.evidence.judge(&state, attachment.away)) {
+            Some(Loss::Reclaim) => {
+                if state.session.presence != Presence::Attached {
+                    self.core.queues.push(CoreEvent::NeverGone { session: state.session.clone() });
+                    self.core.attachments.note_parting(session, Parting::Lost); // The winner never had the client.
+                }
+                self.release(now); // That node hands the session back.
+                Evidence::mark_weak(&mut state, self.core.id);
+                state.session.presence = Presence::Attached;
+                let claim = self.claim(state, now);
+                if let Some(attachment) = self.core.attachments.of_mut(session) {
+                    attachment.evidence = Evidence::new(claim.epoch, true);
+                }
+                self.begin(claim, winner, now);
+            }
+            Some(Loss::Reconnect) => self.let_go(Ended::Resumed, now),
+            Some(Loss::Superseded) | None => self.let_go(Ended::Superseded, now),
+        }
+    }
+
+    /// Handles what an earlier owner says as it learns of this node's claim.
+    pub(super) fn handle_released(&mut self, peer: NodeId, released: Released, now: Instant) {
+        let Self { core, session } = self;
+        if core.replica.owner(*session) != Some(core.id) {
+            return;
+        }
+        for (topic, position) in &released.positions {
+            if let Some(topic) = core.replica.topics().find(topic) {
+                core.handle_acknowledged(*session, vec![(topic, position.clone())]);
+                core.attachments.follow(*session, topic, core.replica.topics());
+            }
+        }
+        let wait = core.waits.entry(*session);
+        if let Some(fence) = &mut wait.fence {
+            fence.handle_released(peer, &released, &core.peers, now);
+        }
+        wait.running.merge(released.running);
+        Turns::of(core, *session).look(now);
+    }
+
+    /// Answers a query that has come from `peer`, or passes it on.
+    pub(super) fn handle_query(&mut self, peer: NodeId, query: &ClaimQuery, now: Instant) {
+        let Self { core, session } = self;
+        let ClaimQuery { to, claim, .. } = *query;
+        if to != core.id {
+            return core.peers.pass_on(peer, claim.node, to, Encoded::claim_query(query));
+        }
+        if !claim.is_known_at(core.replica.known()) {
+            core.waits.promise(*session, claim);
+        }
+        let known = core.replica.session(*session).map(|known| known.claim);
+        if known.is_some_and(|known| known.node == core.id && known < claim) {
+            if !core.is_taking_over(*session) {
+                core.replica.note_work(*session);
+            }
+            core.waits.raise(*session, &core.peers, now).give_way();
+            Turns::of(core, *session).look(now);
+        }
+        let mut answer = query.answer(core.replica.awaited_by(*session, claim));
+        answer.running = self.own_runs();
+        self.core.peers.push_control(peer, Encoded::claim_answer(&answer));
+    }
+
+    /// Handles an answer that has come from `peer`, or passes it on.
+    pub(super) fn handle_answer(&mut self, peer: NodeId, answer: ClaimAnswer, now: Instant) {
+        let Self { core, session } = self;
+        if answer.to != core.id {
+            return core.peers.pass_on(
+                peer,
+                answer.from,
+                answer.to,
+                Encoded::claim_answer(&answer),
+            );
+        }
+        let Some(wait) = core.waits.get_mut(*session) else { return };
+        if let Some(fence) = &mut wait.fence {
+            fence.handle_answer(answer.from, answer.number, &answer.awaited);
+        }
+        wait.running.merge(answer.running);
+        Turns::of(core, *session).look(now);
+    }
+
+    /// Ends the connection of a session that another node has won.
+    fn let_go(&mut self, why: Ended, now: Instant) {
+        let Self { core, session } = self;
+        // Only a polling client moves between requests. Any other client has lost its connection, even if
+        // this node has not noticed yet.
+        if let Some(attachment) = core.attachments.of(*session).filter(|known| !known.away) {
+            let epoch = attachment.evidence.epoch;
+            core.commit(
+                Op::SessionDetached { session: *session, epoch, why: Detachment::Lost },
+                now,
+            );
+        }
+        core.confirm_implied(*session);
+        core.end_attachment(*session, why);
+        self.release(now);
+    }
+
+    /// Tells the new owner how far the client has read. Hands the right to run pushes over, if this node has it.
+    fn release(&mut self, now: Instant) {
+        let is_in_doubt = Turns::of(self.core, self.session).is_in_doubt(now);
+        let running = self.own_runs();
+        let Self { core, session } = self;
+        core.waits.confirmed.remove(session);
+        let mut wait = core.waits.remove(*session).unwrap_or_default();
+        wait.running.merge(running);
+        if wait.fence.is_none() {
+            // An earlier owner's handler may have returned meanwhile. The next owner must not run its push again.
+            core.follow_handled(*session, now);
+            core.replica.note_work(*session);
+        }
+        let Some(state) = core.replica.state_of(*session) else { return };
+        let has_right = wait.fence.is_none() && !is_in_doubt;
+        let next = has_right.then(|| core.replica.applied().get(core.id));
+        let positions = state.memberships.into_iter();
+        let positions = positions.map(|(topic, member)| (topic, member.acknowledged)).collect();
+        let claim = state.session.claim;
+        let mut released = Released::new(*session, claim.epoch, next, positions);
+        released.running = wait.running;
+        if core.is_linked(claim.node) {
+            core.peers.push_control(claim.node, Encoded::released(&released));
+        }
+    }
+
+    fn own_runs(&self) -> Running {
+        self.core.replica.inbox(self.session).map(|inbox| inbox.running()).unwrap_or_default()
     }
 }

@@ -90,12 +90,19 @@ impl Nodes {
 
     /// Delivers everything that is on its way.
     fn settle(&mut self) {
+        self.settle_where(|_, _, _| true);
+    }
+
+    /// Delivers what is on the lanes for which `flows` returns true, given their sender and their receiver.
+    fn settle_where(&mut self, flows: fn(u64, u64, Lane) -> bool) {
         let ids: Vec<_> = self.cores.keys().copied().collect();
         let mut is_moving = true;
         while is_moving {
             is_moving = false;
             for (&from, &to) in ids.iter().flat_map(|a| ids.iter().map(move |b| (a, b))) {
-                for lane in Lane::ALL {
+                for lane in
+                    Lane::ALL.into_iter().filter(|&lane| flows(from.to_bits(), to.to_bits(), lane))
+                {
                     let sender = self.cores.get_mut(&from).unwrap();
                     for frame in sender.poll_transmit(to, lane, usize::MAX, self.now) {
                         self.sent = [self.sent[0] + 1, self.sent[1] + frame.len()];

@@ -159,8 +159,6 @@ pub(crate) struct Standstill {
     awaited: Option<(Awaited, Instant)>,
     /// When the node last noticed that it had stood still.
     woken_at: Option<Instant>,
-    /// True if it has not asked its peers for an answer since then.
-    is_unconfirmed: bool,
     /// When it last lost a peer that had not said goodbye.
     lost_peer_at: Option<Instant>,
 }
@@ -184,14 +182,8 @@ impl Standstill {
         self.awake_at = has_peers.then_some(now);
         if stood_still {
             self.woken_at = Some(now);
-            self.is_unconfirmed = true;
         }
         stood_still
-    }
-
-    /// Returns true once after each standstill, when the node should ask its peers for an answer.
-    pub(crate) fn take_unconfirmed(&mut self) -> bool {
-        std::mem::take(&mut self.is_unconfirmed)
     }
 
     pub(crate) fn handle_lost_peer(&mut self, now: Instant) {

@@ -23,9 +23,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::runner::Runner;
+use super::runner::{Runner, Running};
 use crate::{
-    id::{Cause, MessageId, NodeId, PushKey},
+    id::{Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
     proto::Position,
 };
@@ -74,7 +74,7 @@ pub struct OpenPush {
     pub message: Message,
     /// The operations that the handler has made for it so far.
     pub effects: BTreeMap<u32, MessageId>,
-    /// The node that has begun it, as far as this one knows.
+    /// This node's run of it, if it has begun one.
     pub(crate) runner: Option<Runner>,
 }
 
@@ -97,7 +97,7 @@ pub struct Inbox {
     named: VecDeque<(Instant, Arc<str>)>,
     open: VecDeque<OpenPush>,
     /// For each journal, its last operation that reports a handled push, until
-    /// [`take_handled`](Self::take_handled) returns it.
+    /// [`take_handled`](Self::take_handled) returns it. This node's own journal counts up to where it gave the session up.
     handled: Position,
 }
 
@@ -164,31 +164,40 @@ impl Inbox {
         self.open.iter()
     }
 
-    /// Returns the first request, or else the first push for a handler, that the node of `runner` has not begun. Marks
-    /// it as begun.
+    /// Returns the first request, or else the first push for a handler, that this node has not begun. Marks it as begun.
     pub(in crate::proto) fn begin(
         &mut self,
         runner: Runner,
         is_request: bool,
     ) -> Option<&OpenPush> {
-        let push = self.open.iter_mut().find(|push| {
-            push.runner.map(Runner::node) != Some(runner.node()) && push.is_request() == is_request
-        })?;
+        let push = self
+            .open
+            .iter_mut()
+            .find(|push| push.runner.is_none() && push.is_request() == is_request)?;
         push.runner = Some(runner);
         Some(push)
     }
 
-    /// Returns the pushes that a handler is running, as far as this node knows.
-    pub(in crate::proto) fn running(
-        &self,
-        now: Instant,
-    ) -> impl Iterator<Item = (&PushKey, Runner)> {
-        let begun = self.open.iter().filter_map(|push| Some((push, push.runner?)));
-        begun
-            .filter(move |(push, runner)| {
-                !push.is_request() && !self.has(&runner.resignation(), now)
-            })
-            .map(|(push, runner)| (&push.key, runner))
+    /// Returns the pushes that this node's handler is running.
+    pub(in crate::proto) fn running(&self) -> Running {
+        let pushes = self.open.iter().filter(|push| !push.is_request());
+        Running(pushes.filter_map(|push| Some((push.key.clone(), push.runner?))).collect())
+    }
+
+    /// Notes that this node's journal may have work for the session before `next`.
+    pub(in crate::proto) fn note_work(&mut self, own: NodeId, next: Seq) {
+        self.handled.advance(own, next);
+    }
+
+    /// Returns the last operations that have accepted or handled a push, or that a handler has made for an open one.
+    pub(in crate::proto) fn last_operations(&self) -> Position {
+        let mut last = self.handled.clone();
+        for push in &self.open {
+            for id in push.effects.values().chain([&push.id]) {
+                last.advance(id.origin, id.seq.next());
+            }
+        }
+        last
     }
 
     /// Returns who runs a push, if that is open.
@@ -397,7 +406,6 @@ impl InboxMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Seq;
 
     fn key(number: u64) -> PushKey {
         PushKey::Counted { epoch: 7, number }

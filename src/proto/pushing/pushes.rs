@@ -6,7 +6,7 @@
 //! the handler has returned, the next owner calls its own handler.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -18,7 +18,6 @@ use crate::{
         AttachmentKey, CloseReason, Durability, Level, PostKey,
         readers::attachments::Attachments,
         replication::{disk::Disk, peers::Peers},
-        tools::deadlines::earlier,
     },
 };
 
@@ -51,16 +50,12 @@ pub(crate) struct Pushes {
     short_until: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
     waiting: BTreeMap<SessionId, AttachmentKey>,
-    /// The sessions whose next push waits for missing earlier pushes, each with the deadline of that wait.
-    patient: BTreeSet<(Instant, SessionId)>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
     answers: Vec<Answer>,
     /// The sessions whose clients will answer no more questions.
     ended: Vec<SessionId>,
     /// The sessions to be closed once all their pushes are handled.
     closing: BTreeMap<SessionId, CloseReason>,
-    /// The sessions whose next push cannot begin yet, and must be reported again.
-    held: BTreeSet<SessionId>,
     pub(crate) sharing: Sharing,
     /// True if this node leaves further pushes to its peers.
     pub(crate) is_stopped: bool,
@@ -144,12 +139,9 @@ impl Pushes {
         }
     }
 
-    /// Returns when to stop waiting, either for peers that should store pushes or for earlier pushes that are
-    /// missing.
+    /// Returns when to stop waiting for peers that should store pushes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        let short = self.short_until.filter(|_| self.has_unstored());
-        let patient = self.patient.first().map(|&(due, _)| due);
-        earlier(short, patient)
+        self.short_until.filter(|_| self.has_unstored())
     }
 
     /// Notes that a client may push again only when its handler has finished a push.
@@ -173,52 +165,6 @@ impl Pushes {
         for (_, key) in self.waiting.extract_if(.., |&session, _| has_room(session)) {
             attachments.wake_pusher(key);
         }
-    }
-
-    /// Notes that a session's next push waits until `due` for earlier pushes that are missing.
-    pub(crate) fn wait_for_earlier(&mut self, session: SessionId, due: Instant) {
-        self.patient.insert((due, session));
-    }
-
-    /// Wakes a session that waits for missing earlier pushes, because one of them may just have been accepted.
-    pub(crate) fn wake_if_patient(&mut self, session: SessionId, attachments: &mut Attachments) {
-        if !self.patient.is_empty()
-            && let Some(due) =
-                attachments.of(session).and_then(|attachment| attachment.patient_until)
-            && self.patient.remove(&(due, session))
-        {
-            attachments.wake_session(session);
-        }
-    }
-
-    /// Wakes the sessions whose wait for earlier pushes expires by `due`. `None` wakes all that wait.
-    pub(crate) fn wake_patient(&mut self, due: Option<Instant>, attachments: &mut Attachments) {
-        while let Some(&(until, session)) = self.patient.first()
-            && due.is_none_or(|due| until <= due)
-        {
-            self.patient.pop_first();
-            attachments.wake_session(session);
-        }
-    }
-
-    pub(crate) fn hold(&mut self, session: SessionId) {
-        self.held.insert(session);
-    }
-
-    pub(crate) fn release(&mut self, session: SessionId) {
-        self.held.remove(&session);
-    }
-
-    pub(crate) fn release_all(&mut self) -> BTreeSet<SessionId> {
-        std::mem::take(&mut self.held)
-    }
-
-    pub(crate) fn is_held(&self, session: SessionId) -> bool {
-        self.held.contains(&session)
-    }
-
-    pub(crate) fn holds_any(&self) -> bool {
-        !self.held.is_empty()
     }
 
     /// Plans to close a session once all its pushes are handled.
@@ -265,11 +211,6 @@ impl Pushes {
         (&mut self.answers, &mut self.ended)
     }
 }
-
-/// How long a reconnected client's pushes wait for its earlier pushes that this node has not received. The client
-/// does not resend the earlier ones, as another node has acknowledged them. Their operations may be in transit,
-/// or on the disk of a node that is about to start. After this time, later pushes may overtake them.
-pub(crate) const PATIENT_FOR: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -8,26 +8,52 @@
 //!       the runner resigns, or is lost
 //! ```
 //!
-//! An owner names the runner to the next one, in [`Released`](crate::proto::Released). That node begins no push of the
-//! session while this one is running.
+//! A node names its run in its handover, and in its answers to [queries](super::fence). The owner begins no push for a
+//! handler while that run lasts.
+
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{MessageId, NodeId, PushKey};
+use crate::{
+    id::{MessageId, PushKey},
+    proto::{Inbox, membership::liveness::Liveness},
+};
 
 /// One run of a push: the node that has begun it, and the end of that node's journal at that moment.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Runner(pub(in crate::proto) MessageId);
 
 impl Runner {
-    pub(in crate::proto) fn node(self) -> NodeId {
-        self.0.origin
-    }
-
     /// Returns the key that the runner records as handled if it leaves the push to another node. So the session's inbox
     /// carries that news, also in snapshots and through nodes of earlier versions.
     pub(in crate::proto) fn resignation(self) -> PushKey {
         PushKey::Named(format!("resigned:{}", self.0).into())
+    }
+}
+
+/// The pushes of one session that handlers are running.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(transparent)]
+pub(crate) struct Running(pub(in crate::proto) Vec<(PushKey, Runner)>);
+
+impl Running {
+    pub(in crate::proto) fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+        self.0.sort_unstable();
+        self.0.dedup();
+    }
+
+    /// Keeps the runs of live peers that have not ended.
+    pub(super) fn retain_live(&mut self, inbox: &Inbox, liveness: &Liveness, now: Instant) {
+        self.0.retain(|(key, runner)| {
+            let is_open = inbox.open().any(|push| push.key == *key);
+            is_open && liveness.is_live(runner.0.origin) && !inbox.has(&runner.resignation(), now)
+        });
+    }
+
+    pub(in crate::proto) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }

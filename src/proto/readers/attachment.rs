@@ -18,11 +18,12 @@ use super::{
     log_reader::{LogReader, Meaning},
 };
 use crate::{
-    id::{Epoch, MessageId, SessionId, TopicName},
+    id::{MessageId, SessionId, TopicName},
     proto::{
         AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog,
         TopicState,
         log::{fleeting::ClientQueue, topics::Retired},
+        sessions::evidence::Evidence,
     },
 };
 
@@ -67,8 +68,8 @@ enum Confirming {
 #[derive(Debug)]
 pub(in crate::proto) struct Attachment {
     pub(in crate::proto) session: SessionId,
-    /// The epoch in which this node claimed the session for this attachment.
-    pub(in crate::proto) epoch: Epoch,
+    /// The claim that this node has made for this attachment.
+    pub(in crate::proto) evidence: Evidence,
     /// Most clients read one topic.
     readers: SmallVec<[Reader; 1]>,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
@@ -110,8 +111,6 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) resumes: Option<Box<(TopicName, Position)>>,
     /// The gaps that no log shows, because they lie before the session's start: one for a topic at most.
     missed: Vec<Gap>,
-    /// Until when the pushes of a reconnected client wait for missing earlier pushes.
-    pub(in crate::proto) patient_until: Option<Instant>,
 }
 
 /// How a client left the previous owner of its session.
@@ -125,10 +124,10 @@ pub enum Parting {
 }
 
 impl Attachment {
-    pub(in crate::proto) fn new(session: SessionId, epoch: Epoch) -> Self {
+    pub(in crate::proto) fn new(session: SessionId, evidence: Evidence) -> Self {
         Self {
             session,
-            epoch,
+            evidence,
             readers: SmallVec::new(),
             first: 0,
             marked: None,
@@ -151,7 +150,6 @@ impl Attachment {
             series: None,
             resumes: None,
             missed: Vec::new(),
-            patient_until: None,
         }
     }
 
@@ -548,9 +546,9 @@ mod tests {
 
     #[test]
     fn an_old_mark_confirms_nothing_in_a_new_topic_with_a_reused_key() {
-        let stamp = Stamp::new(Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
+        let stamp = Stamp::new(crate::id::Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
         let member = Membership::new(stamp, Position::new());
-        let mut attachment = Attachment::new(SessionId::from_bits(1), Epoch::default());
+        let mut attachment = Attachment::new(SessionId::from_bits(1), Evidence::default());
         attachment.follow(TopicKey(0), &member);
         attachment.follow(TopicKey(1), &member);
         attachment.unmarked = true;

@@ -15,10 +15,10 @@ use slab::Slab;
 
 use super::{attachment::Attachment, batch::AttachmentKey};
 use crate::{
-    id::{Epoch, SessionId},
+    id::SessionId,
     proto::{
         Fleeting, LiveTopic, Loan, Parting, TopicKey, TopicLog, Topics, explain::flight::Flight,
-        log::topics::Retired,
+        log::topics::Retired, sessions::evidence::Evidence,
     },
 };
 
@@ -48,9 +48,9 @@ pub(crate) struct Attachments {
 
 impl Attachments {
     /// Adds an attachment for a session that has none, and that this node claimed in `epoch`.
-    pub(crate) fn insert(&mut self, session: SessionId, epoch: Epoch) -> AttachmentKey {
+    pub(crate) fn insert(&mut self, session: SessionId, evidence: Evidence) -> AttachmentKey {
         self.generation += 1;
-        let index = self.slots.insert((self.generation, Attachment::new(session, epoch)));
+        let index = self.slots.insert((self.generation, Attachment::new(session, evidence)));
         let key = AttachmentKey { index, generation: self.generation };
         self.by_session.insert(session, key);
         key
@@ -273,9 +273,9 @@ mod tests {
     #[test]
     fn the_key_of_an_ended_attachment_does_not_reach_its_successor() {
         let (mut attachments, session) = (Attachments::default(), SessionId::from_bits(1));
-        let old = attachments.insert(session, Epoch::default());
+        let old = attachments.insert(session, Evidence::default());
         attachments.remove(old);
-        let new = attachments.insert(session, Epoch::default());
+        let new = attachments.insert(session, Evidence::default());
         attachments.remove(old);
         assert!(attachments.get(old).is_none());
         assert_eq!((attachments.key_of(session), attachments.len()), (Some(new), 1));
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn an_attachment_that_waits_is_woken_once() {
         let mut attachments = Attachments::default();
-        let key = attachments.insert(SessionId::from_bits(1), Epoch::default());
+        let key = attachments.insert(SessionId::from_bits(1), Evidence::default());
         attachments.get_mut(key).unwrap().waiting = true;
         attachments.wake(key);
         attachments.wake(key);

@@ -68,12 +68,10 @@ impl Replica {
                 }
             }
             Op::Handled { session, key } => {
-                let is_foreign = id.origin != self.origins.own();
+                let own = self.origins.own();
                 let Some(known) = self.known_mut(session) else { return };
-                let was_running =
-                    is_foreign && known.inbox.open().any(|push| push.runner.is_some());
                 known.inbox.finish(&key, id, now);
-                if was_running {
+                if id.origin != own && known.session.claim.node == own {
                     self.changes.push_back(Change::RunEnded(session));
                 }
             }

@@ -15,6 +15,9 @@ use crate::{
 /// How long to wait for a dead node's operation that others depend on. After that, it counts as lost.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
+/// After how long a dependency is requested from the node that waits for it, whose link is evidently the faster one.
+const PULL_AFTER: Duration = Duration::from_millis(500);
+
 /// The most operations of one origin that are postponed until their dependencies arrive. At the limit a
 /// further one is dropped, and its sender sends it again.
 const MAX_PUT_OFF: usize = 4_096;
@@ -99,6 +102,19 @@ impl Dependencies {
         let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
         if is_next && waiting.len() < MAX_PUT_OFF {
             waiting.push_back((id, op, encoded, now));
+        }
+    }
+
+    /// Requests the dependencies that are late. Otherwise one narrow link would hold up every journal that follows its own.
+    pub(crate) fn pull_late(&self, peers: &mut Peers, replica: &Replica, now: Instant) {
+        for (&origin, waiting) in &self.put_off {
+            if let Some(&(_, Op::Follows { after }, _, since)) = waiting.front()
+                && now >= since + PULL_AFTER
+                && peers.get(origin).is_some_and(|peer| peer.linked && peer.have.covers(after))
+            {
+                let from = replica.applied().get(after.origin);
+                peers.push_control(origin, Encoded::pull(after.origin, from));
+            }
         }
     }
 

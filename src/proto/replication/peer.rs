@@ -6,7 +6,6 @@ use std::{
 };
 
 use super::{
-    backlog::Backlog,
     batching::{Batching, Coalescing},
     snapshot::{Arriving, Snapshot},
 };
@@ -64,8 +63,10 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
-    /// The part of that for which pushes wait.
-    pub(in crate::proto) backlog: Option<Backlog>,
+    /// What it had when its link began, until this node has applied all of that.
+    pub(in crate::proto) backlog: Position,
+    /// True if it has said that it answers queries about claims.
+    pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.
     pub(in crate::proto) confirmed_at: Option<Instant>,
     /// How much of this node's journal the peer was asked to confirm at once.

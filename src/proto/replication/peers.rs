@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{backlog::Backlog, batching::Batching, journal::Tails, peer::Peer};
+use super::{batching::Batching, journal::Tails, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -21,8 +21,7 @@ use crate::{
 pub(in crate::proto) use snapshots::Source;
 
 /// The most control frames (requests and answers) queued for one peer. Each session that moves needs an
-/// answer, and after a partition all move at once. At the limit a new frame is dropped: a request is retried,
-/// and a takeover times out.
+/// answer, and after a partition all move at once. At the limit a new frame is dropped, and the request is repeated.
 const MAX_CONTROL: usize = 65_536;
 
 /// This node confirms stored operations with its next beat. Each peer beyond three adds this delay, so
@@ -83,7 +82,7 @@ impl Peers {
         peer.have_due = true;
         peer.unreported = topics;
         peer.sending.insert(self.own, have.get(self.own));
-        peer.backlog = Some(Backlog::new(have.clone(), now));
+        peer.backlog = have.clone();
         peer.have = have;
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
@@ -91,7 +90,9 @@ impl Peers {
     /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, backlog, needs_all, handed_on, .. } = std::mem::take(peer);
+        let Peer { have, backlog, answers_queries, needs_all, handed_on, .. } =
+            std::mem::take(peer);
+        peer.answers_queries = answers_queries;
         peer.backlog = backlog;
         peer.have = have;
         peer.needs_all = needs_all;
@@ -279,6 +280,34 @@ impl Peers {
             state.control.push_back(frame);
             self.lanes_due.insert((Lane::Control, Some(peer)));
         }
+    }
+
+    /// Queues a request for a node. Without a link, all linked peers get it to pass it on.
+    pub(crate) fn route(&mut self, to: NodeId, frame: Encoded) {
+        let hops = if self.is_linked(to) { vec![to] } else { self.linked() };
+        for hop in hops {
+            self.push_control(hop, frame.clone());
+        }
+    }
+
+    /// Passes on a frame of the node `from` that has come from `peer`. No frame is passed on twice.
+    pub(crate) fn pass_on(&mut self, peer: NodeId, from: NodeId, to: NodeId, frame: Encoded) {
+        if peer == from && self.is_linked(to) {
+            self.push_control(to, frame);
+        }
+    }
+
+    /// Returns whether this node lacks a part of a live peer's backlog. Forgets those that it has.
+    pub(crate) fn has_backlog(&mut self, replica: &Replica) -> bool {
+        let mut has_any = false;
+        for (&node, peer) in &mut self.all {
+            if !replica.knows(&peer.backlog) {
+                has_any |= self.liveness.is_live(node);
+            } else if peer.backlog != Position::new() {
+                peer.backlog = Position::new();
+            }
+        }
+        has_any
     }
 
     /// Schedules telling all peers at once what this node has stored.

@@ -1,24 +1,18 @@
 //! The pace at which a node adopts the sessions of dead nodes.
 //!
 //! A node that is taken for dead may only be slow, or cut off for a moment. It then claims back each session that
-//! was adopted, and these operations make it slower still. So only a few sessions are adopted at once. The others
-//! wait for [`DOUBT_FOR`], in which most of their clients reconnect anyway if the node is really dead.
-//!
-//! A client may claim its session on another node just as this one adopts it. So the pushes of an adopted session wait until
-//! the peers know of the adoption. By then the client's node has named the push that it runs.
+//! was adopted, and these operations make it slower still. So only a few idle sessions are adopted at once. The
+//! others wait for [`DOUBT_FOR`], in which most of their clients reconnect anyway if the node is really dead.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use crate::{
-    id::{NodeId, SessionId},
-    proto::{Stamp, replication::peers::Peers},
-};
+use crate::id::{NodeId, SessionId};
 
 /// How long the death of a node that did not say goodbye is in doubt.
-pub(in crate::proto) const DOUBT_FOR: Duration = Duration::from_secs(5);
+const DOUBT_FOR: Duration = Duration::from_secs(5);
 
 /// The search for sessions to adopt, which goes through all sessions in slices.
 #[derive(Debug, Default)]
@@ -27,8 +21,6 @@ pub(crate) struct Orphans {
     search: Option<(Instant, Option<SessionId>)>,
     /// For each death in doubt: until when, and how many more sessions may be adopted before that.
     doubts: BTreeMap<NodeId, (Instant, usize)>,
-    /// The claim of the latest adoption, until the peers know it.
-    pub(in crate::proto) unconfirmed: Option<Stamp>,
 }
 
 impl Orphans {
@@ -48,16 +40,6 @@ impl Orphans {
         true
     }
 
-    /// Returns whether `claim` may be an adoption to which a peer has made a rival.
-    pub(crate) fn may_have_rival(&self, claim: Stamp, peers: &Peers) -> bool {
-        self.unconfirmed.is_some() && !is_known(claim, peers)
-    }
-
-    /// Returns true once, when the peers have learned of all adoptions.
-    pub(crate) fn take_confirmed(&mut self, peers: &Peers) -> bool {
-        self.unconfirmed.take_if(|claim| is_known(*claim, peers)).is_some()
-    }
-
     /// Schedules the next slice of the search: the one after a session, or the first.
     pub(crate) fn search(&mut self, after: Option<SessionId>, due: Instant) {
         self.search = Some((due, after));
@@ -72,10 +54,6 @@ impl Orphans {
     pub(crate) fn due(&self) -> Option<Instant> {
         self.search.map(|(due, _)| due)
     }
-}
-
-fn is_known(claim: Stamp, peers: &Peers) -> bool {
-    peers.live().all(|peer| !peer.linked || claim.is_known_at(&peer.have))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ use std::{borrow::Cow, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{BrowserId, Epoch, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
-    proto::{Attributes, Choice, Position, pushing::runner::Runner},
+    id::{BrowserId, Epoch, MessageId, NodeId, Principal, Seq, SessionId, TopicName},
+    proto::{Attributes, Choice, Position, pushing::runner::Running},
 };
 
 /// The logical time of a decision about a session. The later stamp wins on every node.
@@ -358,18 +358,17 @@ pub struct Released {
     /// The epoch of the new owner's claim.
     pub epoch: Epoch,
     /// The next operation of the sender's journal. Everything that the sender did for the session
-    /// lies before it. `None` if the sender itself still waited for operations of an earlier owner.
-    /// Then the receiver must wait for them too.
+    /// lies before it. `None` if the sender did not have the right to run the pushes.
+    /// Then the receiver must ask all its peers.
     pub next: Option<Seq>,
     /// How far the client had read in each topic, as exactly as the sender knew.
     pub positions: Vec<(TopicName, Position)>,
-    /// The operations of earlier owners that the sender still waited for. Its journal names them too, but a snapshot
-    /// may reach the receiver in place of that journal.
+    /// The operations of earlier owners that the sender still waited for. Only earlier versions name any.
     #[serde(skip)]
     pub(crate) awaited: Position,
     /// The pushes that the handlers of earlier owners are still running.
     #[serde(skip)]
-    pub(crate) running: Vec<(PushKey, Runner)>,
+    pub(crate) running: Running,
 }
 
 impl Released {
@@ -380,7 +379,14 @@ impl Released {
         next: Option<Seq>,
         positions: Vec<(TopicName, Position)>,
     ) -> Self {
-        Self { session, epoch, next, positions, awaited: Position::new(), running: Vec::new() }
+        Self {
+            session,
+            epoch,
+            next,
+            positions,
+            awaited: Position::new(),
+            running: Running(Vec::new()),
+        }
     }
 }
 

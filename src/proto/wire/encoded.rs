@@ -465,7 +465,7 @@ impl Head {
     }
 
     /// Ends a frame that has no payload.
-    fn end(self) -> Encoded {
+    pub(super) fn end(self) -> Encoded {
         self.payload(Bytes::new())
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
 
-use super::{Encoded, Header, Hello, PREFIX_BYTES, WireError, flag, kind};
+use super::{ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, WireError, flag, kind};
 use crate::{
     id::{MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
@@ -20,6 +20,8 @@ use crate::{
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Frame {
+    /// The peer answers a [`ClaimQuery`]. Earlier versions do not.
+    AnswersQueries,
     /// Receipts of the peer begin or cease to wait for the confirmations of a topic's clients.
     Awaits {
         /// The topic. `None` begins a link, and says that none is awaited.
@@ -27,6 +29,10 @@ pub enum Frame {
         /// True if they wait.
         is_awaited: bool,
     },
+    /// The answer to a query, for this node or to be passed on.
+    ClaimAnswer(ClaimAnswer),
+    /// A query of a session's owner, for this node or to be passed on.
+    ClaimQuery(ClaimQuery),
     /// Somebody on the peer waits until this node has stored the operations before this frame.
     Confirm,
     /// A fleeting message, for clients that are connected to this node.
@@ -134,6 +140,9 @@ impl Frame {
             kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, text)?),
             kind::TICK => Self::Tick(header.read()?),
             kind::GOODBYE => Self::Goodbye,
+            kind::ANSWERS_QUERIES => Self::AnswersQueries,
+            kind::CLAIM_QUERY => Self::ClaimQuery(header.read()?),
+            kind::CLAIM_ANSWER => Self::ClaimAnswer(header.read()?),
             kind::CONFIRM => Self::Confirm,
             kind::NEEDS => Self::Needs { all_messages: header.read::<(_,)>()?.0 },
             kind::AWAITS => {

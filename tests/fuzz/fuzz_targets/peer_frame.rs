@@ -41,6 +41,8 @@ fn check(bytes: &Bytes, frame: &Frame) {
     let again = match frame {
         Frame::Goodbye => Encoded::goodbye(),
         Frame::Confirm => Encoded::confirm(),
+        Frame::ClaimQuery(query) => Encoded::claim_query(query),
+        Frame::ClaimAnswer(answer) => Encoded::claim_answer(answer),
         Frame::Awaits { topic, is_awaited } => Encoded::awaits(topic.as_ref(), *is_awaited),
         Frame::Needs { all_messages } => Encoded::needs(*all_messages),
         Frame::Tick(tick) => Encoded::tick(tick),

@@ -42,7 +42,7 @@ impl Core {
                 }
             }
             Op::SessionDetached { session, epoch, why } => {
-                if self.takeovers.is_from(*session, node) {
+                if self.waits.fence(*session).is_some_and(|fence| fence.last_owner == Some(node)) {
                     // It lost its connection to the client, perhaps before this node's claim.
                     self.attachments.note_parting(*session, Parting::Lost);
                 }

@@ -14,7 +14,6 @@
 //! - No snapshot and no checkpoint is made, as this node's state is incomplete.
 //! - Nothing is trimmed or forgotten.
 //! - No reports are sent, as a report names the state that it is based on, which is incomplete.
-//! - Handlers receive pushes later, as another handler may have received them.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -22,7 +21,7 @@ use crate::{
     id::{MessageId, NodeId},
     proto::{
         Op, Position,
-        core::{Core, Lane, Turns},
+        core::{Core, Lane},
         duties::sweep_timer::PAUSE,
         replica::Restoring,
         wire::{Encoded, SnapshotPart},
@@ -151,7 +150,6 @@ impl Core {
         self.forget_nodes(&Vec::from_iter(retired), now);
         self.apply_put_off(now);
         self.handle_progress_made(None, now);
-        self.pushes.wake_patient(None, &mut self.attachments);
         self.subscriptions.handle_restored(before, &self.replica);
         super::ages::drop_expired(self, now);
         self.retire_dead(now);
@@ -159,7 +157,6 @@ impl Core {
         // restore.
         self.peers.wake(Lane::Progress, None);
         self.peers.wake(Lane::Journal, None);
-        Turns::resume_all(self, now);
         for (id, op, encoded) in held {
             self.handle_op(id, op, encoded, now);
         }

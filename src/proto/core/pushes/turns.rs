@@ -1,7 +1,7 @@
-//! [`Turns`]: when this node may [run](crate::proto::pushing::runner) the pushes of one session.
+//! [`Turns`]: when this node may run the pushes of one session.
 //!
 //! The pushes for handlers run one at a time in the whole cluster. A client's requests about its channels have a queue
-//! of their own, so that no handler delays them.
+//! of their own, so that no handler delays them. [`Turns::may_begin`] decides for both, and [`Turns::look`] ends each wait.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has channels"))]
 
 use std::time::Instant;
@@ -9,7 +9,14 @@ use std::time::Instant;
 use crate::{
     id::{MessageId, PushKey, SessionId},
     message::Message,
-    proto::{Core, CoreEvent, Op, OpenPush, Presence, core::standstill, pushing::runner::Runner},
+    proto::{
+        Core, CoreEvent, Op, OpenPush, Parting,
+        core::SessionEnd,
+        pushing::{
+            fence::{Fence, Missing},
+            runner::Runner,
+        },
+    },
 };
 
 /// The open pushes of one session.
@@ -26,26 +33,12 @@ impl<'a> Turns<'a> {
 
     /// See [`Core::begin_push`].
     pub(in crate::proto::core) fn begin(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        if !self.may_begin() {
-            return None;
-        }
-        if self.runs_elsewhere(now)
-            || self.may_have_rival()
-            || self.is_in_backlog(now)
-            || standstill::may_be_stale(self.core, now)
-        {
-            self.core.pushes.hold(self.session);
-            return None;
-        }
-        if self.core.pushes.is_stopped && !self.core.peers.linked().is_empty() {
-            return None;
-        }
         self.take(false, now)
     }
 
     /// Returns the client's next request about its channels, and marks it as begun.
     pub(crate) fn begin_request(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        if self.may_begin() { self.take(true, now) } else { None }
+        self.take(true, now)
     }
 
     /// Leaves a push that this node has begun to whichever node owns the session.
@@ -55,37 +48,34 @@ impl<'a> Turns<'a> {
             && !core.leaving
         {
             core.commit(Op::Handled { session: *session, key: runner.resignation() }, now);
-            if !core.pushes.is_stopped {
-                self.announce();
-            }
         }
     }
 
-    /// Goes on with a session whose pushes had to wait.
-    pub(in crate::proto::core) fn resume(&mut self, now: Instant) {
-        self.core.pushes.release(self.session);
-        self.announce();
-        self.handle_progress(now);
-    }
-
-    /// Goes on with all sessions whose pushes wait. Those that still cannot begin wait again.
-    pub(in crate::proto::core) fn resume_all(core: &mut Core, now: Instant) {
-        for session in core.pushes.release_all() {
-            Turns::of(core, session).resume(now);
+    /// Looks at the next waits that are due.
+    pub(in crate::proto::core) fn look_at_due(core: &mut Core, now: Instant) {
+        for _ in 0..core.limits.at_once.get() {
+            let Some(session) = core.waits.pop_due(now) else { return };
+            Turns::of(core, session).look(now);
         }
     }
 
-    /// Goes on with the pushes that have waited for a [backlog](crate::proto::replication::backlog), if one is over.
-    pub(in crate::proto::core) fn end_backlogs(core: &mut Core, now: Instant) {
-        let mut has_ended = false;
-        for (_, peer) in core.peers.iter_mut() {
-            if peer.backlog.as_ref().is_some_and(|backlog| backlog.is_over(&core.replica, now)) {
-                peer.backlog = None;
-                has_ended = true;
-            }
+    /// Goes on with a session that waits, as far as it can.
+    pub(in crate::proto::core) fn look(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        let claim = core.replica.session(*session).map(|known| known.claim);
+        let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
+        let progress = core.waits.look(*session, claim, &mut core.peers, &core.replica, now);
+        let Some(progress) = progress else { return };
+        if progress.passed.is_some() || progress.may_read {
+            core.attachments.wake_session(*session);
+            core.queues.note_news();
         }
-        if has_ended {
-            Self::resume_all(core, now);
+        if let Some(fence) = &progress.passed {
+            self.pass(fence, now);
+        }
+        if progress.passed.is_some() || progress.is_over {
+            self.announce();
+            self.handle_progress(now);
         }
     }
 
@@ -98,10 +88,22 @@ impl<'a> Turns<'a> {
         }
     }
 
-    /// Reports a push that was accepted: to a caller that waits for it as an answer, and to the session's owner.
-    pub(in crate::proto::core) fn handle_accepted(&mut self, key: &PushKey) {
+    /// Handles a push that any node has accepted.
+    pub(in crate::proto::core) fn handle_accepted(&mut self, key: &PushKey, now: Instant) {
         let Self { core, session } = self;
-        core.pushes.wake_if_patient(*session, &mut core.attachments);
+        let is_foreign = |push: &OpenPush| push.id.origin != core.id;
+        if core.replica.open_push(*session, key).is_some_and(is_foreign)
+            && core.replica.owner(*session) == Some(core.id)
+            && !core.is_taking_over(*session)
+        {
+            self.raise_fence(now); // That node has believed that it owns the session, and may run the push.
+        }
+        self.report(key);
+    }
+
+    /// Reports an open push: to a caller that waits for it as an answer, and to the session's owner.
+    fn report(&mut self, key: &PushKey) {
+        let Self { core, session } = self;
         let Some(push) = core.replica.open_push(*session, key) else { return };
         if key.answered().is_some() {
             core.pushes.note_answer(*session, key.clone(), push.message.clone());
@@ -119,23 +121,31 @@ impl<'a> Turns<'a> {
         }
     }
 
-    /// Reports all open pushes again.
-    pub(in crate::proto::core) fn announce(&mut self) {
-        let inbox = self.core.replica.inbox(self.session).into_iter();
-        let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
-        for key in open.collect::<Vec<_>>() {
-            self.handle_accepted(&key);
+    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so after it has stood
+    /// still, and while it lacks what a peer had when their link began, until all peers have answered for that session.
+    pub(in crate::proto::core) fn is_in_doubt(&mut self, now: Instant) -> bool {
+        let Self { core, session } = self;
+        let was_away = core.standstill.stale_until(now).is_some();
+        if was_away {
+            core.check_standstill(now);
         }
+        (was_away || core.peers.has_backlog(&core.replica))
+            && !core.waits.confirmed.contains(session)
     }
 
-    /// Returns whether the pushes of a session wait for something that this node cannot do.
+    /// Returns whether a handler has asked in vain for a push of a session, which still waits.
     pub(crate) fn are_held(core: &Core, session: SessionId) -> bool {
-        core.pushes.is_held(session)
+        core.waits.get(session).is_some_and(|wait| wait.is_held)
     }
 
-    /// Returns whether any session waits for another node's handler, or may learn that it has to.
+    /// Returns whether any session waits for another node.
     pub(crate) fn any_waits(core: &Core) -> bool {
-        core.pushes.holds_any() || core.takeovers.next_due().is_some()
+        !core.waits.is_empty()
+    }
+
+    /// Takes what pushes have waited for too long, if they have since the last call.
+    pub(crate) fn take_overdue(core: &mut Core) -> Option<Missing> {
+        core.waits.overdue.take()
     }
 
     /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
@@ -149,47 +159,32 @@ impl<'a> Turns<'a> {
         earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
     }
 
-    fn may_begin(&mut self) -> bool {
+    /// The rule: this node owns the session, stays, and has passed the fence. A handler also waits for other nodes' runs.
+    fn may_begin(&mut self, is_request: bool, now: Instant) -> bool {
         let Self { core, session } = self;
-        let is_own = core.replica.owner(*session) == Some(core.id);
-        if !is_own || core.is_taking_over(*session) || core.leaving {
+        let is_stopping = core.pushes.is_stopped && !is_request && !core.peers.linked().is_empty();
+        if core.replica.owner(*session) != Some(core.id) || core.leaving || is_stopping {
             return false;
         }
-        // The snapshot may contain what another handler has done.
-        if core.restoring.is_some() {
-            core.pushes.hold(*session);
-            return false;
+        if !core.is_taking_over(*session) && self.is_in_doubt(now) {
+            self.raise_fence(now);
         }
-        true
+        let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
+        wait.is_held |= !is_request;
+        is_request && wait.fence.is_none()
     }
 
-    fn runs_elsewhere(&self, now: Instant) -> bool {
-        let Self { core, session } = self;
-        let mut running =
-            core.replica.inbox(*session).into_iter().flat_map(|inbox| inbox.running(now));
-        running.any(|(_, runner)| {
-            runner.node() != core.id && core.peers.liveness.is_live(runner.node())
-        })
-    }
-
-    fn may_have_rival(&self) -> bool {
-        let Self { core, session } = self;
-        let known =
-            core.replica.session(*session).filter(|known| known.presence != Presence::Attached);
-        known.is_some_and(|known| core.orphans.may_have_rival(known.claim, &core.peers))
-    }
-
-    /// Returns whether a push that another node has accepted may only look open.
-    fn is_in_backlog(&self, now: Instant) -> bool {
-        let Self { core, session } = self;
-        core.peers.iter().filter_map(|(_, peer)| peer.backlog.as_ref()).any(|backlog| {
-            let open = core.replica.inbox(*session).into_iter().flat_map(|inbox| inbox.open());
-            open.filter(|push| push.id.origin != core.id && !push.is_request())
-                .any(|push| backlog.may_finish(push.id, &core.replica, now))
-        })
+    /// Gives up the right to run the session's pushes, until all peers have answered.
+    fn raise_fence(&mut self, now: Instant) {
+        self.core.replica.note_work(self.session);
+        self.core.waits.raise(self.session, &self.core.peers, now);
+        self.look(now);
     }
 
     fn take(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
+        if !self.may_begin(is_request, now) {
+            return None;
+        }
         let Self { core, session } = self;
         let runner = Runner(MessageId::new(core.id, core.replica.applied().get(core.id)));
         let OpenPush { key, id, message, .. } =
@@ -200,5 +195,34 @@ impl<'a> Turns<'a> {
         }
         core.follow_handled(*session, now);
         Some((key, message))
+    }
+
+    /// Orders this node's next operations after those of the earlier owners.
+    fn pass(&mut self, fence: &Fence, now: Instant) {
+        if !fence.is_handed_over() && self.is_in_doubt(now) {
+            self.core.waits.confirmed.insert(self.session);
+        }
+        let Self { core, session } = self;
+        if fence.has_heard_last_owner() {
+            core.attachments.note_parting(*session, Parting::Whole);
+        }
+        let mut followed = fence.awaited.clone();
+        followed.meet(core.replica.applied());
+        if let Some(last_owner) = fence.last_owner {
+            followed.advance(last_owner, core.replica.applied().get(last_owner));
+        }
+        for (origin, next) in followed.iter() {
+            core.follow_journal(origin, next, now);
+        }
+        SessionEnd::of(core, *session).check(now);
+    }
+
+    /// Reports all open pushes again.
+    fn announce(&mut self) {
+        let inbox = self.core.replica.inbox(self.session).into_iter();
+        let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
+        for key in open.collect::<Vec<_>>() {
+            self.report(&key);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Pushes, and the nodes whose handlers receive them.
 
+mod fences;
 mod moves;
 
 use super::*;
@@ -253,42 +254,19 @@ fn the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes() {
     nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
     let two = NodeId::from_bits(2);
     let before = nodes.get(2).replica().applied().get(two);
+    nodes.settle();
     assert_eq!(nodes.begun(2), [key(1)]);
     assert_eq!(nodes.get(2).replica().applied().get(two), before.next());
 }
 
-/// Goal: a client's pushes stay in order if it comes back to a node that has not heard of all that were
-/// acknowledged to it.
-///
-/// Method: a client comes back with its third push. Its second is heard of later, or never.
+/// Goal: a client that begins a session with a later number, or whose earlier push died with its node, does not wait for it.
 #[test]
-fn a_push_waits_for_earlier_ones_that_are_on_their_way() {
-    for is_heard_of in [true, false] {
-        let mut nodes = Nodes::new([1, 2]);
-        let attachment = nodes.attach(1);
-        nodes.push(1, attachment, 1);
-        let attachment = nodes.attach(2);
-        assert_eq!(nodes.push(2, attachment, 3), Push::Later);
-        nodes.get(2).outputs().wakes.clear();
-        if is_heard_of {
-            let id = MessageId::new(NodeId::from_bits(9), Seq::FIRST);
-            let message = Message::from("p");
-            let op = Op::Accepted { session: session(), key: key(2), message };
-            let (encoded, now) = (Encoded::op(id, &op), nodes.now);
-            let frame = Frame::Operation { id, op, encoded };
-            nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
-        } else {
-            nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
-            assert_eq!(nodes.push(2, attachment, 3), Push::Later);
-            nodes.get(2).outputs().wakes.clear();
-            nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
-        }
-        assert!(
-            std::mem::take(nodes.get(2).outputs().wakes).contains(&attachment),
-            "heard of: {is_heard_of}"
-        );
-        assert_eq!(nodes.push(2, attachment, 3), Push::Accepted);
-    }
+fn a_push_does_not_wait_for_an_earlier_one_that_no_node_has() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(1);
+    let attachment = nodes.attach(2);
+    assert_eq!(nodes.push(2, attachment, 3), Push::Accepted);
+    assert_eq!(nodes.begun(2), [key(3)]);
 }
 
 #[test]
@@ -415,35 +393,6 @@ fn the_last_owner_reports_how_far_its_client_has_read() {
     assert!(!nodes.get(2).is_taking_over(session()));
     assert!(std::mem::take(nodes.get(2).outputs().wakes).contains(&behind));
     assert_eq!(nodes.receive(2, behind), 0);
-}
-
-/// Goal: a client that moves on receives messages from the new node at once, although its last node still
-/// waits for the one before. The new node does not read from the client until that wait is over.
-///
-/// Method: node 1's answer to node 2 about the session is lost.
-#[test]
-fn an_owner_with_an_unfinished_takeover_reports_how_far_its_client_has_read() {
-    let mut nodes = Nodes::new([1, 2, 3]);
-    nodes.attach(1);
-    let (two, now) = (NodeId::from_bits(2), nodes.now);
-    nodes.get(1).join(session(), &topic(), now).unwrap();
-    nodes.settle();
-    nodes.get(2).attach(Some(session()), session(), "/a", &Holder::default(), now);
-    let claimed = nodes.get(2).poll_transmit(NodeId::from_bits(1), Lane::Journal, usize::MAX, now);
-    for frame in claimed {
-        let frame = Frame::decode(&frame.to_bytes()).unwrap();
-        nodes.get(1).handle_frame(two, frame, now);
-    }
-    assert_eq!(nodes.get(1).poll_transmit(two, Lane::Control, usize::MAX, now).len(), 1);
-    nodes.pass(Duration::from_secs(1), Duration::from_millis(100));
-    nodes.publish(1);
-    for id in [3, 1, 2] {
-        let key = nodes.attach(id);
-        assert_eq!(nodes.get(id).read(key, ALL).entries.len(), 1, "on {id}");
-        assert!(nodes.get(id).is_taking_over(session()), "on {id}");
-    }
-    nodes.pass(Duration::from_secs(3), Duration::from_millis(100));
-    assert!(!nodes.get(2).is_taking_over(session()));
 }
 
 /// Goal: a snapshot contains the pushes, both handled and open.

@@ -73,6 +73,7 @@ fn a_handler_gets_no_push_until_a_snapshot_is_restored() {
     let (mut core, now) = restoring_node();
     assert!(core.begin_push(session(), now).is_none());
     core.finish_restorations(now);
+    core.handle_dead(NodeId::from_bits(2), now); // It would have to answer otherwise.
     assert!(core.begin_push(session(), now).is_some());
 }
 

@@ -1,0 +1,327 @@
+//! For whom a session's pushes wait, and for how long, when frames are lost and links are slow or broken.
+
+use super::*;
+use crate::proto::{core::Turns, pushing::fence::Missing};
+
+const STEP: Duration = Duration::from_millis(50);
+
+/// Says whether a lane delivers, given its sender and its receiver.
+type Flows = fn(u64, u64, Lane) -> bool;
+
+const EVERY_LANE: Flows = |_, _, _| true;
+
+/// The journal of node 2 is stuck on its way to node 3.
+const NARROW: Flows = |from, to, lane| (from, to, lane) != (2, 3, Lane::Journal);
+
+impl Nodes {
+    /// Lets `time` pass, in which only some lanes deliver.
+    fn pass_with(&mut self, time: Duration, flows: Flows) {
+        let end = self.now + time;
+        while self.now < end {
+            self.now += STEP;
+            for core in self.cores.values_mut() {
+                core.handle_timeout(self.now);
+            }
+            self.settle_where(flows);
+        }
+    }
+
+    /// Attaches the client to a node. No frame is delivered.
+    fn arrive(&mut self, id: u64) -> AttachmentKey {
+        let now = self.now;
+        self.get(id).attach(Some(session()), session(), "/a", &Holder::default(), now).key
+    }
+
+    fn offer(&mut self, id: u64, attachment: AttachmentKey, number: u64) -> Push {
+        let now = self.now;
+        self.get(id).push(attachment, &key(number), &Message::from("p"), now)
+    }
+
+    fn unlink(&mut self, one: u64, other: u64) {
+        self.get(one).handle_link_down(NodeId::from_bits(other));
+        self.get(other).handle_link_down(NodeId::from_bits(one));
+    }
+
+    fn part(&mut self, one: u64, other: u64) {
+        let now = self.now;
+        self.unlink(one, other);
+        self.get(one).handle_dead(NodeId::from_bits(other), now);
+        self.get(other).handle_dead(NodeId::from_bits(one), now);
+    }
+
+    fn relink(&mut self, one: u64, other: u64) {
+        let now = self.now;
+        for (at, peer) in [(one, other), (other, one)] {
+            let have = self.get(peer).replica().applied().clone();
+            self.get(at).handle_link_up(NodeId::from_bits(peer), have, now);
+        }
+    }
+
+    fn endings(&mut self, id: u64) -> Vec<Ended> {
+        let events = take(self.get(id).outputs().events);
+        let why = |event| match event {
+            CoreEvent::AttachmentEnded { why, .. } => Some(why),
+            _ => None,
+        };
+        events.into_iter().filter_map(why).collect()
+    }
+}
+
+#[test]
+fn a_client_that_keeps_moving_pushes_again_after_its_handover_was_lost() {
+    let losses: [fn(&mut Nodes); 2] = [
+        |nodes| nodes.kill(1),
+        |nodes| {
+            nodes.settle_where(|_, _, lane| lane != Lane::Control);
+            nodes.unlink(1, 2);
+            nodes.relink(1, 2);
+        },
+    ];
+    for lose in losses {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        nodes.attach(1);
+        let mut attachment = nodes.arrive(2);
+        lose(&mut nodes);
+        for (number, [from, to]) in (1..=4).zip([[2, 3], [3, 2]].into_iter().cycle()) {
+            nodes.get(from).set_away(attachment, true);
+            attachment = nodes.attach(to);
+            assert_eq!(nodes.push(to, attachment, number), Push::Accepted);
+            assert_eq!(nodes.begun(to), [key(number)]);
+            nodes.finish(to, number);
+        }
+    }
+}
+
+#[test]
+fn an_ordinary_move_waits_for_no_third_node() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(1);
+    let attachment = nodes.arrive(2);
+    nodes.settle_where(|from, to, _| from != 3 && to != 3);
+    assert_eq!(nodes.offer(2, attachment, 1), Push::Accepted);
+    assert_eq!(nodes.begun(2), [key(1)]);
+}
+
+#[test]
+fn a_narrow_link_holds_up_no_session_that_its_sender_never_had() {
+    for (home, is_killed, next) in [(1, true, 2), (1, true, 3), (3, false, 2), (1, false, 3)] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        nodes.attach(home);
+        let now = nodes.now;
+        let id = nodes.get(2).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+        nodes.settle_where(NARROW);
+        nodes.get(1).follow_journal(id.origin, id.seq.next(), now);
+        let attachment = nodes.arrive(next);
+        if is_killed {
+            nodes.settle_where(|from, to, lane| from != 1 && to != 1 && NARROW(from, to, lane));
+            nodes.cores.remove(&NodeId::from_bits(1));
+            for survivor in [2, 3] {
+                nodes.get(survivor).handle_link_down(NodeId::from_bits(1));
+                nodes.get(survivor).handle_dead(NodeId::from_bits(1), now);
+            }
+        }
+        nodes.pass_with(Duration::from_secs(2), NARROW);
+        assert_eq!(nodes.offer(next, attachment, 1), Push::Accepted, "from {home} to {next}");
+        assert_eq!(nodes.begun(next), [key(1)]);
+    }
+}
+
+#[test]
+fn a_push_waits_for_a_last_owner_that_lags_and_the_wait_is_reported() {
+    let mut nodes = Nodes::new([2, 3]);
+    let attachment = nodes.attach(2);
+    nodes.push(2, attachment, 1);
+    assert_eq!(nodes.begun(2), [key(1)]);
+    let now = nodes.now;
+    nodes.get(2).finish_push(session(), &key(1), now);
+    let attachment = nodes.arrive(3);
+    nodes.pass_with(Duration::from_secs(4), NARROW);
+    assert_eq!(Turns::take_overdue(nodes.get(3)), None);
+    nodes.pass_with(Duration::from_secs(20), NARROW);
+    let overdue = Turns::take_overdue(nodes.get(3));
+    assert!(matches!(overdue, Some(Missing::Operation(id)) if id.origin.to_bits() == 2));
+    assert_eq!((nodes.offer(3, attachment, 2), nodes.begun(3)), (Push::Later, vec![]));
+    nodes.settle();
+    assert_eq!((nodes.push(3, attachment, 2), nodes.begun(3)), (Push::Accepted, vec![key(2)]));
+}
+
+#[test]
+fn no_push_waits_for_more_than_a_minute() {
+    let mut nodes = Nodes::new([2, 3]);
+    nodes.attach(2);
+    nodes.arrive(3);
+    nodes.pass_with(Duration::from_secs(59), |_, _, _| false);
+    assert!(nodes.get(3).is_taking_over(session()));
+    nodes.pass_with(Duration::from_secs(4), |_, _, _| false);
+    assert!(!nodes.get(3).is_taking_over(session()));
+}
+
+#[test]
+fn a_third_node_passes_queries_around_a_broken_link() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let attachment = nodes.attach(2);
+    nodes.push(2, attachment, 1);
+    assert_eq!(nodes.begun(2), [key(1)]);
+    nodes.unlink(2, 3);
+    let attachment = nodes.attach(3);
+    nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+    assert_eq!(nodes.push(3, attachment, 2), Push::Accepted);
+    nodes.pass_with(Duration::from_secs(10), EVERY_LANE);
+    assert_eq!(nodes.begun(3), [], "the first push is still running");
+    nodes.finish(2, 1);
+    nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+    assert_eq!(nodes.begun(3), [key(2)]);
+}
+
+#[test]
+fn a_live_peer_that_nobody_can_reach_holds_pushes_up_for_four_seconds() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(1);
+    nodes.unlink(1, 2);
+    let attachment = nodes.attach(2);
+    nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+    assert_eq!(nodes.push(2, attachment, 1), Push::Later);
+    nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+    assert_eq!(nodes.push(2, attachment, 1), Push::Accepted);
+}
+
+#[test]
+fn a_peer_of_an_earlier_version_answers_by_storing_the_claim() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(1);
+    nodes.get(2).peers.get_mut(NodeId::from_bits(3)).unwrap().answers_queries = false;
+    nodes.arrive(2);
+    nodes.cores.remove(&NodeId::from_bits(1));
+    let now = nodes.now;
+    nodes.get(2).handle_dead(NodeId::from_bits(1), now);
+    nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane == Lane::Progress);
+    assert!(nodes.get(2).is_taking_over(session()));
+    nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane != Lane::Control);
+    assert!(!nodes.get(2).is_taking_over(session()));
+}
+
+/// Goal: a node does not get the right to run pushes from a third node, after it has promised them to a higher claim.
+#[test]
+fn a_node_that_has_answered_a_higher_claim_takes_no_handover() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(1);
+    nodes.arrive(3);
+    nodes.pass_with(Duration::from_millis(300), |from, to, lane| {
+        from != 1 && to != 1 && lane == Lane::Control
+    });
+    nodes.arrive(2);
+    nodes.settle_where(|from, to, _| from != 3 && to != 3);
+    assert!(nodes.get(2).is_taking_over(session()));
+}
+
+#[test]
+fn a_node_that_has_answered_a_higher_claim_begins_no_push() {
+    let mut nodes = Nodes::new([2, 3]);
+    let attachment = nodes.attach(3);
+    nodes.push(3, attachment, 1);
+    nodes.arrive(2);
+    nodes.pass_with(Duration::from_secs(1), NARROW);
+    assert_eq!([nodes.begun(2), nodes.begun(3)], [vec![key(1)], vec![]]);
+}
+
+#[test]
+fn a_node_that_returns_begins_no_push_that_its_peers_have_handled() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    nodes.push(1, attachment, 1);
+    nodes.part(1, 2);
+    assert_eq!(nodes.begun(2), [key(1)]);
+    nodes.finish(2, 1);
+    nodes.relink(1, 2);
+    assert_eq!(nodes.begun(1), []);
+    nodes.settle();
+    assert_eq!(nodes.begun(1), []);
+}
+
+#[test]
+fn a_push_just_after_a_partition_runs_once() {
+    for is_running_already in [false, true] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        let attachment = nodes.attach(1);
+        nodes.part(1, 2);
+        nodes.part(1, 3);
+        nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+        let mut runs = 0;
+        if is_running_already {
+            assert_eq!(nodes.offer(1, attachment, 1), Push::Accepted);
+            runs += nodes.begun(1).len();
+        }
+        nodes.relink(1, 2);
+        nodes.relink(1, 3);
+        assert_eq!(nodes.offer(1, attachment, 1), Push::Accepted);
+        for flows in [|from, _, lane| from == 1 && lane == Lane::Journal, EVERY_LANE, EVERY_LANE] {
+            runs += (1..=3).map(|id| nodes.begun(id).len()).sum::<usize>();
+            nodes.pass_with(Duration::from_millis(100), flows);
+        }
+        assert_eq!(runs, 1);
+    }
+}
+
+#[test]
+fn a_node_that_catches_up_answers_no_old_request_again() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    nodes.part(1, 2);
+    nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+    let (question, now) = (PushKey::question(9, 1), nodes.now);
+    let request = Message::binary(&b"\xffexosphere\0r{}"[..]);
+    assert_eq!(nodes.get(1).push(attachment, &question, &request, now), Push::Accepted);
+    assert!(Turns::of(nodes.get(1), session()).begin_request(now).is_some());
+    nodes.get(1).finish_push(session(), &question, now);
+    nodes.relink(1, 2);
+    for frame in nodes.get(1).poll_transmit(NodeId::from_bits(2), Lane::Journal, usize::MAX, now) {
+        let frame = Frame::decode(&frame.to_bytes()).unwrap();
+        nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
+        assert_eq!(Turns::of(nodes.get(2), session()).begin_request(now), None);
+    }
+}
+
+/// Goal: a connection whose end never reached its node does not take the session from the client's new one.
+///
+/// Method: the node is cut off, and the client moves after the adoption. Each order of ids decides ties differently.
+#[test]
+fn a_node_that_returns_leaves_a_session_to_the_connection_that_has_moved() {
+    for [away, home, third] in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        nodes.attach(away);
+        nodes.part(away, home);
+        nodes.part(away, third);
+        nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+        let attachment = nodes.attach(home);
+        nodes.relink(away, third);
+        nodes.settle();
+        nodes.relink(away, home);
+        nodes.pass_with(Duration::from_secs(2), EVERY_LANE);
+        assert_eq!(nodes.endings(home), [], "away: {away}, home: {home}");
+        assert_eq!(nodes.get(away).attachment_of(session()), None);
+        assert_eq!(nodes.push(home, attachment, 1), Push::Accepted);
+    }
+}
+
+#[test]
+fn a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    nodes.pass_with(STEP, EVERY_LANE);
+    for _ in 0..30 {
+        nodes.now += STEP;
+        let now = nodes.now;
+        nodes.get(1).handle_timeout(now);
+    }
+    nodes.attach(2);
+    assert_eq!(nodes.get(1).attachment_of(session()), Some(attachment));
+    assert_eq!(nodes.endings(2), [Ended::Resumed]);
+}
+
+#[test]
+fn a_second_connection_of_a_session_supersedes_the_first() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(1);
+    nodes.attach(2);
+    assert_eq!(nodes.endings(1), [Ended::Superseded]);
+}

@@ -1,0 +1,188 @@
+//! [`Fence`]: how the owner of a session makes sure that no other node runs its pushes, and that it knows all they did.
+//!
+//! ```text
+//!             the handover comes
+//!   expecting -------------------------------+
+//!      |                                     v
+//!      |  it is late, or cannot come      applying ------------------> passed
+//!      v                                     ^      all that they
+//!   asking ----------------------------------+      name is applied
+//!             every live peer has answered
+//! ```
+//!
+//! The node that had the right to run the pushes hands it over as it learns of the claim. That frame is only a short cut.
+//! Without it, the owner asks every live peer, again and again. A peer that answers has given the right up, or names a
+//! higher claim.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    id::{Epoch, MessageId, NodeId},
+    proto::{Position, Released, Replica, Stamp, replication::peers::Peers},
+};
+
+/// The pause before a query is repeated, which doubles each time. The handover has the first one to arrive.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// How often a peer without a link is asked through other nodes, before it counts as cut off.
+const MAX_DETOURS: u8 = 4;
+
+/// How long to wait for a linked peer that lags.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+
+/// What the owner of one session still has to hear, and to apply.
+#[derive(Debug)]
+pub(crate) struct Fence {
+    /// When the wait began.
+    pub(in crate::proto) since: Instant,
+    /// The node from which the session was claimed, if a claim is the reason for this fence.
+    pub(in crate::proto) last_owner: Option<NodeId>,
+    /// The number of the current query. Answers to earlier ones do not count.
+    pub(super) query: u64,
+    handover: Handover,
+    /// The peers that have not answered, and how often each was asked through other nodes.
+    unanswered: Vec<(NodeId, u8)>,
+    /// The operations that the answers have named.
+    pub(in crate::proto) awaited: Position,
+    /// When to ask next, and the pause before that.
+    pub(super) ask_at: Instant,
+    pause: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Handover {
+    None,
+    /// One for this epoch or a later one counts.
+    Expected(Epoch),
+    From(NodeId),
+}
+
+/// What a fence waits for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Missing {
+    Answer(NodeId),
+    Operation(MessageId),
+}
+
+impl Fence {
+    /// Creates a fence that has yet to be [started](Self::start).
+    pub(in crate::proto) fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            last_owner: None,
+            query: 0,
+            handover: Handover::None,
+            unanswered: Vec::new(),
+            awaited: Position::new(),
+            ask_at: now,
+            pause: Duration::ZERO,
+        }
+    }
+
+    /// Forgets all answers, and waits for those of the peers that are alive now.
+    pub(super) fn start(&mut self, query: u64, peers: &Peers, now: Instant) {
+        if self.is_handed_over() {
+            self.handover = Handover::None;
+        }
+        self.query = query;
+        self.unanswered = peers.liveness.live().map(|node| (node, 0)).collect();
+        self.awaited = Position::new();
+        self.ask_at = now;
+        self.pause = Duration::ZERO;
+    }
+
+    /// Lets a handover end the wait, and gives it a moment to arrive.
+    pub(in crate::proto) fn expect_handover(&mut self, epoch: Epoch) {
+        self.handover = Handover::Expected(epoch);
+        self.ask_at += FIRST_PAUSE;
+    }
+
+    /// Notes that this node has answered a higher claim. It asks only if that claim does not arrive.
+    pub(in crate::proto) fn give_way(&mut self) {
+        self.handover = Handover::None;
+        self.ask_at += FIRST_PAUSE;
+    }
+
+    /// Takes the handover, if `released` is one. If not, none will come.
+    pub(in crate::proto) fn handle_released(
+        &mut self,
+        from: NodeId,
+        released: &Released,
+        peers: &Peers,
+        now: Instant,
+    ) {
+        if !matches!(self.handover, Handover::Expected(epoch) if epoch <= released.epoch) {
+            return;
+        }
+        let Some(next) = released.next else {
+            self.ask_at = now;
+            return;
+        };
+        self.handover = Handover::From(from);
+        self.unanswered.clear();
+        self.awaited.advance(from, next);
+        for (origin, next) in released.awaited.iter() {
+            if peers.liveness.is_live(origin) {
+                self.awaited.advance(origin, next);
+            }
+        }
+    }
+
+    pub(in crate::proto) fn handle_answer(&mut self, from: NodeId, query: u64, awaited: &Position) {
+        if query == self.query && !self.is_handed_over() {
+            self.unanswered.retain(|&(node, _)| node != from);
+            self.awaited.merge(awaited);
+        }
+    }
+
+    /// Returns the peers to ask now about `claim`, which is this node's.
+    pub(super) fn poll_queries(
+        &mut self,
+        claim: Stamp,
+        peers: &Peers,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        if now < self.ask_at {
+            return Vec::new();
+        }
+        let is_repeated = !self.pause.is_zero();
+        self.pause = (self.pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+        self.ask_at = now + self.pause;
+        self.unanswered.retain_mut(|(node, detours)| {
+            let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
+                *detours += 1;
+                return *detours <= MAX_DETOURS;
+            };
+            // An earlier version answers no query. It has given the session up once it has stored the claim.
+            let has_given_up =
+                is_repeated && !peer.answers_queries && claim.is_known_at(&peer.have);
+            if has_given_up {
+                self.awaited.merge(&peer.have);
+            }
+            !has_given_up
+        });
+        self.unanswered.iter().map(|&(node, _)| node).collect()
+    }
+
+    /// Returns what is still missing, or `None` once the fence is passed.
+    pub(super) fn missing(&self, replica: &Replica, now: Instant) -> Option<Missing> {
+        if now >= self.since + LONGEST_WAIT {
+            return None;
+        }
+        match self.unanswered.first() {
+            Some(&(node, _)) => Some(Missing::Answer(node)),
+            None => replica.missing(&self.awaited).map(Missing::Operation),
+        }
+    }
+
+    /// Returns whether the short cut was taken.
+    pub(in crate::proto) fn is_handed_over(&self) -> bool {
+        matches!(self.handover, Handover::From(_))
+    }
+
+    /// Returns whether the last owner itself has handed the session over.
+    pub(in crate::proto) fn has_heard_last_owner(&self) -> bool {
+        self.last_owner.is_some_and(|node| self.handover == Handover::From(node))
+    }
+}

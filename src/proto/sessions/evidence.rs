@@ -1,0 +1,73 @@
+//! [`Evidence`]: what a node does with a client's connection when another node's claim wins the session.
+//!
+//! A node cannot tell a quiet connection from one whose end never arrived. So only a client's arrival is evidence of where
+//! it is. A claim without one is *weak*: it was made for an old connection, or just after a standstill, when the
+//! request may be old. A weak claim ends no connection for good.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{Epoch, NodeId},
+    proto::{Attribute, Attributes, Presence, SessionState},
+};
+
+/// The attribute that has the epoch of a session's last weak claim.
+const WEAK: &str = "exosphere.weak";
+
+/// The claim by which a node has a session for one of its connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Evidence {
+    pub(in crate::proto) epoch: Epoch,
+    is_weak: bool,
+}
+
+/// What becomes of a connection whose session another node has won.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::proto) enum Loss {
+    /// The node claims the session again.
+    Reclaim,
+    /// The connection ends. If its client is still there, it resumes the session.
+    Reconnect,
+    /// A newer connection has knowingly replaced this one.
+    Superseded,
+}
+
+impl Evidence {
+    pub(in crate::proto) fn new(epoch: Epoch, is_weak: bool) -> Self {
+        Self { epoch, is_weak }
+    }
+
+    /// Marks the claim that `node` is about to make of `state` as weak.
+    pub(in crate::proto) fn mark_weak(state: &mut SessionState, node: NodeId) {
+        let epoch = state.session.claim.epoch.next();
+        let value = Some(Arc::from(epoch.to_string()));
+        let mark = Attribute { number: epoch.get(), node, value };
+        state.attributes.merge(&Attributes::of(WEAK.into(), mark));
+    }
+
+    /// Notes a claim of another node than `own` that is about to be applied. If it succeeds a rival of this one, its node
+    /// did not know of this one either. So it counts as a rival, too.
+    pub(in crate::proto) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
+        let before = claimed.memberships.iter().filter_map(|(_, member)| member.carried).max();
+        let succeeds_rival =
+            before.is_some_and(|before| before.node != own && before.epoch == self.epoch);
+        if succeeds_rival && self.epoch.next() == claimed.session.claim.epoch {
+            self.epoch = claimed.session.claim.epoch;
+        }
+    }
+
+    /// Judges the claim that has won. `is_away` is true for a polling client between two requests.
+    pub(in crate::proto) fn judge(self, winner: &SessionState, is_away: bool) -> Loss {
+        let epoch = winner.session.claim.epoch;
+        let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
+        if winner.session.presence != Presence::Attached {
+            Loss::Reclaim // An adoption has no client.
+        } else if is_away || !is_weak && epoch == self.epoch.next() {
+            Loss::Superseded
+        } else if !self.is_weak && (is_weak || epoch == self.epoch) {
+            Loss::Reclaim // Only once, or two nodes would take turns for ever.
+        } else {
+            Loss::Reconnect
+        }
+    }
+}
