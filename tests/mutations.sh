@@ -332,6 +332,8 @@ script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
 script outcome 'a push is not sent on the next connection' outbox.js \
   's/push\.connection !== connection &&/push.connection == null &&/'
+script order 'a push overtakes one that waits for its channel' outbox.js \
+  's/if \(overtakes\) this/if (gate === undefined) this/'
 script state 'a change is applied across a hole' copy.js \
   's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
 script state 'an older page joins at another version' copy.js \

@@ -376,7 +376,7 @@ impl Machine {
         match (self.is_ended(), self.is_old_node) {
             (true, _) => Err(AnswerError::SessionOver),
             (false, true) => Err(AnswerError::NoNode),
-            (false, false) => Ok(self.questions.ask(message)),
+            (false, false) => Ok(self.questions.ask_after(self.outbox.tickets(), message)),
         }
     }
 
@@ -448,9 +448,11 @@ impl Machine {
         if let Some(request) = self.channels.reopening_request() {
             return passed.or_else(|| self.questions.poll_transmit(Some(request)));
         }
-        let pushed = passed.or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)));
-        let asked = pushed.or_else(|| self.questions.poll_transmit(None));
-        asked.or_else(|| self.poll_fleeting())
+        passed
+            .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
+            .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
+            .or_else(|| self.questions.poll_transmit(None))
+            .or_else(|| self.poll_fleeting())
     }
 
     fn poll_fleeting(&mut self) -> Option<FromClient> {

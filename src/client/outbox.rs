@@ -121,6 +121,13 @@ impl Outbox {
         self.tickets
     }
 
+    /// Returns the ticket of the first push that is not sent on this connection. That push may not be made yet.
+    pub(super) fn first_unsent(&self) -> Ticket {
+        let sent = self.at(self.cursor).expect("the cursor is not before the oldest push");
+        let first = self.queue.range(sent..).flatten().next();
+        first.map_or(self.tickets + 1, |(ticket, _)| *ticket)
+    }
+
     /// Handles an acknowledgement: a node has stored this push and all before it.
     pub(super) fn handle_acknowledged(
         &mut self,

@@ -1,7 +1,8 @@
 //! Tracks pending questions in both directions: from the client to the handler, and to the client.
 //!
 //! A question, and an answer to one, is a push with a key of its own. It is sent again on each new connection, until a
-//! node has stored it. Unlike other pushes, it can be cancelled.
+//! node has stored it. Unlike other pushes, it can be cancelled. A question of the application keeps its place among
+//! the pushes. Answers and requests about channels reach no handler, so they need none.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,6 +13,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
+use super::outbox::Ticket;
 use crate::{
     id::PushKey,
     message::{AnswerError, Message},
@@ -33,11 +35,21 @@ pub(super) struct ClientQuestions {
     open: BTreeMap<PushKey, bool>,
     /// The questions that count as stored once they are sent, so that no later session handles them again.
     pub(super) once: BTreeSet<PushKey>,
-    /// The questions and answers that no node is known to have stored, and whether they were sent on this connection.
-    unstored: VecDeque<(PushKey, Message, bool)>,
+    /// The questions and answers that no node is known to have stored.
+    unstored: VecDeque<Unstored>,
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
+}
+
+#[derive(Debug)]
+struct Unstored {
+    key: PushKey,
+    message: Message,
+    /// For a question of the application, the last push before it.
+    after: Option<Ticket>,
+    /// True once it is sent on this connection.
+    is_sent: bool,
 }
 
 impl ClientQuestions {
@@ -48,12 +60,17 @@ impl ClientQuestions {
         Self { epoch: dice.roll(), ..Self::default() }
     }
 
-    /// Queues a question to the handler.
+    /// Queues a question that may overtake pushes.
     pub(super) fn ask(&mut self, message: Message) -> PushKey {
-        self.asked += 1;
-        let key = PushKey::question(self.epoch, self.asked);
-        self.open.insert(key.clone(), false);
-        self.unstored.push_back((key.clone(), message, false));
+        let key = self.open_next();
+        self.queue(key.clone(), message, None);
+        key
+    }
+
+    /// Queues a question to the handler, between the push with this ticket and the next one.
+    pub(super) fn ask_after(&mut self, push: Ticket, message: Message) -> PushKey {
+        let key = self.open_next();
+        self.queue(key.clone(), message, Some(push));
         key
     }
 
@@ -61,7 +78,7 @@ impl ClientQuestions {
     pub(super) fn forget(&mut self, key: &PushKey) {
         self.open.remove(key);
         self.once.remove(key);
-        self.unstored.retain(|(unstored, ..)| unstored != key);
+        self.unstored.retain(|unstored| unstored.key != *key);
     }
 
     /// Queues the client's answer to the question `id` from the node's application, or its reason to refuse.
@@ -70,17 +87,19 @@ impl ClientQuestions {
         let message = answer.unwrap_or_else(Message::text);
         let bytes = FromClient::Push { key: key.clone(), message: message.clone() }.encode().len();
         if bytes <= MAX_MESSAGE_BYTES {
-            self.unstored.push_back((key, message, false));
+            self.queue(key, message, None);
         } else {
             // Never send an oversized answer: the node would close the connection on every resend.
             let reason = format!("the answer has {bytes} bytes; the limit is 1 MiB");
-            self.unstored.push_back((PushKey::answer(id, true), reason.into(), false));
+            self.queue(PushKey::answer(id, true), reason.into(), None);
         }
     }
 
     /// Handles a new connection, or the end of a post: what is not stored is sent again.
     pub(super) fn handle_connected(&mut self) {
-        self.unstored.iter_mut().for_each(|(.., is_sent)| *is_sent = false);
+        for unstored in &mut self.unstored {
+            unstored.is_sent = false;
+        }
     }
 
     /// Fails all open questions, because the node is of an earlier version that would treat them as ordinary
@@ -104,7 +123,7 @@ impl ClientQuestions {
             others.map(|number| PushKey::question(epoch, number + 1)).collect();
         let meant: Vec<_> = if numbers.start == 0 {
             self.incoming.clear();
-            self.unstored.retain(|(key, ..)| later.contains(key));
+            self.unstored.retain(|unstored| later.contains(&unstored.key));
             self.open.keys().filter(|key| !later.contains(key)).cloned().collect()
         } else {
             numbers.map(|number| PushKey::question(epoch, number + 1)).collect()
@@ -121,7 +140,7 @@ impl ClientQuestions {
 
     /// Handles an acknowledgement: a node has stored this question or answer.
     pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
-        self.unstored.retain(|(unstored, ..)| unstored != key);
+        self.unstored.retain(|unstored| unstored.key != *key);
         if let Some(is_stored) = self.open.get_mut(key) {
             *is_stored = true;
         }
@@ -144,17 +163,16 @@ impl ClientQuestions {
         }
     }
 
-    /// Returns the next question or answer to send, or `only` this one.
+    /// Returns the next question to send that the application has asked before the push with this ticket.
+    pub(super) fn poll_before(&mut self, push: Ticket) -> Option<FromClient> {
+        self.poll_first(|unstored| unstored.after.is_some_and(|after| after < push))
+    }
+
+    /// Returns the next request or answer to send, or `only` this one.
     pub(super) fn poll_transmit(&mut self, only: Option<&PushKey>) -> Option<FromClient> {
-        let (key, message, is_sent) = self
-            .unstored
-            .iter_mut()
-            .find(|(key, _, is_sent)| !is_sent && only.is_none_or(|only| only == key))?;
-        *is_sent = true;
-        if self.once.remove(key) {
-            self.open.insert(key.clone(), true);
-        }
-        Some(FromClient::Push { key: key.clone(), message: message.clone() })
+        self.poll_first(|unstored| {
+            unstored.after.is_none() && only.is_none_or(|only| *only == unstored.key)
+        })
     }
 
     /// Returns the next result of a question.
@@ -177,9 +195,30 @@ impl ClientQuestions {
         self.incoming.pop_front()
     }
 
+    fn open_next(&mut self) -> PushKey {
+        self.asked += 1;
+        let key = PushKey::question(self.epoch, self.asked);
+        self.open.insert(key.clone(), false);
+        key
+    }
+
+    fn queue(&mut self, key: PushKey, message: Message, after: Option<Ticket>) {
+        self.unstored.push_back(Unstored { key, message, after, is_sent: false });
+    }
+
+    fn poll_first(&mut self, is_due: impl Fn(&Unstored) -> bool) -> Option<FromClient> {
+        let Unstored { key, message, is_sent, .. } =
+            self.unstored.iter_mut().find(|unstored| !unstored.is_sent && is_due(unstored))?;
+        *is_sent = true;
+        if self.once.remove(key) {
+            self.open.insert(key.clone(), true);
+        }
+        Some(FromClient::Push { key: key.clone(), message: message.clone() })
+    }
+
     fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &AnswerError) {
         for (key, _) in self.open.extract_if(.., |_, is_stored| is_meant(*is_stored)) {
-            self.unstored.retain(|(unstored, ..)| *unstored != key);
+            self.unstored.retain(|unstored| unstored.key != key);
             self.answered.push_back((key, Err(error.clone())));
         }
     }

@@ -13,7 +13,8 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{self, Notify, OwnedSemaphorePermit, Semaphore, oneshot},
+    task::coop::unconstrained,
     time::sleep,
 };
 
@@ -36,6 +37,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State>,
+    /// Serves the calls that push or ask in the order of their arrival: see [`Turn`].
+    turn: sync::Mutex<()>,
     /// The free capacity of the push queue, in bytes.
     room: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
@@ -72,6 +75,11 @@ struct Waiting {
     _room: OwnedSemaphorePermit,
 }
 
+/// The right to queue the next push or question. While its holder waits for anything, all later calls wait too.
+pub(super) struct Turn<'a> {
+    _guard: sync::MutexGuard<'a, ()>,
+}
+
 impl Shared {
     /// How many pushes are kept until they are acknowledged. At the limit, pushing waits.
     const MAX_PUSHES: usize = 1024;
@@ -90,6 +98,7 @@ impl Shared {
                 asking: BTreeMap::new(),
                 subscribing: BTreeMap::new(),
             }),
+            turn: sync::Mutex::new(()),
             room: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
@@ -219,8 +228,24 @@ impl Shared {
         done
     }
 
-    /// Queues `message` once there is room.
+    /// Waits until all earlier calls have queued their pushes and questions.
+    pub(super) async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
+        // A task that has used up its budget would yield before it has its place in the line.
+        let guard = self.as_one_user(unconstrained(self.turn.lock())).await?;
+        Ok(Turn { _guard: guard })
+    }
+
+    /// Queues `message` behind those of earlier calls, once there is room.
     pub(super) async fn push(&self, message: Message) -> Result<Pushed, PushError> {
+        self.push_in(self.take_turn().await?, message).await
+    }
+
+    /// Queues `message` once there is room, and ends the turn.
+    pub(super) async fn push_in(
+        &self,
+        _turn: Turn<'_>,
+        message: Message,
+    ) -> Result<Pushed, PushError> {
         check_length(&message)?;
         let room = self.take_room(&message).await?;
         let (result, settled) = oneshot::channel();
@@ -248,12 +273,15 @@ impl Shared {
 
     /// Asks the handler, and waits for its answer.
     pub(super) async fn ask_handler(&self, message: Message, within: Duration) -> Answer {
-        let answer = self.within(within, self.ask(message, false)).await;
-        answer.unwrap_or(Err(AnswerError::TimedOut { within }))
+        let asking = async {
+            let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
+            self.ask(turn, message, false).await
+        };
+        self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
     /// Does the same without a time limit. With `is_once`, a question that may have arrived fails with its session.
-    pub(super) async fn ask(&self, message: Message, is_once: bool) -> Answer {
+    pub(super) async fn ask(&self, turn: Turn<'_>, message: Message, is_once: bool) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => AnswerError::TooLarge { bytes, limit },
             _ => AnswerError::SessionOver,
@@ -270,6 +298,7 @@ impl Shared {
             state.asking.insert(key.clone(), caller);
             key
         };
+        drop(turn);
         let _cancel = OnDrop::new(|| {
             let mut state = self.state.lock();
             state.machine.questions.forget(&key);

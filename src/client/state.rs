@@ -249,11 +249,11 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
         let Inner { channel, follower, touched, .. } = &*self.inner;
         let message = Message::json(&change)
             .map_err(|error| AnswerError::Refused { reason: error.to_string() })?;
-        let envelope = channel.question(message).await;
+        let question = channel.question(message).await;
         if self.inner.is_of_another_user() {
             return Err(AnswerError::SessionOver);
         }
-        let envelope = envelope?;
+        let (turn, envelope) = question?;
         let number = follower.lock().make(change);
         touched.notify_one();
         let settle = |version| {
@@ -261,7 +261,7 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
             touched.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = channel.shared.ask(envelope, true).await?;
+        let answer = channel.shared.ask(turn, envelope, true).await?;
         settle(
             answer
                 .as_ref()

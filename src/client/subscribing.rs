@@ -7,7 +7,7 @@ use super::{
     errors::{PushError, SubscribeError},
     handle::Client,
     outbox::Acknowledgement,
-    shared::{Pushed, Shared, check_length},
+    shared::{Pushed, Shared, Turn, check_length},
 };
 use crate::{
     id::TopicName,
@@ -109,7 +109,8 @@ impl Channel {
         Ok(Self { shared, name, hold })
     }
 
-    /// Does the same as [`Client::push`], in the order of all pushes of the client.
+    /// Does the same as [`Client::push`], in the order of all pushes and questions of the client. After a renewal, it
+    /// waits until the node has said whether a read-only channel has become writable. Later calls wait behind it.
     ///
     /// # Errors
     ///
@@ -133,9 +134,9 @@ impl Channel {
     /// As for [`Client::begin_push`].
     pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
         let message = message.into();
-        self.learn_rights().await?;
+        let turn = self.take_turn().await?;
         let envelope = self.envelope(message).map_err(|reason| PushError::Refused { reason })?;
-        self.shared.push(envelope).await
+        self.shared.push_in(turn, envelope).await
     }
 
     /// Does the same as [`Client::push_fleeting`].
@@ -166,7 +167,10 @@ impl Channel {
         within: Duration,
     ) -> Result<Option<Message>, AnswerError> {
         let message = message.into();
-        let asking = async { self.shared.ask(self.question(message).await?, false).await };
+        let asking = async {
+            let (turn, envelope) = self.question(message).await?;
+            self.shared.ask(turn, envelope, false).await
+        };
         self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
@@ -176,18 +180,24 @@ impl Channel {
         self.shared.handle(|machine, _| machine.channels.release(&self.name, &self.hold));
     }
 
-    /// Returns the envelope for a question.
-    pub(super) async fn question(&self, message: Message) -> Result<Message, AnswerError> {
-        self.learn_rights().await.or(Err(AnswerError::SessionOver))?;
-        self.envelope(message).map_err(|reason| AnswerError::Refused { reason })
+    /// Returns the turn and the envelope for a question.
+    pub(super) async fn question(
+        &self,
+        message: Message,
+    ) -> Result<(Turn<'_>, Message), AnswerError> {
+        let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
+        let envelope = self.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
+        Ok((turn, envelope))
     }
 
-    /// Waits while the node decides whether a read-only channel has become writable.
-    async fn learn_rights(&self) -> Result<(), PushError> {
+    /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
+    async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
         let shared = &self.shared;
+        let turn = shared.take_turn().await?;
         let decided =
             shared.wait_for_channels(|machine| !machine.channels.may_become_writable(&self.name));
-        shared.as_one_user(decided).await.map(drop)
+        shared.as_one_user(decided).await?;
+        Ok(turn)
     }
 
     fn envelope(&self, message: Message) -> Result<Message, String> {

@@ -388,6 +388,9 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * Sends a message to the handler of the path, and retries until it is acknowledged. Messages that the
    * handler publishes in response appear only once. Resolves when the message is stored. Rejects if the node
    * refuses the message, if the message is too long, or if the client is closed or becomes another user.
+   *
+   * All pushes and questions of a client reach the handlers in the order of the calls. So this one waits while an
+   * earlier one waits for its channel.
    */
   push(message: Out): Promise<Acknowledged>;
   /**

@@ -10,7 +10,9 @@ import { connect, ConnectionError } from "./exosphere.mjs";
  * @property {Tenure["client"]} greeted The last client that has learned its user.
  * @property {number} turn How many tenures the client has ended before.
  * @property {boolean} isOver
- * @property {Set<Binding>} waiting The bindings whose pushes wait for the client.
+ * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
+ *
+ * @typedef {{ binding: Binding, send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }} Write
  */
 
 /** @type {import("react").Context<{ client: Tenure["client"], tenure: Tenure } | undefined>} */
@@ -151,8 +153,6 @@ function follow(client, topic, { reduce, ...options }) {
 class Binding {
   /** @type {{ client: any, channel: any } | null} */
   #last = null;
-  /** @type {{ send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }[]} */
-  #waiting = [];
 
   /**
    * @param {Tenure} tenure
@@ -164,13 +164,13 @@ class Binding {
     this.tenure = tenure;
     this.topic = topic;
     this.paging = {
-      older: (/** @type {number} */ rows) => this.#channel?.shared.older(rows) ?? Promise.resolve(),
-      shrink: (/** @type {number} */ rows) => this.#channel?.shared.shrink(rows),
+      older: (/** @type {number} */ rows) => this.channel?.shared.older(rows) ?? Promise.resolve(),
+      shrink: (/** @type {number} */ rows) => this.channel?.shared.shrink(rows),
     };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
       ask: (/** @type {any} */ message, /** @type {any} */ how) => this.#write((channel) => channel.ask(message, how)),
-      pushFleeting: (/** @type {any} */ message) => this.#channel?.pushFleeting(message) ?? false,
+      pushFleeting: (/** @type {any} */ message) => this.channel?.pushFleeting(message) ?? false,
     };
   }
 
@@ -178,39 +178,44 @@ class Binding {
   subscribe(client, options) {
     const channel = this.open(client, this.topic, Object.assign(options, { lasts: true }));
     this.#last = { client, channel };
-    this.flush();
+    sendWaiting(this.tenure);
     return channel;
   }
 
-  /** Sends or rejects what waits, as far as that is decided. */
-  flush() {
-    const { client, isOver, waiting } = this.tenure;
-    if (isOver || this.topic === null) {
-      const why = new ConnectionError(isOver ? "the client of this channel is gone, or is another user now" : "the channel has no topic");
-      for (const { reject } of this.#waiting.splice(0)) reject(why);
-    } else if (this.#channel !== null) {
-      for (const { send, resolve } of this.#waiting.splice(0)) resolve(send(this.#channel));
-    } else if (client !== null && this.#waiting.length > 0) {
-      // The component is hidden or gone.
-      this.subscribe(client, {}).unsubscribe();
-    }
-    if (this.#waiting.length === 0) waiting.delete(this);
-  }
-
-  get #channel() {
+  get channel() {
     return !this.tenure.isOver && this.#last !== null && this.#last.client === this.tenure.client ? this.#last.channel : null;
   }
 
   /** @type {(send: (channel: any) => Promise<any>) => Promise<any>} */
   #write(send) {
-    if (this.#channel !== null && this.#waiting.length === 0) return send(this.#channel);
-    const written = new Promise((resolve, reject) => this.#waiting.push({ send, resolve, reject }));
+    const { tenure, channel } = this;
+    if (channel !== null && tenure.waiting.length === 0) return send(channel);
+    const written = new Promise((resolve, reject) => {
+      if (this.topic === null) reject(new ConnectionError("the channel has no topic"));
+      else tenure.waiting.push({ binding: this, send, resolve, reject });
+    });
     written.catch(() => {});
-    this.tenure.waiting.add(this);
     // Later, because the component's own effect may be about to run.
-    setTimeout(() => this.flush());
+    setTimeout(() => flush(tenure));
     return written;
   }
+}
+
+/** @param {Tenure} tenure Sends the pushes that wait, up to the first whose hook has no channel. */
+function sendWaiting({ waiting }) {
+  while (waiting[0]?.binding.channel) {
+    const { binding, send, resolve } = waiting.shift();
+    resolve(send(binding.channel));
+  }
+}
+
+/** @param {Tenure} tenure Sends or rejects all pushes that wait, unless the client is yet to come. */
+function flush(tenure) {
+  const { client, isOver, waiting } = tenure;
+  if (isOver) for (const { reject } of waiting.splice(0)) reject(new ConnectionError("the client of this channel is gone, or is another user now"));
+  sendWaiting(tenure);
+  // The components of the others are hidden or gone.
+  while (client !== null && !tenure.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
 }
 
 /**
@@ -248,7 +253,7 @@ function isFor(client, user) {
 function useTenure(client, source, user) {
   const [turns] = useState(() => new Turns());
   const turn = useSyncExternalStore(turns.subscribe, turns.read, turns.read);
-  const tenure = useMemo(() => ({ turn, client: null, user: null, greeted: null, isOver: false, waiting: new Set() }), [source, user, turn]);
+  const tenure = useMemo(() => ({ turn, client: null, user: null, greeted: null, isOver: false, waiting: [] }), [source, user, turn]);
   // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
   useInsertionEffect(() => void (tenure.client = client), [tenure, client]);
   useInsertionEffect(() => {
@@ -268,7 +273,7 @@ function useTenure(client, source, user) {
     };
     const stops = [client.on("user", change), client.on("state", compare)];
     compare();
-    for (const binding of tenure.waiting) binding.flush();
+    flush(tenure);
     return () => stops.forEach((stop) => stop());
   }, [tenure, client]);
   return tenure;
@@ -294,7 +299,7 @@ function hasEnded({ isOver, greeted, user }) {
 /** @param {Tenure} tenure */
 function end(tenure) {
   tenure.isOver = true;
-  for (const binding of tenure.waiting) binding.flush();
+  flush(tenure);
 }
 
 /**

@@ -132,7 +132,7 @@ export class Scene {
     write(`status-${token}`, "401");
   }
 
-  /** @type {(topic: string, rights: "write" | "read" | "none") => void} */
+  /** @type {(topic: string, rights: "write" | "read" | "none" | "unknown") => void} */
   allow(topic, rights) {
     write(`rights-${idOf(topic)}`, rights);
   }
@@ -189,6 +189,11 @@ export class Scene {
 
   requests(kind) {
     return this.lines.flatMap((line) => line.requests).filter((request) => request.kind === kind);
+  }
+
+  /** Returns the texts that the handlers have got from the current user, in their order. */
+  handled() {
+    return fs.readFileSync(join(home, `handled-${this.user}`), { encoding: "utf8", flag: "a+" }).split("\n");
   }
 
   reported(kind) {

@@ -5,6 +5,7 @@ import { randomBytes } from "node:crypto";
 import { sleep, within } from "../support/clients.mjs";
 import { allPages, carried, commit, movesOn, outcome, passesOnce, REQUESTS, startWithPublicUrl, staysAway, TEXTS } from "./checks.mjs";
 import { Line } from "./line.mjs";
+import { unique } from "./scene.mjs";
 
 /** @typedef {import("./scene.mjs").Scene} Scene */
 /** @typedef {Record<string, (scene: Scene, client: Scene["client"]) => Promise<unknown>>} Rows */
@@ -37,6 +38,29 @@ const OBSTACLES = {
   "a redirect": (_scene, _line, path) => `307 Temporary Redirect\r\nLocation: ${path}`,
 };
 
+/** What delays a channel. `pushAll` makes pushes meanwhile, of which the first goes to `room`. */
+const DELAYS = {
+  "after renew": (scene, _room, pushAll) => Promise.all([scene.client.renew(), pushAll()]),
+
+  async "while a read-only channel becomes writable"(scene, room, pushAll) {
+    scene.allow(room, "write");
+    await Promise.all([scene.client.renew(), pushAll()]);
+  },
+
+  async "while a guard fails"(scene, room, pushAll) {
+    scene.allow(room, "unknown");
+    await Promise.all([scene.client.renew(), pushAll(), sleep(500).then(() => scene.allow(room, "write"))]);
+  },
+
+  async "after a time offline"(scene, _room, pushAll) {
+    await scene.offline();
+    const pushed = pushAll();
+    await scene.client.facts(); // The client has all calls.
+    scene.online();
+    await pushed;
+  },
+};
+
 /**
  * Rows that begin and end with a connected client, which has a line to each of two nodes. They also run in sequences.
  * @type {Rows}
@@ -51,6 +75,22 @@ export const STEPS = {
     assert.deepEqual(await Promise.all(pushes), TEXTS.map(() => "done"));
     await scene.sees(channel.heard, TEXTS.map((text) => `${scene.user}: ${text}`));
   },
+
+  ...each(Object.entries(DELAYS), ([when, delay]) => ({
+    async [`the handlers get pushes and changes in the order of the calls, ${when}`](scene, client) {
+      const room = await scene.room();
+      if (when.includes("read-only")) scene.allow(room, "read");
+      const other = await client.subscribe(await scene.room());
+      const channel = await client.subscribe(room);
+      const list = await client.follow(scene.list());
+      const calls = [channel.push, other.push, list.change, client.push];
+      // More than a client sends at once.
+      const texts = Array.from({ length: 60 }, () => unique("call "));
+      await delay(scene, room, () => Promise.all(texts.map((text, at) => calls[at % calls.length](text))));
+      await scene.sees(() => scene.handled().filter((text) => texts.includes(text)).length, texts.length);
+      assert.deepEqual(scene.handled().filter((text) => texts.includes(text)), texts);
+    },
+  })),
 
   async "a channel and a state catch up after a time offline"(scene, client) {
     const room = await scene.room();

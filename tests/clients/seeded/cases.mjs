@@ -306,6 +306,52 @@ const CASES = {
     assert.equal(channel.state, "subscribed");
   },
 
+  async "only a push to an undecided channel holds up later pushes, and a reload keeps their order"(world) {
+    const page = await world.open({ persist: "chat" });
+    world.cluster.isGuardFailing = true;
+    const channel = page.client.subscribe("/project/a");
+    page.client.push("1");
+    channel.push("2");
+    page.client.push("3");
+    await world.clock.pass(60_000);
+    assert.deepEqual(world.handled(), ["ana: 1"]);
+    page.unload();
+    world.cluster.isGuardFailing = false;
+    (await world.open({ persist: "chat" }, page.tab)).client.push("4");
+    await world.clock.pass(1000);
+    assert.deepEqual(world.handled(), ["ana: 1", "ana: 2", "ana: 3", "ana: 4"]);
+  },
+
+  async "a push that is refused or has timed out holds up no later one"(world) {
+    const { client } = await world.open();
+    world.cluster.isGuardFailing = true;
+    const asked = client.subscribe("/project/a").ask("late", { timeout: 3000 }).catch(({ name }) => name);
+    const refused = client.subscribe("@me").push("refused").catch(({ name }) => name);
+    client.push("next");
+    await world.clock.pass(2000);
+    assert.deepEqual([await refused, world.handled()], ["Refusal", []]);
+    await world.clock.pass(2000);
+    assert.deepEqual([await asked, world.handled()], ["TimeoutError", ["ana: next"]]);
+  },
+
+  async "a channel opens although the most pushes wait for it"(world) {
+    const { client } = await world.open();
+    const channel = client.subscribe("/project/a");
+    const pushes = Array.from({ length: 10_001 }, (_, number) => channel.push(String(number)));
+    await assert.rejects(pushes.at(-1), /try again later/);
+    await world.clock.pass(100);
+    assert.equal(channel.state, "subscribed");
+  },
+
+  async "hooks keep the order of pushes that come before the client"(world) {
+    const page = world.mount(({ React, useChannel }) => {
+      const [a, b] = [useChannel("/project/a"), useChannel("/project/b")];
+      React.useEffect(() => [b, a, b, a].forEach(({ push }, number) => push(String(number))), []);
+    });
+    await page.render({});
+    assert.deepEqual(world.handled(), ["ana: 0", "ana: 1", "ana: 2", "ana: 3"]);
+  },
+
   async "a refused channel and another user's topic leave the path its messages"(world) {
     const page = await world.open();
     const mine = [];

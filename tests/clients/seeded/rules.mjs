@@ -61,6 +61,17 @@ function brokenIn(story, reader, turn, isLast) {
   return null;
 }
 
+/** The handlers get the pushes of one session in the order of the calls, whatever their topics are. */
+export function checkOrder(story) {
+  const calls = story.writes.map(({ text }) => text);
+  const lastOfSession = new Map();
+  for (const { session, text } of story.cluster.handled) {
+    const last = lastOfSession.get(session);
+    if (calls.indexOf(text) < calls.indexOf(last)) story.broken("order", `"${text.slice(0, 12)}" is handled after "${last.slice(0, 12)}"`);
+    lastOfSession.set(session, text);
+  }
+}
+
 export function checkOutcomes(story) {
   const { cluster, setup } = story;
   for (const { tab, reader, user, text, isAsk, at, presumed, between, result } of story.writes) {

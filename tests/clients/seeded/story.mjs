@@ -5,7 +5,7 @@ import { Browser } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster, KEY_KEPT_MS } from "./cluster.mjs";
 import { FAULTS, Line } from "./line.mjs";
-import { checkOutcomes, checkReasons, checkReaders, checkRecovery } from "./rules.mjs";
+import { checkOrder, checkOutcomes, checkReasons, checkReaders, checkRecovery } from "./rules.mjs";
 import { Tab } from "./tab.mjs";
 
 const STEPS = 60;
@@ -85,7 +85,7 @@ export class Story {
     cluster.publish("/project/a", "eve reports again", "last-report");
     for (const topic of [...PROJECTS, "/live", "@me"]) this.#publish(topic);
     await clock.pass(10_000);
-    for (const check of [checkReaders, checkOutcomes]) check(this);
+    for (const check of [checkReaders, checkOutcomes, checkOrder]) check(this);
     for (const tab of this.tabs) if (tab.app.board()) tab.checkBoard(tab.board, true);
   }
 
@@ -152,6 +152,7 @@ export class Story {
       "the board is restored or made again": [1, () => cluster.board.restore()],
       "scroll the board": [3, (tab) => (tab.app.board()?.[dice.pick(["older", "older", "shrink"])](2), dice.chance(0.5) && cluster.board.edit(`edit ${this.steps.length}`))],
       "push to the path": [2, (tab) => mayWrite(tab) && tab.client && this.write(tab, tab.own, tab.client)],
+      "push everywhere": [2, (tab) => mayWrite(tab) && this.#pushEverywhere(tab)],
       "change the room during an upload": [1, (tab, reader) => {
         // Until the hello for the next user, the hooks have the functions of the one before.
         if (!setup.hasReact || !mayWrite(tab) || (tab.greeted ?? tab.user) !== tab.user || !reader?.topic.startsWith("/project")) return;
@@ -185,6 +186,16 @@ export class Story {
   #subscribe(tab, topic, history) {
     const reader = tab.subscribe(topic, history);
     this.say(`  reader ${reader.id}: ${topic} with ${history}`);
+  }
+
+  /** Makes several pushes at once, to the path and to channels in any state. */
+  #pushEverywhere(tab) {
+    const readers = tab.readers.filter(({ topic, isHidden }) => topic.startsWith("/project") && !isHidden);
+    for (let count = 0; count < 4; count += 1) {
+      const reader = this.dice.pick([tab.own, ...readers]);
+      const writer = reader === tab.own ? tab.client : tab.app.writerOf(reader);
+      if (writer) this.write(tab, reader, writer);
+    }
   }
 
   #pageBack(tab, reader) {

@@ -5,7 +5,8 @@
 //! | file | meaning |
 //! |---|---|
 //! | `status-TOKEN` | the HTTP status with which that token is refused |
-//! | `rights-ID` | `read` or `none`: what is left of the rights to the topic with that id |
+//! | `rights-ID` | `read` or `none`: what is left of the rights to the topic with that id. `unknown`: the guard fails |
+//! | `handled-USER` | the short pushes and the changes of a user, one a line, as the handlers have got them |
 //! | `list-ID` | the state of `/list/ID`, one item a line |
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -76,6 +77,7 @@ fn refusal(status: &str) -> Response<Bytes> {
 async fn guard(access: Access) -> Result<(), Refusal> {
     match fs::read_to_string(format!("rights-{}", access.param("id").unwrap())).as_deref() {
         Ok("none") => Err(Refusal::new("members only")),
+        Ok("unknown") => Err(Refusal::temporary("the database is away")),
         Ok("read") if access.is_write() => Err(Refusal::new("you may only read")),
         _ => Ok(()),
     }
@@ -87,7 +89,10 @@ async fn sign(session: Session, message: Message) -> Result<(), Close> {
     let signed = match message.as_text().unwrap() {
         "rude" => return Err(Refusal::new("mind your language").into()),
         text if text.len() > 1000 => format!("{user}: {} bytes", text.len()),
-        text => format!("{user}: {text}"),
+        text => {
+            add_line(&format!("handled-{user}"), text);
+            format!("{user}: {text}")
+        }
     };
     session.topic().publish(signed).await?;
     Ok(())
@@ -97,13 +102,18 @@ async fn sign(session: Session, message: Message) -> Result<(), Close> {
 async fn append(session: Session, message: Message) -> Result<(), Close> {
     let id = session.param("id").unwrap();
     let item: String = message.parse_json()?;
+    add_line(&format!("handled-{}", session.principal().unwrap()), &item);
     let items = items_of(id);
     let index = items.iter().position(|known| *known == item).unwrap_or(items.len());
     if index == items.len() {
-        let file = fs::File::options().create(true).append(true).open(format!("list-{id}"));
-        file.unwrap().write_all(format!("{item}\n").as_bytes()).unwrap();
+        add_line(&format!("list-{id}"), &item);
     }
     session.publish_change(index as u64 + 1, item).await
+}
+
+fn add_line(path: &str, line: &str) {
+    let file = fs::File::options().create(true).append(true).open(path);
+    file.unwrap().write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
 fn items_of(id: &str) -> Vec<String> {

@@ -12,8 +12,8 @@ import { now } from "./common.js";
 import { Refusal } from "./errors.js";
 import { Marks } from "./inbox.js";
 
-// How many pushes may wait until the node has accepted their channel, and how many ended listeners for `renew`.
-const WAITING_LIMIT = 1000;
+// How many ended listeners may wait for `renew`.
+const ENDED_LIMIT = 1000;
 // How many messages are kept for a listener that waits for the node, and for one that is paused.
 const HELD_LIMIT = 10_000;
 const PAUSED_LIMIT = 100;
@@ -57,8 +57,6 @@ export class Channel {
   #questions = [];
   /** What the node has last said: the topic of "@me", why the client may not push, and if the application has joined. */
   #said = { name: undefined, readonly: undefined, joined: false };
-  /** @type {{ listener: Listener, release: (why?: Error) => void }[]} */
-  #pushes = [];
   #renewedAt = -Infinity;
   #timer = undefined;
   #wake = () => {};
@@ -128,24 +126,22 @@ export class Channel {
     if (!wasIn) return;
     this.#run.isMissed ||= listener.options.lasts;
     // Later, so that the pushes wait for a component that mounts again.
-    queueMicrotask(() => this.#flush());
+    queueMicrotask(() => this.flush());
     if (this.#listeners.size === 0) this.#leaveIn(LINGER_MS);
   }
 
   /**
-   * Lets a push wait until the node has accepted its listener. Otherwise that would miss what the push leads to.
-   * @param {Listener} listener
-   * @param {(why?: Error) => void} release
+   * Passes or rejects the pushes whose listeners the node has decided on. A listener would miss what an earlier push leads to.
+   * @param {Error} [why] Why the channel takes no push.
    */
-  gate(listener, release) {
-    if (this.#pushes.length >= WAITING_LIMIT) return release(new Error(`${WAITING_LIMIT} pushes wait for the channel; try again later`));
-    this.#pushes.push({ listener, release });
-    return this.#flush();
-  }
-
-  /** @param {Error} why Rejects the pushes that wait. */
-  rejectPushes(why) {
-    for (const { release } of this.#pushes.splice(0)) release(why);
+  flush(why = this.#channels.oldNode()) {
+    const { outbox } = this.#channels;
+    const { readonly } = this.#said;
+    const isIn = (/** @type {any} */ { gate }, /** @type {string} */ phase) => gate?.channel === this && gate.listener.phase === phase;
+    const isDecided = (/** @type {any} */ push) => isIn(push, "open") || isIn(push, "ended") || (isIn(push, "gone") && !this.isDue);
+    if (why !== undefined) return outbox.reject(isDecided, why);
+    if (readonly !== undefined) outbox.reject((push) => isIn(push, "open"), new Refusal(readonly));
+    return outbox.pass(isDecided);
   }
 
   /**
@@ -232,7 +228,7 @@ export class Channel {
       listener.open();
       if (listener.presence === null && this.presence !== null && this.#listeners.has(listener)) listener.see(this.presence);
     }
-    this.#flush();
+    this.flush();
     return undefined;
   }
 
@@ -251,11 +247,11 @@ export class Channel {
       this.#detach(listener);
       listener.phase = "ended";
     }
-    this.#ended = [...this.#ended, ...ending].slice(-WAITING_LIMIT);
+    this.#ended = [...this.#ended, ...ending].slice(-ENDED_LIMIT);
     this.#member = null;
     this.#questions = [];
     if (this.#listeners.size === 0) this.leave(why);
-    else this.#flush(why);
+    else this.flush(why);
     for (const listener of ending) if (listener.phase === "ended") listener.end(why);
   }
 
@@ -265,7 +261,7 @@ export class Channel {
     this.#state = this.#asked === null ? "idle" : "leaving";
     this.#member = this.presence = null;
     this.#restart();
-    this.#flush(why);
+    this.flush(why);
     this.#wake();
   }
 
@@ -388,15 +384,6 @@ export class Channel {
       this.#channels.sync();
     }, ms);
     this.#timer.unref?.();
-  }
-
-  /** @param {Error} [why] Why the channel has ended. */
-  #flush(why) {
-    const { readonly } = this.#said;
-    const isDecided = (/** @type {Listener} */ { phase }) => phase === "open" || phase === "ended" || (phase === "gone" && !this.isDue);
-    const decided = this.#pushes.filter(({ listener }) => isDecided(listener));
-    this.#pushes = this.#pushes.filter(({ listener }) => !isDecided(listener));
-    for (const { listener, release } of decided) release(why ?? (readonly !== undefined && listener.phase === "open" ? new Refusal(readonly) : undefined));
   }
 }
 

@@ -37,6 +37,7 @@ export class Channels {
   /** @param {import("./postman.js").Postman} postman */
   constructor(postman) {
     this.#postman = postman;
+    this.outbox = postman.outbox;
     /** The client's own path, and its listener. */
     this.own = new Channel(null, this);
     this.path = new Listener(postman, null, {});
@@ -71,13 +72,12 @@ export class Channels {
       const { isText, bytes } = bytesOf(isRaw ? message : postman.encode(message));
       return seal(`${isText ? "t" : "b"}${name}\n`, bytes);
     };
-    const gate = (/** @type {(why?: Error) => void} */ release) => channel.gate(listener, (why) => release(why ?? this.#oldNode()));
     /** @type {(message: any, send: (envelope: Uint8Array, how: object) => Promise<any>) => Promise<any>} */
     const write = (message, send) => {
       try {
         if (listener.phase === "ended" || (listener.phase === "gone" && !lasts)) throw new Refusal(`the channel ${name} is ${listener.state}`);
-        if (postman.isOpen && postman.lacksChannels) throw this.#oldNode();
-        return send(wrap(message), { gate, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
+        if (postman.isOpen && postman.lacksChannels) throw this.oldNode();
+        return send(wrap(message), { gate: { channel, listener }, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
       } catch (error) {
         return refusal(error);
       }
@@ -156,6 +156,11 @@ export class Channels {
     for (const channel of [...this.#all.values()]) if (this.#closed !== null) channel.end(why);
   }
 
+  /** @returns {Error | undefined} The error for a node that has no channels. */
+  oldNode() {
+    return this.#postman.lacksChannels ? new ConnectionError(NO_CHANNELS) : undefined;
+  }
+
   /** Returns what the next page load needs to continue. */
   saved() {
     return { done: this.own.run.last.entries(), causes: this.path.seen.causes(), channels: [...this.#all.values()].flatMap((channel) => channel.save()) };
@@ -201,8 +206,8 @@ export class Channels {
       this.#isBusy = false;
       // The channels wait for another node.
       for (const channel of postman.isOpen ? joining : []) {
-        channel.rejectPushes(this.#oldNode());
-        this.#fail(channel, this.#oldNode());
+        this.outbox.reject(({ gate }) => gate?.channel === channel, this.oldNode());
+        this.#fail(channel, this.oldNode());
       }
       return;
     }
@@ -272,18 +277,13 @@ export class Channels {
 
   /** @type {(request: object) => Promise<any[]>} */
   async #ask(request) {
-    if (this.#postman.lacksChannels) throw this.#oldNode();
+    if (this.#postman.lacksChannels) throw this.oldNode();
     try {
-      return JSON.parse(await this.#postman.questions.ask(seal(`r${JSON.stringify(request)}`), this.#limit.ms, { shown: SILENT }));
+      return JSON.parse(await this.#postman.questions.ask(seal(`r${JSON.stringify(request)}`), this.#limit.ms, { shown: SILENT, overtakes: true }));
     } catch (error) {
       if (error instanceof TimeoutError && this.#postman.isOpen) this.#limit.grow();
       throw error;
     }
-  }
-
-  /** @returns {Error | undefined} */
-  #oldNode() {
-    return this.#postman.lacksChannels ? new ConnectionError(NO_CHANNELS) : undefined;
   }
 
   /** @type {(channel: Channel, error: Error, pushed?: string | Uint8Array) => void} */

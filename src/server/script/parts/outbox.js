@@ -24,13 +24,18 @@ export const SILENT = Symbol("silent");
  * @property {{ topic: string, text: string }} [change] The change of a shared state. It fails with a session that may have handled it.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./owner.js").Writer} [writer]
- * @property {(release: (why?: Error) => void) => void} [gate] Says when the push may be sent, or why it may not.
+ * @property {Gate} [gate]
+ * @property {boolean} [overtakes] True for what no handler gets. It does not wait behind a gate.
+ *
+ * @typedef {object} Gate Holds a push, and so all later ones, until the node has decided on the push's listener.
+ * @property {import("./channel.js").Channel} channel
+ * @property {import("./listener.js").Listener} listener
  */
 
-/** The pushes that are not acknowledged, oldest first. */
+/** The pushes that are not acknowledged, in the order in which the application has made them. */
 export class Outbox {
   pushes = [];
-  /** Those that wait at a gate. They get their final keys when they pass, because keys are acknowledged in order. */
+  /** Those that wait at a gate, or behind one. They get their final keys when they pass, because keys are acknowledged in order. */
   #held = [];
   #epochs = { open: { name: randomEpoch(), number: 0 }, held: { name: randomEpoch(), number: 0 } };
   #interval;
@@ -80,9 +85,9 @@ export class Outbox {
   }
 
   /** @type {(message: any, how: How) => Promise<any>} Queues a message for the handler. */
-  push(message, { name, shown = message, writer = this.writer, gate, change }) {
+  push(message, { name, shown = message, writer = this.writer, gate, change, overtakes }) {
     if (this.#closed !== null) return refusal(this.#closed);
-    if (this.pushes.length >= PUSHES_LIMIT) {
+    if (this.pushes.length + (overtakes ? 0 : this.#held.length) >= PUSHES_LIMIT) {
       return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
     }
     let body;
@@ -94,32 +99,31 @@ export class Outbox {
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
     if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Error("the message is longer than a node accepts"));
     const push = newPush(name, shown, "", writer);
-    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject, change }));
+    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject, change, gate, name, textOf }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
-    const number = (/** @type {{ name: string, number: number }} */ epoch) => {
-      push.key = name ?? `${epoch.name}.${++epoch.number}`;
-      push.text = textOf(push.key);
-      this.#keep(push);
-    };
-    const release = (/** @type {Error | undefined} */ why) => {
-      if (this.#take((other) => other === push).length === 0) return;
-      if (why !== undefined) return this.#fail(push, why);
-      push.order = undefined;
-      this.pushes.push(push);
-      number(this.#epochs.open);
-      this.transmit(this.#connection);
-    };
-    this.#held.push(push);
-    if (gate === undefined) release(undefined);
-    else gate(release);
-    if (this.#held.includes(push)) number(this.#epochs.held);
+    if (overtakes) this.#held.unshift(push);
+    else this.#held.push(push);
+    gate?.channel.flush();
+    this.transmit(this.#connection);
+    if (this.#held.includes(push)) this.#number(push, this.#epochs.held);
     return acknowledged;
   }
 
-  /** Sends what was not yet sent on this connection, up to the window's size. */
+  /** @param {(push: any) => boolean} isMeant Opens the gates of these pushes. */
+  pass(isMeant) {
+    for (const push of this.#held.filter(isMeant)) push.gate = undefined;
+    this.transmit(this.#connection);
+  }
+
+  /** Sends what was not yet sent on this connection, up to the window's size and the first gate. */
   transmit(connection) {
     this.#connection = connection;
+    while (this.#held.length > 0 && this.#held[0].gate === undefined) {
+      const push = this.#held.shift();
+      this.pushes.push(push);
+      this.#number(push, this.#epochs.open);
+    }
     let ahead = 0;
     let isHeldUp = false;
     for (const push of this.pushes.slice(0, WINDOW)) {
@@ -201,6 +205,13 @@ export class Outbox {
 
   reopen() {
     this.#closed = null;
+  }
+
+  /** @type {(push: any, epoch: { name: string, number: number }) => void} Gives a push its key, and stores it. */
+  #number(push, epoch) {
+    push.key = push.name ?? `${epoch.name}.${++epoch.number}`;
+    push.text = push.textOf(push.key);
+    this.#keep(push);
   }
 
   /** Stores a push or a change for the next page load, but no other question, and no answer. */

@@ -407,7 +407,7 @@ export class Postman {
     }
     // Only the session that was asked can answer, and it has one user.
     const writer = { user: this.owner.key, isInSession: true };
-    if (!this.#isOldNode && session === this.session) this.outbox.push(said, { name, writer }).catch((error) => this.fail(error));
+    if (!this.#isOldNode && session === this.session) this.outbox.push(said, { name, writer, overtakes: true }).catch((error) => this.fail(error));
   }
 }
 
