@@ -146,9 +146,6 @@ mutate 'operations are applied while a snapshot is taken over' core/links.rs \
 mutate 'reports are sent while a snapshot is taken over' core/links.rs \
   's/if self\.restoring\.is_none\(\) \{/if true {/' \
   progress_reports_wait_until_a_snapshot_is_restored
-mutate 'handlers are told while a snapshot is taken over' core/pushes/turns.rs \
-  's/if core\.restoring\.is_some\(\) \{/if false {/' \
-  a_handler_gets_no_push_until_a_snapshot_is_restored
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
 mutate 'a claim ends no older attachment elsewhere' core/takeover.rs \

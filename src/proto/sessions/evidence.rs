@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::{
     id::{Epoch, NodeId},
-    proto::{Attribute, Attributes, Presence, SessionState},
+    proto::{Attribute, Attributes, Presence, SessionState, Stamp},
 };
 
 /// The attribute that has the epoch of a session's last weak claim.
@@ -19,6 +19,8 @@ const WEAK: &str = "exosphere.weak";
 pub(crate) struct Evidence {
     pub(in crate::proto) epoch: Epoch,
     is_weak: bool,
+    /// The claim that another node has made next, knowing this one.
+    successor: Option<Stamp>,
 }
 
 /// What becomes of a connection whose session another node has won.
@@ -34,7 +36,7 @@ pub(in crate::proto) enum Loss {
 
 impl Evidence {
     pub(in crate::proto) fn new(epoch: Epoch, is_weak: bool) -> Self {
-        Self { epoch, is_weak }
+        Self { epoch, is_weak, successor: None }
     }
 
     /// Marks the claim that `node` is about to make of `state` as weak.
@@ -45,14 +47,14 @@ impl Evidence {
         state.attributes.merge(&Attributes::of(WEAK.into(), mark));
     }
 
-    /// Notes a claim of another node than `own` that is about to be applied. If it succeeds a rival of this one, its node
-    /// did not know of this one either. So it counts as a rival, too.
+    /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds.
     pub(in crate::proto) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
+        let claim = claimed.session.claim;
         let before = claimed.memberships.iter().filter_map(|(_, member)| member.carried).max();
         let succeeds_rival =
             before.is_some_and(|before| before.node != own && before.epoch == self.epoch);
-        if succeeds_rival && self.epoch.next() == claimed.session.claim.epoch {
-            self.epoch = claimed.session.claim.epoch;
+        if claim.epoch == self.epoch.next() && !succeeds_rival {
+            self.successor = Some(claim);
         }
     }
 
@@ -62,9 +64,9 @@ impl Evidence {
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
         if winner.session.presence != Presence::Attached {
             Loss::Reclaim // An adoption has no client.
-        } else if is_away || !is_weak && epoch == self.epoch.next() {
+        } else if is_away || !is_weak && self.successor == Some(winner.session.claim) {
             Loss::Superseded
-        } else if !self.is_weak && (is_weak || epoch == self.epoch) {
+        } else if !self.is_weak && (is_weak || epoch <= self.epoch.next()) {
             Loss::Reclaim // Only once, or two nodes would take turns for ever.
         } else {
             Loss::Reconnect
