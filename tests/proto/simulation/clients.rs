@@ -16,6 +16,7 @@ use super::{
     Checked,
     ghost::{Ghost, Published},
     pushers::Run,
+    soon::Waiting,
     world::{Happening, Micros, Parcel, World, short},
 };
 
@@ -28,11 +29,15 @@ pub(super) struct Client {
     away_until: Micros,
     /// True if another client uses the same session.
     shares: bool,
+    /// True if it moves to some node whenever it has nothing else to do, as polls behind a balancer do.
+    polls: bool,
+    pub(super) waiting: Waiting,
 }
 
 impl Client {
-    pub(super) fn new(run: Run) -> Self {
-        Self { session: None, connection: None, run, away_until: 0, shares: false }
+    pub(super) fn new(run: Run, polls: bool) -> Self {
+        let waiting = Waiting::default();
+        Self { session: None, connection: None, run, away_until: 0, shares: false, polls, waiting }
     }
 }
 
@@ -42,7 +47,6 @@ pub(super) struct Connection {
     pub(super) node: usize,
     pub(super) key: AttachmentKey,
     pub(super) session: SessionId,
-    pub(super) since: Micros,
     pub(super) client: usize,
     pub(super) server_open: bool,
     pub(super) client_open: bool,
@@ -126,6 +130,12 @@ impl World {
             };
         };
         self.push_again_if_due(client, connection);
+        if self.clients[client].polls && (self.chaos || self.traffic) && self.dice.chance(700) {
+            return self.poll_again(client, connection);
+        }
+        if self.traffic && self.dice.chance(300) {
+            self.push(client, connection);
+        }
         let weights = self.faults.deeds;
         let (true, Some(deed)) = (self.chaos, self.dice.weighted(&weights)) else {
             return Ok(());
@@ -345,7 +355,6 @@ impl World {
             self.abandon(old);
         }
         let (asked, now) = (self.clients[client].session, self.instant());
-        asked.into_iter().for_each(|session| self.note_hurried(node, session));
         let fresh =
             SessionId::from_bits(u128::from(self.dice.roll()) << 64 | u128::from(self.dice.roll()));
         let attached = self.core_mut(node).attach(asked, fresh, "/path", &holder(), now);
@@ -363,7 +372,6 @@ impl World {
             node,
             key,
             session,
-            since: self.now,
             client,
             server_open: true,
             client_open: true,
@@ -400,15 +408,14 @@ impl World {
         self.after(node)
     }
 
-    /// Records a session that is about to be claimed by a node which does not know the last claim. That node sends
-    /// its takeover request to the wrong node, or to none, so two nodes may continue the session.
-    fn note_hurried(&mut self, node: usize, session: SessionId) {
-        let claim =
-            |node: usize| self.core(node).replica().session(session).map(|known| known.claim);
-        let last = self.alive().into_iter().filter_map(claim).max();
-        if claim(node) < last {
-            self.ghost.hurried.insert(session);
+    /// Answers a client's poll, unless its session is still moving here. Its next poll reaches some node.
+    fn poll_again(&mut self, client: usize, connection: usize) -> Checked {
+        let Connection { node, key, session, .. } = self.connections[connection];
+        if !self.is_awake(node) || self.core(node).is_asking(session) {
+            return Ok(());
         }
+        self.core_mut(node).set_away(key, true);
+        self.attach(client)
     }
 
     fn disconnect(&mut self, connection: usize) {
@@ -420,8 +427,25 @@ impl World {
     /// Makes a client stop listening to a connection. The server notices that soon, or late.
     fn abandon(&mut self, connection: usize) {
         self.connections[connection].client_open = false;
-        let late = self.dice.chance(self.faults.half_open);
-        self.plan_within(if late { 6_000 } else { 100 }, Happening::Detach { connection });
+        if !(self.chaos && self.dice.chance(self.faults.never_closed)) {
+            let late = self.dice.chance(self.faults.half_open);
+            self.plan_within(if late { 6_000 } else { 100 }, Happening::Detach { connection });
+        }
+    }
+
+    /// Makes the servers notice the connections that their clients have left.
+    pub(super) fn close_abandoned_connections(&mut self) {
+        for connection in 0..self.connections.len() {
+            if self.connections[connection].server_open && !self.connections[connection].client_open
+            {
+                self.plan_within(100, Happening::Detach { connection });
+            }
+        }
+    }
+
+    /// Returns whether two clients compete for a session.
+    pub(super) fn is_shared(&self, session: SessionId) -> bool {
+        self.clients.iter().filter(|client| client.session == Some(session)).count() > 1
     }
 
     fn some_recipients(&mut self, publisher: SessionId) -> Recipients {

@@ -31,6 +31,10 @@ pub(super) struct Faults {
     pub(super) longest_cut: u64,
     /// Of a thousand lost connections, how many the server notices late.
     pub(super) half_open: u64,
+    /// Of a thousand lost connections, how many the server notices only when the traffic has stopped.
+    pub(super) never_closed: u64,
+    /// Of a thousand clients, how many poll.
+    pub(super) polling: u64,
     /// Of a thousand connections, how many have a client that does not confirm what it receives.
     pub(super) deaf: u64,
     /// Maximum time that a client takes to confirm, in milliseconds.
@@ -66,6 +70,8 @@ impl Faults {
             every: dice.between(500, 4_000),
             longest_cut: dice.pick(&[1_000, 4_000, 8_000, 26_000]).unwrap_or(4_000),
             half_open: often(dice, 400, 600),
+            never_closed: often(dice, 400, 600),
+            polling: often(dice, 500, 600),
             deaf: often(dice, 300, 300),
             late: dice.pick(&[0, 30, 300, 3_000]).unwrap_or(0),
             deeds: [

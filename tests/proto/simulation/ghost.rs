@@ -91,13 +91,6 @@ pub(super) struct Ghost {
     pub(super) read: BTreeMap<SessionId, Read>,
     /// Nodes that died so long ago that no node waits for their operations any more.
     pub(super) given_up: BTreeSet<NodeId>,
-    /// Sessions that pushed on a node which did not know all their earlier pushes, or that moved to a node
-    /// which did not know where they had been.
-    pub(super) hurried: BTreeSet<SessionId>,
-    /// Sessions whose owner has died, in the view of any node.
-    pub(super) orphans: BTreeSet<SessionId>,
-    /// Sessions whose new owner has given up waiting for the handover, which faulty links lose or delay.
-    pub(super) timed_out: BTreeSet<SessionId>,
     /// Sessions that the application closed, even if they had open pushes.
     pub(super) cut_off: BTreeSet<SessionId>,
     /// Sessions that were closed or have expired at any time.
@@ -110,9 +103,6 @@ pub(super) struct Ghost {
     pub(super) stranded: BTreeSet<(MessageId, SessionId)>,
     /// The withdrawals of each message: the operation, and the sessions from which it was withdrawn.
     pub(super) withdrawn: BTreeMap<MessageId, Vec<(MessageId, Recipients)>>,
-    /// Operations that some node ignored at some time, because they came after an operation that it had stopped
-    /// waiting for.
-    pub(super) doubted: BTreeSet<MessageId>,
     /// Operations that died with the last node that had them: the origin, and the range of numbers.
     perished: Vec<(NodeId, Seq, Seq)>,
     /// True if a live node was ever believed to be dead.

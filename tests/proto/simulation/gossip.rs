@@ -41,7 +41,8 @@ impl World {
                 }
             }
         }
-        Ok(())
+        self.end_forks();
+        self.check_soon()
     }
 
     /// Returns whether one of two nodes wrongly believes that the other is dead.

@@ -5,13 +5,14 @@ use std::cmp::Ordering;
 
 use exosphere::{
     Message,
-    id::{Cause, Epoch, MessageId, PushKey, SessionId},
-    proto::Recipients,
+    id::{Cause, MessageId, PushKey, Seq, SessionId},
+    proto::{Position, Recipients},
 };
 
 use super::{
     Checked,
-    pushed::{Begun, Pushes},
+    excuses::Excuse,
+    pushed::{Pushed, Pushes},
     violated,
     world::{Happening, World, short},
 };
@@ -23,6 +24,15 @@ pub(super) struct Desk {
     waiting: usize,
     /// The push that it handles, and its next step.
     step: Option<(PushKey, u32)>,
+    /// True if its next step takes long.
+    is_slow: bool,
+}
+
+impl Desk {
+    /// Returns whether the handler itself is the reason why the next push waits.
+    pub(super) fn is_busy(&self) -> bool {
+        self.step.is_some() || self.is_slow
+    }
 }
 
 impl World {
@@ -44,6 +54,7 @@ impl World {
             return Ok(());
         };
         let next = match desk.step.clone() {
+            None if self.is_gone(node) => None, // It has said goodbye.
             None => self.begin(node, session)?.map(|key| (key, 0)),
             Some((key, index)) => {
                 let effects = Pushes::effects_of(self.ghost.pushes.number_of(session, &key));
@@ -67,6 +78,7 @@ impl World {
 
     fn plan_handling(&mut self, node: usize, session: SessionId) {
         let is_slow = self.chaos && self.dice.chance(self.faults.slow_handler);
+        self.nodes[node].desks.entry(session).or_default().is_slow = is_slow;
         let slowest = if is_slow { 4_000 } else { 30 };
         self.plan_within(slowest, Happening::Handle { node, session });
     }
@@ -84,58 +96,61 @@ impl World {
         self.seen.handled += 1;
         self.say(|| format!("n{node} starts the handler of {key} of {}", short(session)));
         let text = |what: &str| format!("n{node} handles {key} of {}, {what}", short(session));
-        let known = self.core(node).replica().known().clone();
-        let (is_split, pushes) = (self.ghost.split, &self.ghost.pushes);
-        let Some(pushed) = pushes.all.get(&(session, key.clone())) else {
+        let Some(pushed) = self.ghost.pushes.all.get(&(session, key.clone())) else {
             violated("S7 names", text("which nobody pushed"))?;
             return Ok(None);
         };
         if pushed.message != message {
             violated("S7 names", text("which is another message"))?;
         }
-        // An operation does not count if it depends on one that a node stopped waiting for. This holds on
-        // that node, and on nodes that learned the operation from it.
-        let counts = |id: &MessageId| known.covers(*id) && !self.ghost.doubted.contains(id);
-        if pushed.finished.iter().any(counts) {
-            violated("S2 once", text("which it knows to be handled"))?;
-        }
-        // Other nodes consider a node dead after its goodbye, so their handlers may already have the push.
-        let is_split = is_split || self.nodes[node].leaving;
-        let begun = self.begun(node, session);
-        for &Begun { node: other, epoch, ref strangers } in &pushed.begun {
-            let is_there = self.is_alive(other) && !self.nodes[other].leaving;
-            // Two nodes that have only just met may both adopt a session. Both then pass its open pushes to
-            // their handlers, for as long as the handlers run.
-            let both_adopted = epoch == begun.epoch && strangers.contains(&node);
-            // So may two nodes that take it over at once from a node that has died.
-            let are_rivals = both_adopted || self.ghost.orphans.contains(&session);
-            let is_known = !begun.strangers.contains(&other) && !are_rivals;
-            let is_handed_over = !self.ghost.timed_out.contains(&session);
-            if other == node || (is_there && is_known && is_handed_over && !is_split) {
-                violated("S2 once", text(&format!("as does n{other}, which is still alive")))?;
+        let mut excused = None;
+        for &other in &pushed.begun {
+            excused = self.excuse_for_repeating(node, other, session, pushed);
+            if excused.is_none() {
+                violated("S2 once", text(&format!("after n{other}: {pushed:?}")))?;
             }
-            self.seen.handled_again += 1;
         }
+        if let Some(excuse) = excused {
+            self.seen.handled_again += 1;
+            self.seen.excused.count_repeated(excuse);
+        }
+        self.check_handled_in_order(node, session, &key)?;
         if let Some(pushed) = self.ghost.pushes.get_mut(session, &key) {
-            pushed.begun.push(begun);
+            pushed.begun.push(node);
         }
         Ok(Some(key))
     }
 
-    /// Records the sessions that a node leaves behind.
-    pub(super) fn note_orphans(&mut self, node: usize) {
-        let Some(gone) = self.nodes[node].core.as_ref().map(|core| core.id()) else { return };
-        let sessions = self.alive().into_iter().flat_map(|it| self.core(it).replica().sessions());
-        let own: Vec<_> = sessions.filter(|it| it.claim.node == gone).map(|it| it.id).collect();
-        self.ghost.orphans.extend(own);
+    /// Returns why `node` may begin a push that `other` has begun before, if there is a reason.
+    fn excuse_for_repeating(
+        &self,
+        node: usize,
+        other: usize,
+        session: SessionId,
+        pushed: &Pushed,
+    ) -> Option<Excuse> {
+        let mut ends = pushed.finished.iter().zip(&pushed.finished_knowing);
+        let Some((&end, knew)) = ends.find(|(id, _)| id.origin == self.nodes[other].id) else {
+            let is_forked = other != node && self.is_forked(session, other);
+            return self
+                .is_gone(other)
+                .then_some(Excuse::Death)
+                .or(is_forked.then_some(Excuse::Fork));
+        };
+        if self.rests_on_lost_operations(node, knew) {
+            return Some(Excuse::Death);
+        }
+        let is_known = self.core(node).replica().known().covers(end);
+        self.excuse_for_lacking(node, session, end).filter(|_| !is_known)
     }
 
-    fn begun(&self, node: usize, session: SessionId) -> Begun {
-        let known = self.core(node).replica().session(session);
-        let epoch = known.map_or_else(Epoch::default, |known| known.claim.epoch);
-        let is_known = |other| self.has_been_live(node, other) && self.has_been_live(other, node);
-        let others = (0..self.nodes.len()).filter(|&other| other != node);
-        Begun { node, epoch, strangers: others.filter(|&other| !is_known(other)).collect() }
+    /// Returns whether a handler that `knew` this much may have relied on a message that has died with its node.
+    fn rests_on_lost_operations(&self, node: usize, knew: &Position) -> bool {
+        knew.iter().any(|(origin, next)| {
+            let last = MessageId::new(origin, Seq::new(next.get() - 1));
+            !self.core(node).replica().known().covers(last)
+                && self.has_died_with_its_node(node, last)
+        })
     }
 
     /// Publishes a message of a handler because of a push.
@@ -149,7 +164,6 @@ impl World {
         let run = self.ghost.pushes.all[&(session, key.clone())].run;
         let topic = self.topics[(run % 3) as usize].clone();
         let cause = Cause::new(session, key.clone(), index);
-        self.check_handled_in_order(node, &cause)?;
         let message = Message::text(format!("{key} led to {index}"));
         let known = self.core(node).replica().known().clone();
         let (own, next) = (self.core(node).id(), self.core(node).replica().applied());
@@ -180,24 +194,33 @@ impl World {
         Ok(())
     }
 
-    /// Checks rule S3: the earlier pushes of a client were handled first, as far as the node knows.
-    fn check_handled_in_order(&self, node: usize, cause: &Cause) -> Checked {
-        if self.ghost.split || self.ghost.bereft || self.ghost.hurried.contains(&cause.session) {
-            return Ok(());
-        }
-        let known = self.core(node).replica().known();
-        let pushes = &self.ghost.pushes;
-        let (session, key) = (cause.session, &cause.key);
+    /// Checks rule S3: a push begins after the earlier pushes of its client are handled.
+    fn check_handled_in_order(
+        &mut self,
+        node: usize,
+        session: SessionId,
+        key: &PushKey,
+    ) -> Checked {
+        let (now, pushes) = (self.instant(), &self.ghost.pushes);
+        let Some(inbox) = self.core(node).replica().inbox(session) else { return Ok(()) };
         let this = &pushes.all[&(session, key.clone())];
-        for (&number, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
-            let was_accepted = !pushes.all[&(session, earlier.clone())].accepted.is_empty();
-            let is_done = (0..Pushes::effects_of(number)).all(|index| {
-                pushes.knows_effect(&Cause::new(session, earlier.clone(), index), known)
-            });
-            if was_accepted && !is_done {
-                let text = format!("n{node} handles {key} of {} before {earlier}", short(session));
-                return violated("S3 order", text);
+        let mut excused = None;
+        for (_, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
+            let is_open = inbox.open().any(|push| push.key == *earlier);
+            if inbox.has(earlier, now) && !is_open {
+                continue;
             }
+            for &id in &pushes.all[&(session, earlier.clone())].accepted {
+                excused = self.excuse_for_lacking(node, session, id);
+                if excused.is_none() {
+                    let text =
+                        format!("n{node} handles {key} of {} before {earlier}", short(session));
+                    return violated("S3 order", text);
+                }
+            }
+        }
+        if let Some(excuse) = excused {
+            self.seen.excused.count_reordered(excuse);
         }
         Ok(())
     }
@@ -235,10 +258,12 @@ impl World {
             .replica()
             .inbox(session)
             .is_some_and(|inbox| inbox.open().any(|push| push.key == *key));
+        let knew = self.core(node).replica().known().clone();
         self.core_mut(node).finish_push(session, key, now);
         self.say(|| format!("n{node}'s handler of {key} of {} returns", short(session)));
         if is_open && let Some(pushed) = self.ghost.pushes.get_mut(session, key) {
             pushed.finished.push(fresh);
+            pushed.finished_knowing.push(knew);
         }
         Ok(())
     }
@@ -292,23 +317,23 @@ impl World {
             }
         }
         for ((session, key), pushed) in &self.ghost.pushes.all {
-            let inboxes = alive.iter().filter_map(|&n| self.core(n).replica().inbox(*session));
-            let mut has = inboxes.map(|inbox| inbox.has(key, now));
-            let first = has.next();
-            if has.any(|has| Some(has) != first) {
-                return violated("L4 equal", format!("some lack {key} of {}", short(*session)));
+            let has = |&node: &usize| {
+                Some((node, self.core(node).replica().inbox(*session)?.has(key, now)))
+            };
+            let have: Vec<_> = alive.iter().filter_map(has).collect();
+            // If the push itself has died with its node, a snapshot does not spread the news that it was handled.
+            let is_kept = |id: &MessageId| self.core(alive[0]).replica().known().covers(*id);
+            if pushed.accepted.iter().any(is_kept) && have.iter().any(|(_, has)| *has != have[0].1)
+            {
+                let text = format!("some lack {key} of {}: {have:?}", short(*session));
+                return violated("L4 equal", text);
             }
             self.check_push_handled(*session, key, pushed)?;
         }
         Ok(())
     }
 
-    fn check_push_handled(
-        &self,
-        session: SessionId,
-        key: &PushKey,
-        pushed: &super::pushed::Pushed,
-    ) -> Checked {
+    fn check_push_handled(&self, session: SessionId, key: &PushKey, pushed: &Pushed) -> Checked {
         // A session that was on several nodes may have been closed by a node that did not know of the
         // others.
         let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);

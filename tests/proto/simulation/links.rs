@@ -26,6 +26,8 @@ pub(super) struct Wire {
     pub(super) down_at: Option<Micros>,
     pub(super) blocked_until: Micros,
     pub(super) slow_until: Micros,
+    /// True if it has lost a part of a snapshot, which is sent again only after 10 s. A real link would have ended.
+    pub(super) has_lost_part: bool,
     dirty: [bool; 4],
     ready_at: Micros,
     /// When the node's next reports to the peer are due.
@@ -104,6 +106,7 @@ impl World {
         (wire.generation, wire.up, wire.down_at) = (generation, true, None);
         (wire.dirty, wire.free_at) = ([true; 4], [0; 4]);
         wire.stalled.clear();
+        wire.has_lost_part = false;
         let view = self.views.get_mut(&(node, peer)).expect("each pair has a view");
         if !std::mem::replace(&mut view.live, true) {
             view.since = self.now;
@@ -258,6 +261,8 @@ impl World {
         let (mut copies, mut in_order) = (1, true);
         if self.chaos {
             if self.dice.chance(self.faults.drop) {
+                let wire = self.wires.get_mut(&(from, to)).expect("there is a wire each way");
+                wire.has_lost_part |= lane == Lane::Snapshot;
                 return;
             }
             if self.dice.chance(self.faults.duplicate) {

@@ -9,6 +9,7 @@ use exosphere::{
 
 use super::{
     Checked,
+    clients::Connection,
     links::brief,
     violated,
     world::{World, short},
@@ -54,8 +55,7 @@ impl World {
         self.check_memory(node)?;
         self.check_accounts(node)?;
         self.check_home(node)?;
-        let doubted: Vec<_> = self.core(node).doubted().collect();
-        self.ghost.doubted.extend(doubted);
+        self.note_forks(node);
         let applied = self.core(node).replica().applied().clone();
         self.nodes[node].looked = Looked { applied, acknowledged, logs };
         Ok(())
@@ -270,21 +270,20 @@ impl World {
         Ok(())
     }
 
-    /// Checks rule S8: an attachment is superseded only by a newer one, unless a live node was believed to
-    /// be dead.
-    pub(super) fn check_superseded(
-        &self,
-        node: usize,
-        session: SessionId,
-        superseded: bool,
-    ) -> Checked {
-        let newer = self.connections.iter().filter(|c| c.session == session).count() > 1;
-        match superseded && !newer && !self.ghost.split {
-            true => {
-                let text = format!("n{node} lost session {session}, which has no other connection");
-                violated("S8 one home", text)
-            }
-            false => Ok(()),
+    /// Checks rule S8: a connection is superseded only if its client has left it, or another client has its session.
+    pub(super) fn check_superseded(&self, connection: usize) -> Checked {
+        let state = &self.connections[connection];
+        let is_current = self.clients[state.client].connection == Some(connection);
+        let is_other =
+            |other: &Connection| other.session == state.session && other.client != state.client;
+        if is_current && !self.connections.iter().any(is_other) {
+            let text = format!(
+                "n{} supersedes the only connection of {}",
+                state.node,
+                short(state.session)
+            );
+            return violated("S8 one home", text);
         }
+        Ok(())
     }
 }

@@ -1,24 +1,14 @@
 //! The record of what really happened to pushes. No node can know all of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use exosphere::{
     Message,
-    id::{Cause, Epoch, MessageId, PushKey, SessionId},
+    id::{Cause, MessageId, PushKey, SessionId},
     proto::{Entry, Position},
 };
 
 use super::{Checked, ghost::Ghost, violated, world::short};
-
-/// The record that a node has passed a push to its handler.
-#[derive(Debug)]
-pub(super) struct Begun {
-    pub(super) node: usize,
-    /// The epoch of the session's claim at that time.
-    pub(super) epoch: Epoch,
-    /// The nodes that this node had met only recently, or that had met it only recently.
-    pub(super) strangers: BTreeSet<usize>,
-}
 
 /// The record of one push.
 #[derive(Debug)]
@@ -35,10 +25,12 @@ pub(super) struct Pushed {
     pub(super) died: usize,
     /// True if the last node that had stored it has died.
     pub(super) lost: bool,
-    /// The handlers that received it.
-    pub(super) begun: Vec<Begun>,
+    /// The nodes whose handlers received it.
+    pub(super) begun: Vec<usize>,
     /// The operations that record the return of a handler.
     pub(super) finished: Vec<MessageId>,
+    /// What the node of each of these knew at that moment.
+    pub(super) finished_knowing: Vec<Position>,
 }
 
 /// All pushes and their effects.
@@ -70,12 +62,19 @@ impl Pushes {
             lost: false,
             begun: Vec::new(),
             finished: Vec::new(),
+            finished_knowing: Vec::new(),
         });
         self.runs.entry((session, run)).or_default().insert(number, key.clone());
     }
 
     pub(super) fn get_mut(&mut self, session: SessionId, key: &PushKey) -> Option<&mut Pushed> {
         self.all.get_mut(&(session, key.clone()))
+    }
+
+    /// Returns the pushes of a session.
+    pub(super) fn of(&self, session: SessionId) -> impl Iterator<Item = &Pushed> {
+        let from = self.all.range((session, PushKey::Counted { epoch: 0, number: 0 })..);
+        from.take_while(move |((of, _), _)| *of == session).map(|(_, pushed)| pushed)
     }
 
     pub(super) fn number_of(&self, session: SessionId, key: &PushKey) -> u64 {

@@ -23,9 +23,6 @@ const WINDOW: usize = 8;
 /// How long a client waits for an acknowledgement before it sends again.
 const SEND_AGAIN: Micros = 2 * SECOND;
 
-/// Minimum time that a node waits for the operations of a session's last node.
-const WAITS_FOR: Micros = 29 * SECOND / 10;
-
 /// Maximum time until a death is noticed, and until acknowledgements from before it are written.
 const NOTICED_WITHIN: Micros = 6 * SECOND;
 
@@ -186,31 +183,24 @@ impl World {
         Ok(())
     }
 
-    /// Checks rule S3: a node that takes over a session has the client's earlier pushes. There are two
-    /// exceptions. This node, or one before it, may have stopped waiting for them after a timeout. Or a
-    /// node that claimed the session did not know the last owner, so it could not ask that one.
+    /// Checks rule S3: a node that takes over a session has the client's earlier pushes.
     fn check_accepted_in_order(&mut self, connection: usize, key: &PushKey) -> Checked {
         let now = self.instant();
         let Connection { session, node, .. } = self.connections[connection];
         let (pushes, inbox) = (&self.ghost.pushes, self.core(node).replica().inbox(session));
         let this = &pushes.all[&(session, key.clone())];
-        let mut earlier = pushes.runs[&(session, this.run)].range(..this.number);
-        let is_missing = |(_, earlier): &(&u64, &PushKey)| {
-            let was_accepted = !pushes.all[&(session, (*earlier).clone())].accepted.is_empty();
-            was_accepted && inbox.is_some_and(|inbox| !inbox.has(earlier, now))
-        };
-        let Some((_, missing)) = earlier.find(is_missing) else {
-            return Ok(());
-        };
-        let its = self.connections.iter().rev().filter(|other| other.session == session);
-        let since = its.take_while(|other| other.node == node).last().map_or(0, |it| it.since);
-        let is_hurried = since + WAITS_FOR <= self.now || self.ghost.hurried.contains(&session);
-        if self.ghost.split || self.ghost.bereft || is_hurried {
-            self.ghost.hurried.insert(session);
-            return Ok(());
+        for (_, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
+            if inbox.is_none_or(|inbox| inbox.has(earlier, now)) {
+                continue;
+            }
+            let accepted = &pushes.all[&(session, earlier.clone())].accepted;
+            if accepted.iter().any(|&id| self.excuse_for_lacking(node, session, id).is_none()) {
+                let text =
+                    format!("n{node} accepts {key} of {}, but lacks {earlier}", short(session));
+                return violated("S3 order", text);
+            }
         }
-        let text = format!("n{node} accepts {key} of {}, but lacks {missing}", short(session));
-        violated("S3 order", text)
+        Ok(())
     }
 
     /// Takes the acknowledgements that a node has for a connection, and checks that they are true.

@@ -10,6 +10,8 @@
 //! - links that are slow, or cut in one or both directions, and partitions
 //! - nodes that crash, leave, start, pause, or are wrongly believed to be dead
 //! - clients that vanish, connect twice, share a session, or never confirm what they have received
+//! - clients that poll, and so move from node to node all the time
+//! - old connections whose end does not arrive
 //!
 //! Limits are small, so that logs overflow and snapshots are needed.
 //!
@@ -23,6 +25,7 @@
 //! | S1 kept | a push is stored on as many nodes as its acknowledgement says |
 //! | | it is lost only if that many nodes die |
 //! | S2 once | no node handles a push that it knows to be handled |
+//! | | a push begins only once |
 //! | | no node publishes again what it knows to be published for the same cause, or with the same key |
 //! | | a client that stays on one node receives one message of each key |
 //! | | a message that is published later has one key, whichever nodes publish it |
@@ -34,6 +37,7 @@
 //! | S6 forward | positions never go back |
 //! | S7 names | an id always names the same message |
 //! | S8 one home | the node that has a session's attachment owns the session |
+//! | | a client's only connection is never superseded |
 //! | | sessions end only when they were closed |
 //! | S9 no silent gap | a client receives every message that it was promised, or a gap |
 //! | S10 memory | every queue, log and map keeps to its limit |
@@ -43,6 +47,9 @@
 //! | | a subscription that begins where they end reads every further message once, or a gap |
 //! | S15 lent | a lent reader is woken for each new message, and each message that it reads is counted once |
 //! | | once the loan has ended, the core knows which messages the reader has read |
+//! | S16 soon | while the live nodes are linked, a client's next push is acknowledged and begins within 5 s |
+//!
+//! `excuses.rs` has the two faults that may repeat or reorder a push.
 //!
 //! These rules are checked when the faults have stopped and the cluster has come to rest:
 //!
@@ -61,7 +68,7 @@
 //! | L7 scheduled | every message that was to be published later was published |
 //! | L8 present | each node shows exactly the people who are connected |
 //!
-//! Pauses are shorter than `dead_kept`. The simulation does not cover disks, clients that poll or post, and
+//! Pauses are shorter than `dead_kept`. The simulation does not cover disks, posts, and
 //! clocks that go wrong.
 //!
 //! A message is promised to a session if the node that published it had applied the session's join. The
@@ -70,6 +77,7 @@
 
 mod blows;
 mod clients;
+mod excuses;
 mod explained;
 mod faults;
 mod ghost;
@@ -85,6 +93,7 @@ mod pushers;
 mod receipts;
 mod scheduled;
 mod settled;
+mod soon;
 mod subscribers;
 mod trace;
 mod withdrawals;
@@ -94,6 +103,7 @@ use std::{fmt, panic, time::Instant};
 
 use exosphere::proto::{Accounting, Tally};
 
+use excuses::Excused;
 use trace::Trace;
 use world::World;
 
@@ -149,6 +159,10 @@ pub(crate) struct Seen {
     pub(crate) unheard: u64,
     /// Messages that nodes dropped because they were withdrawn.
     pub(crate) withdrawn: u64,
+    /// The longest time for which a push has waited while the live nodes were linked.
+    pub(crate) longest_wait_ms: u64,
+    /// Pushes that ran twice or out of order, by their excuses.
+    pub(crate) excused: Excused,
 }
 
 impl Seen {
@@ -172,6 +186,8 @@ impl Seen {
         self.dropped += other.dropped;
         self.unheard += other.unheard;
         self.withdrawn += other.withdrawn;
+        self.longest_wait_ms = self.longest_wait_ms.max(other.longest_wait_ms);
+        self.excused.add(&other.excused);
     }
 
     /// Adds what a node has counted.

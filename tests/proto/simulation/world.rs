@@ -19,6 +19,7 @@ use exosphere::{
 use super::{
     Checked, Seen, Summary,
     clients::{Client, Connection},
+    excuses::Excuses,
     faults::Faults,
     ghost::{End, Ghost},
     gossip::View,
@@ -116,6 +117,8 @@ pub(super) struct World {
     pub(super) faults: Faults,
     /// True if faults happen now.
     pub(super) chaos: bool,
+    /// True if clients push and move, although the faults have stopped.
+    pub(super) traffic: bool,
     /// True if nodes lend their readers.
     pub(super) lends: bool,
     happenings: BTreeMap<(Micros, u64), Happening>,
@@ -130,6 +133,7 @@ pub(super) struct World {
     /// The requests for the fate of messages, by node and key.
     pub(super) asked: BTreeMap<(usize, WatchKey), MessageId>,
     pub(super) ghost: Ghost,
+    pub(super) excuses: Excuses,
     pub(super) trace: Trace,
     pub(super) seen: Seen,
 }
@@ -145,6 +149,7 @@ impl World {
             dice,
             faults,
             chaos: true,
+            traffic: false,
             lends: seed % 2 == 1,
             happenings: BTreeMap::new(),
             next_happening: 0,
@@ -157,6 +162,7 @@ impl World {
             topics: ["/a", "/b", "/c"].map(topic).to_vec(),
             asked: BTreeMap::new(),
             ghost: Ghost::default(),
+            excuses: Excuses::default(),
             trace,
             seen: Seen::default(),
         };
@@ -165,14 +171,15 @@ impl World {
         }
         for client in 0..world.dice.between(4, 6) as usize {
             let run = Run::new(&mut world.dice);
-            world.clients.push(Client::new(run));
+            let polls = world.dice.chance(world.faults.polling);
+            world.clients.push(Client::new(run, polls));
             world.plan_within(500, Happening::Think { client });
         }
         world.plan(0, Happening::Tick);
         world
     }
 
-    /// Runs a phase of faults and a phase of rest, once or twice.
+    /// Runs a phase of faults, one of traffic alone and one of rest, once or twice.
     pub(super) fn play(&mut self) -> Checked {
         for _ in 0..self.dice.between(1, 2) {
             self.chaos = true;
@@ -180,6 +187,8 @@ impl World {
             let until = self.now + self.dice.between(6, 14) * SECOND;
             self.run_until(until)?;
             self.calm_down()?;
+            self.keep_traffic_flowing()?;
+            self.close_abandoned_connections();
             self.rest()?;
             if self.dice.chance(200) {
                 // This is long enough for all nodes to forget the dead ones.
@@ -284,7 +293,7 @@ impl World {
 
     /// Ends a node. Everything in its memory is lost, unless other nodes have it.
     pub(super) fn end_node(&mut self, node: usize) -> Checked {
-        self.note_orphans(node);
+        self.note_death(node);
         let Some(core) = self.nodes[node].core.take() else {
             return Ok(());
         };
@@ -388,7 +397,7 @@ impl World {
             Happening::Farewell { node } => {
                 if self.is_alive(node) {
                     self.pump(node);
-                    self.note_orphans(node);
+                    self.note_death(node);
                     self.say_goodbye(node);
                     // Peers that receive the goodbye consider the node dead, and no longer wait for its
                     // operations.
@@ -432,12 +441,7 @@ impl World {
         self.nodes[node].timer = Micros::MAX;
         self.publish_due(node)?;
         let now = self.instant();
-        let core = self.core_mut(node);
-        let sessions = core.replica().sessions().map(|session| session.id);
-        let mut waiting: Vec<_> = sessions.filter(|&id| core.is_taking_over(id)).collect();
-        core.handle_timeout(now);
-        waiting.retain(|&id| !core.is_taking_over(id));
-        self.ghost.timed_out.extend(waiting);
+        self.core_mut(node).handle_timeout(now);
         self.after(node)
     }
 
@@ -450,8 +454,9 @@ impl World {
                     self.connections[connection].server_open = false;
                     self.take_back(connection);
                     self.plan_within(100, Happening::HangUp { connection });
-                    let session = self.connections[connection].session;
-                    return self.check_superseded(node, session, why == Ended::Superseded);
+                    if why == Ended::Superseded {
+                        return self.check_superseded(connection);
+                    }
                 }
                 Ok(())
             }

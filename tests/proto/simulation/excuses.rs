@@ -1,0 +1,176 @@
+//! The faults that may make a push run twice or out of order, and how many pushes each has covered.
+//!
+//! An excuse names one fault, one node and one session, and ends with that fault. It rests on what really happened.
+//! That a node has given up waiting is none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use exosphere::{
+    id::{MessageId, SessionId},
+    proto::{OpenPush, Position},
+};
+
+use super::{
+    pushed::Pushed,
+    world::{Micros, World},
+};
+
+/// A fault that excuses a push.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Excuse {
+    /// The node that ran or accepted it has died, before a node within reach of the next owner knew the outcome.
+    Death,
+    /// Two live nodes that were apart have both had its session, and do not agree on the owner yet.
+    Fork,
+}
+
+/// How many pushes each excuse has covered.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Excused {
+    repeated_after_a_death: u64,
+    repeated_in_a_fork: u64,
+    reordered_after_a_death: u64,
+    reordered_in_a_fork: u64,
+}
+
+impl Excused {
+    pub(super) fn count_repeated(&mut self, excuse: Excuse) {
+        match excuse {
+            Excuse::Death => self.repeated_after_a_death += 1,
+            Excuse::Fork => self.repeated_in_a_fork += 1,
+        }
+    }
+
+    pub(super) fn count_reordered(&mut self, excuse: Excuse) {
+        match excuse {
+            Excuse::Death => self.reordered_after_a_death += 1,
+            Excuse::Fork => self.reordered_in_a_fork += 1,
+        }
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        self.repeated_after_a_death += other.repeated_after_a_death;
+        self.repeated_in_a_fork += other.repeated_in_a_fork;
+        self.reordered_after_a_death += other.reordered_after_a_death;
+        self.reordered_in_a_fork += other.reordered_in_a_fork;
+    }
+}
+
+/// The record of the faults that can excuse a push.
+#[derive(Debug, Default)]
+pub(super) struct Excuses {
+    /// For each session, the nodes that were apart from its owner while they had it too.
+    forks: BTreeMap<SessionId, BTreeSet<usize>>,
+    /// When two nodes were last apart.
+    apart_at: BTreeMap<(usize, usize), Micros>,
+    /// For each dead node, what the others knew when it died.
+    known_at_death: BTreeMap<usize, Vec<(usize, Position)>>,
+}
+
+impl World {
+    /// Records what the survivors of a node know.
+    pub(super) fn note_death(&mut self, node: usize) {
+        let known = |other| (other, self.core(other).replica().known().clone());
+        let survivors =
+            self.alive().into_iter().filter(|&other| other != node).map(known).collect();
+        self.excuses.known_at_death.entry(node).or_insert(survivors);
+    }
+
+    /// Records the forks of the sessions that `node` owns.
+    pub(super) fn note_forks(&mut self, node: usize) {
+        for other in self.alive() {
+            if other == node || !self.are_apart(node, other) {
+                continue;
+            }
+            self.excuses.apart_at.insert((node.min(other), node.max(other)), self.now);
+            let sessions = self.core(node).replica().sessions().map(|known| known.id);
+            let owned = sessions.filter(|&session| self.owns(node, session));
+            let forked: Vec<_> =
+                owned.filter(|&session| self.is_involved(node, other, session)).collect();
+            for session in forked {
+                self.excuses.forks.entry(session).or_default().extend([node, other]);
+            }
+        }
+    }
+
+    /// Ends the forks whose nodes are together again, and agree on the session and its pushes.
+    pub(super) fn end_forks(&mut self) {
+        let mut forks = std::mem::take(&mut self.excuses.forks);
+        forks.retain(|&session, nodes| {
+            let nodes: Vec<_> = nodes.iter().copied().filter(|&node| self.is_alive(node)).collect();
+            let differs = |a: usize, b: usize| {
+                self.are_apart(a, b)
+                    || self.is_involved(a, b, session)
+                    || self.is_involved(b, a, session)
+            };
+            let others = self.alive();
+            nodes.iter().any(|&a| others.iter().any(|&b| a != b && differs(a, b)))
+        });
+        self.excuses.forks = forks;
+    }
+
+    /// Returns whether a session is forked, and `node` is one of those that had it.
+    pub(super) fn is_forked(&self, session: SessionId, node: usize) -> bool {
+        self.excuses.forks.get(&session).is_some_and(|nodes| nodes.contains(&node))
+    }
+
+    /// Returns whether a node has died or said goodbye.
+    pub(super) fn is_gone(&self, node: usize) -> bool {
+        self.excuses.known_at_death.contains_key(&node)
+    }
+
+    /// Returns why `node` cannot be expected to have an operation on a session, if there is a reason.
+    pub(super) fn excuse_for_lacking(
+        &self,
+        node: usize,
+        session: SessionId,
+        id: MessageId,
+    ) -> Option<Excuse> {
+        let origin = self.index_of(id.origin)?;
+        if self.has_died_with_its_node(node, id) {
+            Some(Excuse::Death)
+        } else {
+            self.is_forked(session, origin).then_some(Excuse::Fork)
+        }
+    }
+
+    /// Returns whether the origin of an operation is gone, and none of the nodes that had it then has stayed with `node`.
+    pub(super) fn has_died_with_its_node(&self, node: usize, id: MessageId) -> bool {
+        let Some(origin) = self.index_of(id.origin) else { return false };
+        let Some(survivors) = self.excuses.known_at_death.get(&origin) else { return false };
+        let died_at = self.nodes[origin].died_at.unwrap_or(self.now);
+        !survivors.iter().any(|(other, known)| {
+            let apart_at = self.excuses.apart_at.get(&(node.min(*other), node.max(*other)));
+            known.covers(id) && !self.is_gone(*other) && apart_at.is_none_or(|&then| then < died_at)
+        })
+    }
+
+    /// Returns whether one of two live nodes does not take the other for alive, or no third node connects them.
+    fn are_apart(&self, a: usize, b: usize) -> bool {
+        let is_linked = |a: usize, b: usize| self.wires[&(a, b)].up && self.wires[&(b, a)].up;
+        let connects = |via: usize| {
+            via != a
+                && via != b
+                && [a, b].iter().all(|&end| is_linked(end, via) && self.is_sound(end, via))
+        };
+        let is_connected = is_linked(a, b) || self.alive().into_iter().any(connects);
+        !(self.views[&(a, b)].live && self.views[&(b, a)].live && is_connected)
+    }
+
+    fn owns(&self, node: usize, session: SessionId) -> bool {
+        self.core(node).replica().owner(session) == Some(self.core(node).id())
+    }
+
+    /// Returns whether `other` owns a session, or has done something for its pushes that `node` does not know to be over.
+    fn is_involved(&self, node: usize, other: usize, session: SessionId) -> bool {
+        let (replica, origin) = (self.core(node).replica(), self.core(other).id());
+        let is_news = |id: &MessageId| id.origin == origin && !replica.known().covers(*id);
+        let has_news = |push: &Pushed| push.accepted.iter().chain(&push.finished).any(is_news);
+        let has_begun = |push: &OpenPush| {
+            self.ghost.pushes.all[&(session, push.key.clone())].begun.contains(&other)
+        };
+        self.owns(other, session) && replica.owner(session) != Some(origin)
+            || replica.inbox(session).is_some_and(|inbox| inbox.open().any(has_begun))
+            || self.ghost.pushes.of(session).any(has_news)
+    }
+}
