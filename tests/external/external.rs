@@ -15,6 +15,7 @@ mod contract;
 mod gate;
 mod grpc;
 mod postgres;
+mod pushes;
 mod released;
 #[path = "../released/interface.rs"]
 mod released_interface;

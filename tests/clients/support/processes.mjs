@@ -71,23 +71,41 @@ export async function gateway(target, path) {
 export async function nginx(targets, location, isPlain = false) {
   const at = (name) => join(home, name);
   await Promise.all(targets.map((target, node) => gateway(target, at(`node-${node}`))));
+  startNginx("nginx", `unix:${at("nginx")}`, targets.map((_, node) => `unix:${at(`node-${node}`)}`), location, isPlain);
+  await eventually("nginx listens", () => fs.existsSync(at("nginx")));
+  return at("nginx");
+}
+
+/**
+ * Starts nginx, which sends each request straight to the next of these ports.
+ * @param {number[]} ports
+ */
+export async function roundRobin(ports) {
+  const port = await reservedPort();
+  const url = `http://127.0.0.1:${port}`;
+  const child = startNginx(`nginx-${port}`, `127.0.0.1:${port}`, ports.map((node) => `127.0.0.1:${node}`), "/", false);
+  await eventually("nginx listens", () => fetch(url).then(() => true, () => false));
+  return { url, child };
+}
+
+/** @type {(name: string, address: string, servers: string[], location: string, isPlain: boolean) => import("node:child_process").ChildProcess} */
+function startNginx(name, address, servers, location, isPlain) {
+  const at = (ending) => join(home, `${name}.${ending}`);
   const upgrades = "proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;";
-  fs.writeFileSync(at("nginx.conf"), `
+  fs.writeFileSync(at("conf"), `
     daemon off; master_process off; pid ${at("pid")}; events {}
     http {
       access_log off;
       ${["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((kind) => `${kind}_temp_path ${at(kind)};`).join(" ")}
       map $http_upgrade $upgrade { default upgrade; "" close; }
-      upstream nodes { ${targets.map((_, node) => `server unix:${at(`node-${node}`)} max_fails=0;`).join(" ")} }
+      upstream nodes { ${servers.map((server) => `server ${server} max_fails=0;`).join(" ")} }
       server {
-        listen unix:${at("nginx")};
+        listen ${address};
         root ${home};
         location ${location} { proxy_pass http://nodes; proxy_set_header Host $http_host; ${isPlain ? "proxy_http_version 1.0;" : upgrades} }
       }
     }`);
-  start("nginx", ["-p", home, "-e", at("nginx.log"), "-c", at("nginx.conf")]);
-  await eventually("nginx listens", () => fs.existsSync(at("nginx")));
-  return at("nginx");
+  return start("nginx", ["-p", home, "-e", at("log"), "-c", at("conf")]);
 }
 
 /** Waits until a condition holds that takes a request to find out. */
