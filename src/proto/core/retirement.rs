@@ -81,6 +81,7 @@ impl Core {
     pub(super) fn recall_those_in(&mut self, have: &Position) {
         if self.replica.has_retired() && self.restoring.is_none() {
             for (origin, next) in have.iter() {
+                // Without the end of its journal, old operations would count as new.
                 let known = self.replica.known().get(origin);
                 if next > known && known > Seq::FIRST && self.replica.is_recently_retired(origin) {
                     self.recall_origin(origin);

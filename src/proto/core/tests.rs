@@ -31,6 +31,7 @@ mod posts;
 mod presence;
 mod pushes;
 mod recovery;
+mod retirement;
 mod returns;
 mod shares;
 mod snapshots;

@@ -3,6 +3,9 @@
 //! A retired origin is dead, and positions no longer name it. Its messages stay in
 //! [the past](crate::proto::log::topic_log) of their topics. Snapshots carry all this, so a restart does not make a
 //! retired origin new again.
+//!
+//! A dead node of which no operation was applied is forgotten without a trace, as if it had never been heard of. So
+//! a retired origin that `known` does not name has a journal whose end is no longer remembered, and never an empty one.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -116,7 +119,12 @@ impl Replica {
         in_order
             .sort_by_key(|origin| self.origins.active.iter().position(|active| active == origin));
         for origin in in_order {
-            self.note_retired(origin);
+            if self.applied.get(origin) > Seq::FIRST {
+                self.note_retired(origin);
+            } else {
+                // Its first operations may exist beyond a partition, and must count as new.
+                self.origins.active.retain(|&active| active != origin);
+            }
         }
         self.topics.horizon_mut().renew(&self.applied, self.origins.own);
         self.topics.retire(origins)

@@ -158,6 +158,9 @@ impl Dependencies {
     pub(crate) fn forget(&mut self, origin: NodeId) {
         self.followed.remove(&origin);
         self.put_off.remove(&origin);
+        for doubt in self.doubts.values_mut() {
+            doubt.missing.forget(origin);
+        }
     }
 
     /// Returns the operations that were applied and have no effect for now.

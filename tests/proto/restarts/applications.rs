@@ -144,6 +144,9 @@ impl World {
     }
 
     pub(crate) fn run(&mut self) {
+        if self.plan.has_long_cut {
+            self.cut_for_long();
+        }
         for _ in 0..=self.plan.restarts {
             let at = self.nodes.dice.below(3);
             let is_alone = self.nodes.is_settled() && self.nodes.dice.chance(300);
@@ -158,6 +161,25 @@ impl World {
             let time = self.nodes.dice.millis(300..3_000);
             self.work_for(time);
         }
+    }
+
+    /// Cuts a node off until both sides have forgotten each other. Meanwhile, a node whose journal was empty
+    /// publishes, and is restarted. With stores, that may be the node that is cut off.
+    fn cut_for_long(&mut self) {
+        let fresh = 1 + self.nodes.dice.below(2);
+        self.restart(fresh);
+        self.applications[fresh].works_from += self.plan.dead_kept * 4; // A worker writes operations.
+        self.rest(Duration::from_secs(3));
+        let is_cut_itself = self.plan.has_stores && self.nodes.dice.chance(500);
+        let cut = if is_cut_itself { fresh } else { 3 - fresh };
+        let until = self.nodes.now() + self.plan.dead_kept * 2;
+        self.nodes.all[cut].cut_until = until;
+        self.step(false);
+        self.publish(fresh, "/chat", None);
+        self.rest(Duration::from_secs(2));
+        self.start(fresh);
+        self.nodes.all[cut].cut_until = until; // A restart does not end the cut.
+        self.rest(self.plan.dead_kept * 3);
     }
 
     pub(crate) fn work_for(&mut self, time: Duration) {

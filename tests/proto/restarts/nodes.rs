@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     pub(crate) has_old_nodes: bool,
     /// True if only one node has the exclusive subscription.
     pub(crate) has_one_worker: bool,
+    /// True if a node is cut off for longer than `dead_kept`, while another has yet to write its first operation.
+    pub(crate) has_long_cut: bool,
 }
 
 impl Plan {
@@ -54,6 +56,7 @@ impl Plan {
             has_cuts: false,
             has_old_nodes: false,
             has_one_worker: false,
+            has_long_cut: false,
         }
     }
 
@@ -71,6 +74,7 @@ impl Plan {
             has_cuts: dice.chance(400),
             has_old_nodes: dice.chance(100),
             has_one_worker: dice.chance(500),
+            has_long_cut: !is_long && dice.chance(200),
         }
     }
 }
