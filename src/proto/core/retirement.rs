@@ -1,6 +1,6 @@
 //! Retires dead nodes, so that positions stay short however often nodes restart.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::time::Instant;
 
 use super::Core;
 use crate::{
@@ -10,6 +10,9 @@ use crate::{
 
 /// How many dead nodes positions may name. Beyond that, the oldest are retired before `CoreLimits::dead_kept`.
 const MAX_DEAD: usize = 32;
+
+/// How many messages are summarized for the cost of one step of other work.
+const MESSAGES_PER_STEP: usize = 8;
 
 impl Core {
     /// Retires the nodes that have been dead for long, or that are too many, once no reader needs their messages.
@@ -38,22 +41,20 @@ impl Core {
         due.retain(|&node| {
             !self.dependencies.puts_off(node) && self.replica.owners().all(|owner| owner != node)
         });
-        let reads_elsewhere = |session| {
-            let known = self.replica.session(session);
-            known.is_some_and(|known| {
-                known.presence == Presence::Attached && known.claim.node != self.id
-            })
-        };
-        let would_hide = |node| self.replica.topics().retirement_would_hide(node, reads_elsewhere);
-        due.retain(|&node| surely > 0 || !would_hide(node)); // Positions must stay short.
         if due.is_empty() {
             return;
         }
         due.sort_unstable();
         due.dedup();
-        let topics = self.replica.topics().keeping(&due);
-        let needed = self.needed_origins(&topics, &elsewhere);
-        due.retain(|node| !needed.contains(node));
+        let is_urgent = surely > 0; // Positions must stay short.
+        let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
+        if !is_urgent {
+            if !self.replica.topics_mut().summarize(&due, at_most) {
+                return; // The next call goes on.
+            }
+            self.postpone_hiding(&mut due);
+        }
+        self.postpone_needed(&mut due, &elsewhere);
         let first = due.iter().filter(|node| !elsewhere.contains(node));
         let ends: Position = first.map(|&node| (node, self.replica.applied().get(node))).collect();
         if !due.is_empty() {
@@ -71,9 +72,10 @@ impl Core {
         if self.replica.recall(origin) {
             self.large.clear_indexes();
             let topics = self.replica.topics().keys();
-            for topic in topics {
-                self.report(topic);
+            for &topic in &topics {
+                self.disk.note_progress(topic);
             }
+            self.peers.report_in_batches(&topics);
         }
     }
 
@@ -95,26 +97,58 @@ impl Core {
         self.peers.ignore_us()
     }
 
-    /// Returns the origins whose messages in these topics cannot move to the past yet.
-    fn needed_origins(&mut self, topics: &[TopicKey], elsewhere: &[NodeId]) -> BTreeSet<NodeId> {
+    /// Removes the origins from `due` whose retirement would hide a message or a gap from a session.
+    fn postpone_hiding(&self, due: &mut Vec<NodeId>) {
+        let reads_elsewhere = |session| {
+            let known = self.replica.session(session);
+            known.is_some_and(|known| {
+                known.presence == Presence::Attached && known.claim.node != self.id
+            })
+        };
+        for (_, topic) in self.replica.topics().iter() {
+            due.retain(|&node| !topic.retirement_would_hide(node, reads_elsewhere));
+        }
+    }
+
+    /// Removes the origins from `due` whose messages cannot move to the past yet.
+    fn postpone_needed(&mut self, due: &mut Vec<NodeId>, elsewhere: &[NodeId]) {
         // A node of an earlier version knows no past, and would take it for unread.
         let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
-        let mut needed = BTreeSet::new();
-        for &key in topics {
-            if self.replica.topics().get(key).log.history.messages == 0 {
-                // The node that retires an origin first knows the latest positions of exclusive subscriptions.
-                let had = self.subscriptions.had_by_all(key, &self.replica);
-                let origins =
-                    self.replica.topics_mut().get_mut(key).log.needed_origins(had.as_ref());
-                needed.extend(origins.into_iter().filter(|origin| !elsewhere.contains(origin)));
-            }
-            let read = if has_old_peer {
-                Some(Position::new())
-            } else {
-                self.subscriptions.read_by_all(key, &self.replica)
+        for key in self.replica.topics().keys() {
+            let log = &self.replica.topics().get(key).log;
+            let has_history = log.history.messages > 0;
+            let read = || match (has_old_peer, has_history) {
+                (true, _) => Some(Position::new()),
+                (false, true) => self.subscriptions.read_by_all(key, &self.replica),
+                (false, false) => self.subscriptions.had_by_all(key, &self.replica),
             };
-            needed.extend(self.replica.topics_mut().get_mut(key).log.needed_origins(read.as_ref()));
+            if !log.is_surely_read(due, read) && log.has_any_of(due) {
+                let needed = self.needed_origins(key, elsewhere, has_old_peer);
+                due.retain(|node| !needed.contains(node));
+            }
         }
+    }
+
+    /// Returns the origins whose messages in a topic cannot move to the past yet.
+    fn needed_origins(
+        &mut self,
+        key: TopicKey,
+        elsewhere: &[NodeId],
+        has_old_peer: bool,
+    ) -> Vec<NodeId> {
+        let mut needed = Vec::new();
+        if self.replica.topics().get(key).log.history.messages == 0 {
+            // The node that retires an origin first knows the latest positions of exclusive subscriptions.
+            let had = self.subscriptions.had_by_all(key, &self.replica);
+            let origins = self.replica.topics_mut().get_mut(key).log.needed_origins(had.as_ref());
+            needed.extend(origins.into_iter().filter(|origin| !elsewhere.contains(origin)));
+        }
+        let read = if has_old_peer {
+            Some(Position::new())
+        } else {
+            self.subscriptions.read_by_all(key, &self.replica)
+        };
+        needed.extend(self.replica.topics_mut().get_mut(key).log.needed_origins(read.as_ref()));
         needed
     }
 

@@ -1,7 +1,7 @@
 //! Tests of crowds and busy topics. They count [steps](work), not time.
 
 use super::*;
-use crate::proto::tools::work;
+use crate::proto::{History, tools::work};
 
 impl Nodes {
     fn take(&mut self, from: u64, to: u64, lane: Lane) -> Vec<Encoded> {
@@ -141,6 +141,67 @@ fn a_false_death_costs_few_operations() {
     nodes.kill(3);
     nodes.pass(Duration::from_secs(7), Duration::from_millis(10));
     assert_eq!(nodes.get(1).replica().owners().count(), 2, "a true death leaves no orphans");
+}
+
+/// Returns the steps of the longest timeout, while a node is retired whose `messages` are in each of 30 histories.
+///
+/// The node that stays has published before and after them, and its later messages are unread.
+fn steps_of_a_retirement(messages: usize) -> u64 {
+    let mut crowd = Crowd::new(180, 4);
+    let now = crowd.nodes.now;
+    for core in crowd.nodes.cores.values_mut() {
+        core.set_history(vec![("/{room}".parse().unwrap(), History::default())], now);
+    }
+    let rooms: Vec<_> = crowd.clients.iter().step_by(6).map(|(.., room)| room.clone()).collect();
+    let publish = |nodes: &mut Nodes, node| {
+        for room in &rooms {
+            nodes.get(node).publish(room, Recipients::Everyone, "m".into(), now).unwrap();
+        }
+        nodes.settle();
+    };
+    publish(&mut crowd.nodes, 1);
+    crowd.nodes.start(4);
+    for _ in 0..messages {
+        publish(&mut crowd.nodes, 4);
+    }
+    crowd.read();
+    crowd.nodes.kill(4);
+    crowd
+        .nodes
+        .pass(CoreLimits::default().dead_kept - Duration::from_secs(5), Duration::from_secs(1));
+    publish(&mut crowd.nodes, 1);
+    crowd.nodes.pass(Duration::from_secs(3), Duration::from_millis(50));
+    crowd.longest = 0;
+    crowd.pass_without_journals(Duration::from_secs(20));
+    assert!(crowd.nodes.get(1).replica().is_retired(NodeId::from_bits(4)));
+    crowd.longest
+}
+
+#[test]
+fn a_retirement_does_not_search_all_histories_at_once() {
+    let [short, long] = [4, 60].map(steps_of_a_retirement);
+    assert!(long <= short + short / 10, "{short} and {long}");
+}
+
+#[test]
+fn a_recall_reports_on_the_topics_in_batches() {
+    let mut crowd = Crowd::new(600, 4);
+    let nodes = &mut crowd.nodes;
+    nodes.start(4);
+    nodes.publish(4);
+    nodes.kill(4);
+    nodes.pass(CoreLimits::default().dead_kept + Duration::from_secs(5), Duration::from_secs(1));
+    let now = nodes.now;
+    nodes.get(1).handle_live(NodeId::from_bits(4), now);
+    let mut batches = Vec::new();
+    for _ in 0..100 {
+        nodes.now += Duration::from_millis(100);
+        let frames = nodes.take(1, 2, Lane::Progress).into_iter();
+        let frames = frames.map(|frame| Frame::decode(&frame.to_bytes()).unwrap());
+        batches.push(frames.filter(|frame| matches!(frame, Frame::Report(_))).count());
+    }
+    assert_eq!(batches.iter().sum::<usize>(), 100);
+    assert!(batches.iter().all(|&reports| reports <= 10), "{batches:?}");
 }
 
 /// Goal: what all clients have confirmed does not count as lost when newer messages need its place.

@@ -32,12 +32,35 @@ pub(super) struct Order {
     causes: BTreeMap<u64, u32>,
     /// How many entries have the same hash as an earlier one.
     repeats: usize,
+    pub(super) summary: Summary,
+}
+
+/// A position that covers the earliest entries of a log. It answers whether a reader has them, without a search.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    /// The time, as a number in the past, before which all entries are covered.
+    pub(super) end: Seq,
+    pub(super) position: Position,
+}
+
+impl Summary {
+    pub(super) fn note(&mut self, entry: &Entry) {
+        if entry.time.seq() < self.end {
+            self.position.pass(entry.place());
+        }
+    }
 }
 
 impl Order {
     /// Forgets an origin of which no further message will come.
     pub(super) fn forget(&mut self, origin: NodeId) {
         self.ends.forget(origin);
+        self.summary = Summary::default(); // Its entries have other places now.
+    }
+
+    /// Returns the origins that may have entries outside the past.
+    pub(super) fn origins(&self) -> impl Iterator<Item = NodeId> {
+        self.ends.iter().map(|(origin, _)| origin)
     }
 
     /// Returns the number in the past after the messages of an origin.
@@ -87,6 +110,7 @@ impl TopicLog {
         if !entry.is_past {
             self.order.ends.advance(origin, entry.time.seq().next());
         }
+        self.order.summary.note(entry);
         if self.order.latest.is_none_or(|(latest, _)| latest < entry.time) {
             self.order.latest = Some((entry.time, now.checked_sub(entry.age).unwrap_or(now)));
         } else {

@@ -12,9 +12,9 @@
 //! 2. Messages move to the past only once all sessions and this node's subscriptions have them, and all earlier ones.
 //!    Without a history, they also wait for the exclusive subscriptions of other nodes.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
-use super::TopicLog;
+use super::{TopicLog, order::Summary};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{Entry, Position, log::last_dropped::LastDropped, position::PAST, replica::Origins},
@@ -24,6 +24,41 @@ impl TopicLog {
     /// Returns the number in [`PAST`] of a reader that has everything.
     pub(crate) fn past_end(&self) -> Seq {
         self.past_end.max(self.gone.past_end())
+    }
+
+    /// Prepares [`is_surely_read`](Self::is_surely_read) for these origins. Returns how many entries that has looked at.
+    pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId]) -> usize {
+        let end = self.end_of_all(origins);
+        if end <= self.order.summary.end {
+            return 0;
+        }
+        let mut summary = Summary { end, position: Position::new() };
+        for entry in self.iter() {
+            summary.note(entry);
+        }
+        self.order.summary = summary;
+        self.len()
+    }
+
+    /// Returns true if none of `origins` is [needed](Self::needed_origins). It looks at no entry, so false means nothing.
+    pub(in crate::proto) fn is_surely_read(
+        &self,
+        origins: &[NodeId],
+        read: impl FnOnce() -> Option<Position>,
+    ) -> bool {
+        let end = self.end_of_all(origins);
+        if end == Seq::FIRST {
+            return true;
+        }
+        let summary = &self.order.summary;
+        end <= summary.end
+            && !self.is_mixed()
+            && read().is_none_or(|read| read.includes(&summary.position))
+    }
+
+    /// Returns the number in the past after the messages of these origins.
+    fn end_of_all(&self, origins: &[NodeId]) -> Seq {
+        origins.iter().map(|&origin| self.order.end_of(origin)).max().unwrap_or_default()
     }
 
     /// Returns the origins whose messages cannot move to the past yet, if readers have everything before `read`.
@@ -41,10 +76,7 @@ impl TopicLog {
     /// Returns the other origins with kept or lost messages that the past would pass at the retirement of `origin`.
     /// A position that does not name one of them would then cover its messages.
     pub(in crate::proto) fn origins_before(&self, origin: NodeId) -> BTreeSet<NodeId> {
-        let passed = self.past_end()..self.gone.last.end_of(origin).max(self.order.end_of(origin));
-        if self.history.messages == 0 || passed.is_empty() {
-            return BTreeSet::new();
-        }
+        let Some(passed) = self.passed_by(origin) else { return BTreeSet::new() };
         let kept = self.iter().map(|entry| (entry.id, entry.time));
         let kept = kept.take_while(|(_, time)| time.seq() < passed.end || self.is_mixed());
         let lost = self.gone.last.iter().filter(|&(id, _)| self.lost().get(id.origin) > Seq::FIRST);
@@ -52,11 +84,27 @@ impl TopicLog {
         earlier.map(|(id, _)| id.origin).filter(|&other| other != origin).collect()
     }
 
+    /// Returns at least the [`origins_before`](Self::origins_before) `origin`. It looks at no entry.
+    pub(in crate::proto) fn possibly_before(&self, origin: NodeId) -> impl Iterator<Item = NodeId> {
+        let passes_any = self.passed_by(origin).is_some();
+        let lost = self.lost().iter().map(|(other, _)| other);
+        self.order.origins().chain(lost).filter(move |&other| passes_any && other != origin)
+    }
+
+    /// Returns the times that the past of a history would pass at the retirement of `origin`, if there are any.
+    fn passed_by(&self, origin: NodeId) -> Option<Range<Seq>> {
+        if self.history.messages == 0 {
+            return None;
+        }
+        let end = self.gone.last.end_of(origin).max(self.order.end_of(origin));
+        Some(self.past_end()..end).filter(|passed| !passed.is_empty())
+    }
+
     /// Moves the messages of `origins` to the past, and forgets them otherwise. Returns the number in [`PAST`] that
     /// all readers have reached by that.
     pub(in crate::proto) fn retire(&mut self, origins: &[NodeId]) -> Seq {
         let mut reached = Seq::FIRST;
-        let has_any = self.has_any_of(origins);
+        let has_any = self.end_of_all(origins) > Seq::FIRST;
         for (_, entry) in self.entries.iter_mut().take_while(|_| has_any) {
             if origins.contains(&entry.place().origin) {
                 Arc::make_mut(entry).is_past = true;

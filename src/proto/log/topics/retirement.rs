@@ -1,6 +1,6 @@
 //! What the retirement of origins changes in all topics, and positions that include the past.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::LazyCell, sync::Arc};
 
 use super::{TopicKey, TopicState, Topics};
 use crate::{
@@ -16,26 +16,31 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::proto) struct Retired<'a> {
     origins: &'a [NodeId],
-    /// For the topics whose past has grown, the number in it that all their readers have reached.
-    reached: BTreeMap<TopicKey, Seq>,
+    /// By the key of each topic: if its past has grown, the number in it that all its readers have reached.
+    reached: Vec<Seq>,
 }
 
 impl Retired<'_> {
     /// Makes the position of a topic's reader mean the same as before.
     pub(in crate::proto) fn update(&self, topic: TopicKey, position: &mut Position) {
         self.strip(position);
-        position.advance(PAST, self.reached.get(&topic).copied().unwrap_or_default());
+        position.advance(PAST, self.reached(topic));
+    }
+
+    fn reached(&self, topic: TopicKey) -> Seq {
+        self.reached.get(topic.0).copied().unwrap_or_default()
     }
 
     /// Returns the number in the past that a reader of a whole selection has reached.
     pub(in crate::proto) fn reached_in(&self, selection: &Selection, topics: &Topics) -> Seq {
         if let Selection::Topic(topic) = selection {
             return match topics.find(topic) {
-                Some(key) => self.reached.get(&key).copied().unwrap_or_default(),
+                Some(key) => self.reached(key),
                 None => topics.gone(topic).map_or(Seq::FIRST, Gone::past_end),
             };
         }
-        let open = self.reached.iter().map(|(&key, &reached)| (&topics.get(key).name, reached));
+        let grown = self.reached.iter().enumerate().filter(|&(_, &reached)| reached > Seq::FIRST);
+        let open = grown.map(|(at, &reached)| (&topics.get(TopicKey(at)).name, reached));
         let closed = topics.forgotten.iter().map(|(name, gone)| (name, gone.past_end()));
         let own = open.chain(closed).filter(|(name, _)| selection.includes(name));
         own.map(|(_, reached)| reached).max().unwrap_or_default()
@@ -75,15 +80,25 @@ impl Topics {
         self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
     }
 
+    /// [Summarizes](crate::proto::TopicLog::summarize) further logs, with about `at_most` entries. Returns whether all
+    /// are done.
+    pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId], at_most: usize) -> bool {
+        let mut entries = 0;
+        for (_, topic) in &mut self.slots {
+            if entries > at_most {
+                return false;
+            }
+            entries += topic.log.summarize(origins);
+        }
+        true
+    }
+
     /// Moves the messages of these origins to the past, and removes the origins from all positions.
     pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
-        let mut retired = Retired { origins, reached: BTreeMap::new() };
+        let mut retired = Retired { origins, reached: vec![Seq::FIRST; self.slots.capacity()] };
         for (at, topic) in &mut self.slots {
             let key = TopicKey(at);
-            let reached = topic.log.retire(origins);
-            if reached > Seq::FIRST {
-                retired.reached.insert(key, reached);
-            }
+            retired.reached[at] = topic.log.retire(origins);
             for member in topic.members.values_mut().map(Arc::make_mut) {
                 retired.update(key, &mut member.acknowledged);
                 if let Some(until) = &mut member.until {
@@ -97,8 +112,9 @@ impl Topics {
 
     /// Notes that all sessions have the operations of a retired origin before `next`, because it is back.
     pub(in crate::proto) fn recall(&mut self, origin: NodeId, next: Seq) {
-        for key in self.keys() {
-            for member in self.get_mut(key).members.values_mut() {
+        // No topic needs a check: these operations are in the past, or gone.
+        for (_, topic) in &mut self.slots {
+            for member in topic.members.values_mut() {
                 Arc::make_mut(member).acknowledged.advance(origin, next);
             }
         }
@@ -112,32 +128,6 @@ impl Topics {
         let public =
             open.chain(self.forgotten.iter()).filter(|(name, _)| name.private_session().is_none());
         public.map(|(name, gone)| (name, &gone.last))
-    }
-
-    /// Returns whether a session has yet to learn that it has lost messages of an origin, or to get earlier ones
-    /// that the origin's retirement would hide.
-    ///
-    /// A session that `reads_elsewhere` does not count. Its own node may have lost less, or have retired the origin,
-    /// and then never reports such a gap.
-    pub(in crate::proto) fn retirement_would_hide(
-        &self,
-        origin: NodeId,
-        reads_elsewhere: impl Fn(SessionId) -> bool,
-    ) -> bool {
-        self.slots.iter().any(|(_, topic)| {
-            if topic.members.is_empty() {
-                return false;
-            }
-            let (lost, earlier) = (topic.log.lost().get(origin), topic.log.origins_before(origin));
-            let lacks = |has: &Position| {
-                has.get(origin) < lost || earlier.iter().any(|&other| has.get(other) == Seq::FIRST)
-            };
-            let mut staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
-            (lost > Seq::FIRST || !earlier.is_empty())
-                && staying.any(|(&session, member)| {
-                    lacks(&member.acknowledged) && !reads_elsewhere(session)
-                })
-        })
     }
 
     pub(in crate::proto) fn horizon(&self) -> &Horizon {
@@ -167,5 +157,31 @@ impl Topics {
             Some(key) => note(&mut self.get_mut(key).log.gone),
             None => self.forgotten.update(topic, note),
         }
+    }
+}
+
+impl TopicState {
+    /// Returns whether a session has yet to learn that it has lost messages of an origin, or to get earlier ones
+    /// that the origin's retirement would hide.
+    ///
+    /// A session that `reads_elsewhere` does not count. Its own node may have lost less, or have retired the origin,
+    /// and then never reports such a gap.
+    pub(in crate::proto) fn retirement_would_hide(
+        &self,
+        origin: NodeId,
+        reads_elsewhere: impl Fn(SessionId) -> bool,
+    ) -> bool {
+        let lost = self.log.lost().get(origin);
+        if lost == Seq::FIRST && self.log.possibly_before(origin).next().is_none() {
+            return false;
+        }
+        let earlier = LazyCell::new(|| self.log.origins_before(origin)); // This searches the log.
+        let lacks = |has: &Position| {
+            let mut unnamed =
+                self.log.possibly_before(origin).filter(|&other| has.get(other) == Seq::FIRST);
+            has.get(origin) < lost || unnamed.any(|other| earlier.contains(&other))
+        };
+        let mut staying = self.members.iter().filter(|(_, member)| member.until.is_none());
+        staying.any(|(&session, member)| lacks(&member.acknowledged) && !reads_elsewhere(session))
     }
 }

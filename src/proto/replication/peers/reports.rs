@@ -61,6 +61,14 @@ impl Peers {
         }
     }
 
+    /// Schedules reports on all `topics`, in batches as for a new link.
+    pub(crate) fn report_in_batches(&mut self, topics: &[TopicKey]) {
+        for peer in self.all.values_mut().filter(|peer| peer.linked) {
+            peer.unreported = topics.to_vec();
+        }
+        self.lanes_due.insert((Lane::Progress, None));
+    }
+
     /// Builds progress reports for all peers, if the peer `asking` is due to get some. All peers get the same
     /// reports. New links get those on about `at_most` members.
     pub(crate) fn make_reports(
