@@ -14,6 +14,7 @@ mod incidents;
 mod load;
 mod locked;
 mod mailbox;
+mod push_scope;
 mod reach;
 mod scribe;
 mod socket_queue;
@@ -41,6 +42,7 @@ pub(crate) use self::{
         AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox, because,
         current_push, current_question, next_cause, set_answered,
     },
+    push_scope::PushScope,
     reach::{Links, Reach},
     scribe::Scribe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},

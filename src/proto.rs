@@ -94,6 +94,7 @@ pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
+    facts::PushFacts,
     inbox::{Inbox, InboxMemory, OpenPush},
     post::{Post, PostKey, Posted},
     watches::{Verdict, WatchKey},

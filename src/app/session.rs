@@ -8,8 +8,6 @@ use std::{
     sync::{Arc, Once},
 };
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use ring::digest;
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
@@ -125,11 +123,14 @@ impl Session {
     }
 
     /// Returns a text that identifies the message which the handler receives in the current call. It is the
-    /// same if a handler receives the message again because its node died, on whichever node, and different
-    /// for every other message of any client.
+    /// same whenever a handler receives that message again, on whichever node, and different for every other
+    /// message of any client. No other user can choose the same id.
+    ///
+    /// The id also stays the same if `exosphere.js` or the Rust client sends the message again in a later
+    /// session. For a Socket.IO event that holds only if its key is a random UUID, and its user has signed in.
     ///
     /// So a handler can write to a database once: put the text into a unique column, and ignore a row that is
-    /// there already. Messages that a handler publishes are deduplicated without this id.
+    /// there already. Within one session, what a handler publishes is deduplicated without this id.
     ///
     /// Returns `None` outside of [`Handler::message`](crate::Handler::message), in tasks that the handler
     /// starts, and for messages of clients that do not number them: those are handled at most once.
@@ -149,14 +150,14 @@ impl Session {
     /// }
     /// ```
     pub fn push_id(&self) -> Option<String> {
-        current_push().map(|(session, key)| push_id(session, &key))
+        current_push().map(|(key, scope)| scope.id_of(&key))
     }
 
     /// Returns the key that the client gave to the message which the handler receives in the current call. It
     /// is unique within the session. See [`push_id`](Self::push_id), which is unique in the cluster, and which
     /// is `None` in the same cases.
     pub fn push_key(&self) -> Option<PushKey> {
-        current_push().map(|(_, key)| key)
+        current_push().map(|(key, _)| key)
     }
 
     /// Sends a message to this client alone, now or when it is back.
@@ -417,15 +418,6 @@ impl Session {
     }
 }
 
-/// Returns the id of a push. Applications store it, so every version must return the same one.
-fn push_id(session: SessionId, key: &PushKey) -> String {
-    let digest = digest::digest(&digest::SHA256, format!("{session} {}", key.lasting()).as_bytes());
-    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..PUSH_ID_BYTES])
-}
-
-/// The length of a push id, in digest bytes. It is long enough to rule out collisions.
-const PUSH_ID_BYTES: usize = 16;
-
 /// The longest name of an attribute, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 64;
 
@@ -540,18 +532,5 @@ impl From<Refused> for AttributeError {
             Refused::Leaving => Self::ShuttingDown,
             _ => Self::SessionOver,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::proto::derived;
-
-    #[test]
-    fn a_push_has_the_released_id() {
-        assert_eq!(push_id(derived::SESSION, &"a".parse().unwrap()), derived::text("push id"));
-        let retried = PushKey::event(7, 2);
-        assert_eq!(push_id(derived::SESSION, &retried), derived::text("push id of an event"));
     }
 }

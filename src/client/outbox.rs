@@ -2,8 +2,8 @@
 //!
 //! Pushes are numbered from 1 under a random epoch, and kept until they are acknowledged. They are sent in
 //! order, with at most [`WINDOW`](Outbox::WINDOW) of them in flight. On a new connection, and when nothing
-//! was acknowledged for a while, they are sent again from the oldest on. A new session does not know them, so
-//! they get new numbers for it. Only the [`Ticket`] of a push never changes.
+//! was acknowledged for a while, they are sent again from the oldest on. A push that was sent keeps its key in a
+//! new session too, because the id that its handler sees follows from that key.
 //!
 //! # Invariants
 //!
@@ -92,13 +92,16 @@ impl Outbox {
         self.check();
     }
 
-    /// Handles a new connection to a new session, which knows no push: all pushes get new numbers.
+    /// Handles a new connection to a new session, which knows no push. The numbers begin again, unless the old session
+    /// may have handled a push that is sent again.
     pub(super) fn handle_new_session(&mut self, dice: &mut Dice) {
+        if self.sent == self.oldest {
+            self.epoch = dice.roll();
+            self.queue.retain(Option::is_some);
+            self.oldest = 1;
+            self.sent = 1;
+        }
         self.reset_backoff();
-        self.epoch = dice.roll();
-        self.queue.retain(Option::is_some);
-        self.oldest = 1;
-        self.sent = 1;
         self.rewind();
         self.check();
     }
@@ -381,6 +384,21 @@ mod tests {
     }
 
     #[test]
+    fn a_push_that_was_sent_keeps_its_key_in_a_new_session() {
+        let mut world = World::new(2);
+        world.numbers();
+        world.acknowledge(1);
+        let key = world.key(2);
+        world.outbox.handle_new_session(&mut world.dice);
+        assert_eq!((world.numbers(), world.key(2)), (vec![2], key.clone()));
+        world.acknowledge(2);
+        world.outbox.push("3".into());
+        world.outbox.handle_new_session(&mut world.dice);
+        assert_eq!(world.sent(), [(1, "3".to_owned())]);
+        assert_ne!(world.key(2), key, "no key is used twice");
+    }
+
+    #[test]
     fn a_refused_push_is_not_sent_again() {
         let mut world = World::new(4);
         world.numbers();
@@ -392,9 +410,9 @@ mod tests {
         assert_eq!(world.numbers(), [1, 3, 4]);
         world.acknowledge(1);
         world.outbox.handle_new_session(&mut world.dice);
-        assert_eq!(world.sent(), [(1, "3".to_owned()), (2, "4".to_owned())]);
-        world.refuse(1);
-        world.acknowledge(2);
+        assert_eq!(world.sent(), [(3, "3".to_owned()), (4, "4".to_owned())]);
+        world.refuse(3);
+        world.acknowledge(4);
         assert_eq!(world.settled(), [(1, true), (3, false), (4, true)]);
         assert_eq!(world.outbox.poll_timeout(), None);
     }

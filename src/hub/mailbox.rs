@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
+use super::PushScope;
 use crate::{
     base::{Tasks, logging::quietly, message_of},
     id::{Cause, PushKey, SessionId, TopicName},
@@ -378,6 +379,7 @@ tokio::task_local! {
 struct Push {
     session: SessionId,
     key: PushKey,
+    scope: PushScope,
     /// How many effects, such as published messages, the push's handler has caused so far.
     effects: AtomicU32,
     /// True if the client does not wait for an answer, or has got it.
@@ -386,9 +388,14 @@ struct Push {
 
 /// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
 /// if the push is handled again.
-pub(crate) async fn because<F: Future>(session: SessionId, key: PushKey, handler: F) -> F::Output {
+pub(crate) async fn because<F: Future>(
+    session: SessionId,
+    key: PushKey,
+    scope: PushScope,
+    handler: F,
+) -> F::Output {
     let is_answered = AtomicBool::new(!key.is_question());
-    let push = Push { session, key, effects: AtomicU32::new(0), is_answered };
+    let push = Push { session, key, scope, effects: AtomicU32::new(0), is_answered };
     PUSH.scope(Arc::new(push), handler).await
 }
 
@@ -414,9 +421,9 @@ pub(crate) fn set_answered() {
     let _ = PUSH.try_with(|push| push.is_answered.store(true, Ordering::Relaxed));
 }
 
-/// Returns the push that this task handles, with the session that sent it.
-pub(crate) fn current_push() -> Option<(SessionId, PushKey)> {
-    PUSH.try_with(|push| (push.session, push.key.clone())).ok()
+/// Returns the key of the push that this task handles, and where that key is unique.
+pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
+    PUSH.try_with(|push| (push.key.clone(), push.scope.clone())).ok()
 }
 
 /// The receivers of the core's events.
@@ -567,7 +574,7 @@ mod tests {
     async fn each_effect_of_a_push_handler_gets_the_next_index() {
         assert_eq!(next_cause(), None);
         let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
-        let indices = because(session, key, async {
+        let indices = because(session, key, PushScope::Session(session), async {
             let first = next_cause().unwrap().index;
             tokio::task::yield_now().await;
             (first, next_cause().unwrap().index)

@@ -39,6 +39,16 @@ impl PushKey {
             || self.failed().is_some()
     }
 
+    /// Returns whether this is a counted key or that of a question, with an epoch that its client has drawn at random.
+    /// A small epoch is a constant or a counter, which another run of the client would use again.
+    pub(crate) fn is_random(&self) -> bool {
+        let counted = match self {
+            Self::Counted { .. } => Some(self.clone()),
+            Self::Named(name) => name.strip_prefix(ASK).and_then(counted),
+        };
+        matches!(counted, Some(Self::Counted { epoch, .. }) if epoch > u64::from(u32::MAX))
+    }
+
     /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session, and
     /// `attempt` is 1 unless its handler has failed.
     pub(crate) fn event(id: u64, attempt: u64) -> Self {

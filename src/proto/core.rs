@@ -309,7 +309,7 @@ impl Core {
     /// has ended, for example because a newer one replaced it.
     pub fn close_from(&mut self, key: AttachmentKey, now: Instant) {
         if let Some(session) = self.session_of(key) {
-            self.close_when_idle(session, CloseReason::Client, now);
+            SessionEnd::of(self, session).close_for_client(now);
         }
     }
 

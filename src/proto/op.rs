@@ -8,7 +8,8 @@ use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, CloseReason, Detachment, Dismissal, Position, Recipients, SessionState, Stamp,
+        Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients, SessionState,
+        Stamp,
     },
 };
 
@@ -25,6 +26,18 @@ pub enum Op {
         key: PushKey,
         /// The pushed message.
         message: Message,
+    },
+    /// Does the same as [`Accepted`](Self::Accepted), and records what the push needs in order to run on another node.
+    /// Earlier versions read it as that.
+    AcceptedWith {
+        /// The session that sent it.
+        session: SessionId,
+        /// The client's key for it.
+        key: PushKey,
+        /// The pushed message.
+        message: Message,
+        /// What the accepting node knew.
+        facts: PushFacts,
     },
     /// The application has set an attribute of a session, or removed it.
     AttributeSet {
@@ -180,11 +193,25 @@ pub enum Op {
 }
 
 impl Op {
+    /// Returns the operation that accepts a push.
+    pub(super) fn accepting(
+        session: SessionId,
+        key: PushKey,
+        message: Message,
+        facts: PushFacts,
+    ) -> Self {
+        if facts == PushFacts::default() {
+            Self::Accepted { session, key, message }
+        } else {
+            Self::AcceptedWith { session, key, message, facts }
+        }
+    }
+
     /// Returns whether a peer can do without this operation for a moment, unless it reads the message.
     pub(super) fn may_wait(&self) -> bool {
         match self {
             // The question may have been asked on any node.
-            Self::Accepted { key, .. } => key.answered().is_none(),
+            Self::Accepted { key, .. } | Self::AcceptedWith { key, .. } => key.answered().is_none(),
             Self::Published { .. } | Self::Handled { .. } => true,
             _ => false,
         }
@@ -194,6 +221,7 @@ impl Op {
     pub fn concerned(&self) -> Option<SessionId> {
         match self {
             Self::Accepted { session, .. }
+            | Self::AcceptedWith { session, .. }
             | Self::AttributeSet { session, .. }
             | Self::Chosen { session, .. }
             | Self::Departed { session, .. }

@@ -1,6 +1,7 @@
 //! What clients send: pushes and posts, and how safely they must be stored before they are acknowledged.
 
 pub(super) mod durability;
+pub(super) mod facts;
 pub(super) mod fence;
 pub(super) mod inbox;
 pub(super) mod post;

@@ -27,7 +27,9 @@ use crate::{
     hub::{Call, GatedMailbox, HeldPage, Hub, LastLoan, Turn, WantedMark},
     id::{PushKey, SessionId, TopicName},
     message::Message,
-    proto::{Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position, Push},
+    proto::{
+        Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position, Push, PushFacts,
+    },
 };
 
 /// How much is taken from the logs at once.
@@ -101,10 +103,20 @@ impl Feed {
     ///
     /// The client may only read.
     pub(crate) fn push(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
+        self.push_with(key, message, PushFacts::of_key(key))
+    }
+
+    /// Does the same as [`push`](Self::push), for a transport that knows more about the push than its key says.
+    pub(crate) fn push_with(
+        &self,
+        key: &PushKey,
+        message: &Message,
+        facts: PushFacts,
+    ) -> Result<Push, Close> {
         if super::request::received::is_write(key, message) {
             self.mailbox.check_write()?;
         }
-        Ok(self.hub.with(|core, now| core.push(self.key(), key, message, now)))
+        Ok(self.hub.with(|core, now| core.push_for(self.key(), None, key, message, facts, now)))
     }
 
     /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.

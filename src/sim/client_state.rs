@@ -52,12 +52,11 @@ impl ClientState {
         let is_new = before.is_some_and(|before| before != session);
         self.questions.handle_attached(is_new);
         self.next_fleeting = None;
-        if is_new {
-            self.expired += 1;
-            self.epoch = epoch; // Pushes to a new session are numbered from 1.
-            let waiting = std::mem::take(&mut self.outbox);
-            self.outbox = (1..).zip(waiting.into_values()).collect();
-            self.next_number = 1 + self.outbox.len() as u64;
+        self.expired += usize::from(is_new);
+        // A push keeps its key, and so its id. Without one, the numbers begin again.
+        if is_new && self.outbox.is_empty() {
+            self.epoch = epoch;
+            self.next_number = 1;
         }
         // Pushes that are not acknowledged are sent again.
         (self.next_to_push, self.is_connected) = (1, true);

@@ -142,6 +142,29 @@ fn a_keyed_event_takes_effect_once_though_its_node_crashes() {
 }
 
 #[test]
+fn a_keyed_event_keeps_its_id_in_a_later_session_only_with_a_user_and_a_random_key() {
+    const UUID: &str = "1b4e28ba-2fa1-41d2-883f-0016d3cca427";
+    let show_id = async |socket: Socket, event: Event| -> Result<(), HandlerError> {
+        Ok(event.acknowledge(socket.session().push_id().unwrap())?)
+    };
+    let io = move || SocketIo::new().ns("/", Namespace::new().on_keyed("order", show_id));
+    let cluster = Cluster::builder(7).socket_io(io).start().unwrap();
+    let id = |user: Option<&str>, key: &str| -> String {
+        let client = match user {
+            Some(user) => cluster.socket_io_client_as(user.parse().unwrap(), 0, "/", json!({})),
+            None => cluster.socket_io_client(0, "/", json!({})),
+        };
+        client.emit_with_retries("order", &Arguments::new(&("tea", key)).unwrap());
+        cluster.run_for(SECOND);
+        client.acknowledgements()[0].parse().unwrap()
+    };
+    assert_eq!(id(Some("ana"), UUID), id(Some("ana"), UUID));
+    assert_ne!(id(Some("ana"), UUID), id(Some("bob"), UUID));
+    assert_ne!(id(Some("ana"), "1"), id(Some("ana"), "1"));
+    assert_ne!(id(None, UUID), id(None, UUID));
+}
+
+#[test]
 fn a_client_that_leaves_or_is_disconnected_does_not_reconnect() {
     let (cluster, [ana, bob]) = start(5, true);
     let all = cluster.namespace(2, "/").unwrap();

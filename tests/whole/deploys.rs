@@ -8,6 +8,7 @@
 
 mod long_runs;
 mod rules;
+mod senders;
 mod site;
 mod stops;
 mod story;

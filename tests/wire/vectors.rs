@@ -17,8 +17,8 @@ use exosphere::{
     proto::{
         Attribute, Attributes, Close, CloseCode, CloseReason, Closed, Closure, Core, CoreLimits,
         Detachment, Dismissal, Dismissed, Entry, Fleeting, Holder, Inbox, Mark, Membership, Op,
-        OpenPush, Position, Post, Posted, Presence, Recipients, Released, SessionState, Stamp,
-        StoredPush, Time,
+        OpenPush, Position, Post, Posted, Presence, PushFacts, Recipients, Released, SessionState,
+        Stamp, StoredPush, Time,
         progress::Report,
         wire::{ClaimQuery, Encoded, Frame, Hello, Proof, SnapshotPart},
     },
@@ -308,6 +308,7 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
             27,
             Op::Accepted { session: session(1), key: push_key(), message: Message::text("hello") },
         ),
+        ("accepted with facts", 27, accepted_with_facts()),
         ("handled", 28, Op::Handled { session: session(1), key: PushKey::Named("a".into()) }),
         ("follows", 29, Op::Follows { after: MessageId::new(node(2), Seq::new(6)) }),
     ]
@@ -396,6 +397,18 @@ fn order_17() -> PushKey {
 
 fn push_key() -> PushKey {
     PushKey::Counted { epoch: 0x5ee5, number: 7 }
+}
+
+fn accepted_with_facts() -> Op {
+    let mut facts = PushFacts::default();
+    facts.is_from_writer = true;
+    facts.has_unique_key = true;
+    Op::AcceptedWith {
+        session: session(1),
+        key: push_key(),
+        message: Message::text("hello"),
+        facts,
+    }
 }
 
 /// A push whose handler has made one operation so far.

@@ -148,7 +148,12 @@ impl BoundSession {
             Call::Request => Box::pin(self.answer_request()).await,
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.absence(self.id()) {
-                Some(why) => self.route.handler().call(&self.session, Call::Detached(why)).await,
+                Some(why) => {
+                    if hub.look(|core| core.is_taking_over(self.id())) {
+                        self.keep_request();
+                    }
+                    self.route.handler().call(&self.session, Call::Detached(why)).await
+                }
                 None => Ok(()),
             },
             Call::Resumed if hub.absence(self.id()).is_some() => Ok(()),

@@ -242,6 +242,7 @@ impl BoundSession {
             outcome.refused = Some(server::presence::NOT_SHARED.to_owned());
         }
         let choice = if shown.is_some() { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
+        let choice = if readonly.is_some() { choice.read_only() } else { choice };
         let question = current_question(id);
         let here = hub.with(|core, now| {
             // While the guards decided, another node may have answered, and the client may have left again.

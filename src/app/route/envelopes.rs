@@ -2,6 +2,10 @@
 //!
 //! The client has its acknowledgement before a channel's guard sees the push, and will not push again. So a stored
 //! push waits until the gate has decided.
+//!
+//! A client's request, with its credential, stays on the node that has received it. A node without that request does
+//! not ask `authenticate` about a sender whom the gate had [let write](crate::proto::PushFacts) to the channel. It asks all
+//! other guards. Only their consent counts while the client may still return with its request.
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +37,15 @@ enum Standing {
     Ended,
     /// Another node owns it.
     Elsewhere,
+}
+
+/// What decides how the gate is asked about a stored push.
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    standing: Standing,
+    intent: Intent,
+    /// True if the gate had let the session write to the channel when the push was accepted, or has done so since.
+    is_from_writer: bool,
 }
 
 impl BoundSession {
@@ -95,33 +108,28 @@ impl BoundSession {
         let mut give_up_at: Option<Instant> = None;
         let mut renewed_by: Option<Instant> = None;
         for pause in pauses() {
-            let (before, intent) =
-                hub.look(|core| Some((self.standing(core, key)?, self.intent_for(core, topic))))?;
-            let answer = self.ask_gate(topic, intent, before).await;
-            if let Some(Ok(_)) = answer {
-                return answer
-                    .filter(|_| hub.look(|core| core.replica().is_open_push(self.id(), key)));
-            }
+            let case = hub.look(|core| self.case(core, topic, key))?;
+            let answer = self.ask_gate(topic, case).await;
             let (standing, kept) =
                 hub.look(|core| Some((self.standing(core, key)?, core.limits().session_kept)))?;
+            let Err(denial) = &answer else { return Some(answer) };
+            // The client may have a newer request, or its credential has ended with its session. But a client that
+            // polls is elsewhere after each slow answer, and must still get its refusal.
+            if standing != case.standing && (case.standing, standing) != (Connected, Elsewhere) {
+                continue;
+            }
             let now = clock::now();
-            let is_decided = match (&answer, before, standing) {
-                // The client has come back with a newer request, or its credential has ended with its session.
-                (Some(Err(_)), Away | Elsewhere, Connected) => continue,
-                (Some(Err(_)), _, Ended) if before != Ended => continue,
-                (Some(Err(denial)), _, Connected) if denial.is_about_credential() => {
-                    *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
+            let is_decided = match case.standing {
+                Connected if denial.is_about_credential() => {
+                    standing == Connected
+                        && *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
                 }
-                (Some(Err(denial)), Connected, Elsewhere) | (Some(Err(denial)), _, Connected) => {
-                    denial.is_decision() && !denial.is_about_credential()
-                }
-                (Some(Err(denial)), _, Ending | Ended) => {
-                    denial.is_final() || *give_up_at.get_or_insert(now + kept) <= now
-                }
-                _ => false,
+                Connected => denial.is_decision(),
+                Away | Elsewhere => false,
+                Ending | Ended => denial.is_final() || *give_up_at.get_or_insert(now + kept) <= now,
             };
             if is_decided {
-                return answer;
+                return Some(answer);
             }
             if standing == Elsewhere {
                 return None; // The owner has the client's latest request.
@@ -131,31 +139,20 @@ impl BoundSession {
         None
     }
 
-    /// Asks the gate about a stored push, unless this node lacks the client's request, and may still get it.
-    async fn ask_gate(
-        &self,
-        topic: &TopicName,
-        intent: Intent,
-        standing: Standing,
-    ) -> Option<Result<Pass, Denial>> {
+    /// Asks the gate about a stored push.
+    async fn ask_gate(&self, topic: &TopicName, case: Case) -> Result<Pass, Denial> {
         let directory = self.session.directory();
         let mut applicant = self.session.applicant();
         // The request may be on a node that has died.
         let lacks_request = !applicant.has_request() && directory.hub.gate().authenticate.is_some();
-        match standing {
-            Standing::Away | Standing::Elsewhere if lacks_request => return None,
-            // A sign-out revokes the credential. The push is still that of its sender.
-            Standing::Ended if intent == Intent::Member => applicant.vouch_for(topic),
-            Standing::Ending if lacks_request && intent == Intent::Member => {
-                applicant.vouch_for(topic);
-            }
-            Standing::Ending | Standing::Ended if lacks_request => {
-                let reason = "the client has left the channel, and is gone";
-                return Some(Err(Denial::new(RefusalCause::Authentication, reason)));
-            }
-            _ => {}
+        // A sign-out revokes the credential. The push is still that of its sender.
+        if case.is_from_writer && (lacks_request || case.standing == Standing::Ended) {
+            applicant.vouch_for(topic);
+        } else if lacks_request {
+            let reason = "the client had not subscribed with the right to write, and is gone";
+            return Err(Denial::new(RefusalCause::Authentication, reason));
         }
-        Some(directory.admit_to_channel(&applicant, topic, intent).await)
+        directory.admit_to_channel(&applicant, topic, case.intent).await
     }
 
     /// Asks the client to connect again, with its latest credential. Returns until when it has time for that.
@@ -171,6 +168,16 @@ impl BoundSession {
         } else {
             Intent::Further { is_write: true }
         }
+    }
+
+    /// Returns `None` if a push no longer waits.
+    fn case(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<Case> {
+        let facts = core.replica().open_push(self.id(), key)?.facts;
+        Some(Case {
+            standing: self.standing(core, key)?,
+            intent: self.intent_for(core, topic),
+            is_from_writer: facts.is_from_writer || core.replica().is_writer(self.id(), topic),
+        })
     }
 
     /// Returns `None` if a push no longer waits, because another node has handled it or the session has ended.

@@ -11,10 +11,10 @@ use super::bound::BoundSession;
 use crate::{
     app::handler::Retries,
     base::{clock, logging::debug},
-    hub::{Call, because},
+    hub::{Call, PushScope, because},
     id::PushKey,
     message::Message,
-    proto::{Close, Turns, wire::channels::Envelope},
+    proto::{Close, Core, PushFacts, Turns, wire::channels::Envelope},
 };
 
 /// How often a node looks whether the pushes of a session still wait, so that it still needs the client's request.
@@ -31,10 +31,13 @@ impl BoundSession {
         self.ready_for_message().await?;
         let begun = hub.with(|core, now| {
             let was_held = Turns::are_held(core, id);
-            core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))
+            let (key, message) =
+                core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))?;
+            let facts = core.replica().open_push(id, &key).map(|push| push.facts);
+            Ok((key, message, facts.unwrap_or_default()))
         });
         match begun {
-            Ok((key, message)) => self.run(&key, &message).await,
+            Ok((key, message, facts)) => self.run(&key, &message, facts).await,
             Err(is_newly_held) => {
                 if is_newly_held {
                     self.keep_request();
@@ -47,13 +50,13 @@ impl BoundSession {
     /// Answers the client's next request about its channels, if there is one for this node.
     pub(super) async fn answer_request(&self) -> Result<(), Close> {
         match self.session.hub().with(|core, now| Turns::of(core, self.id()).begin_request(now)) {
-            Some((key, message)) => self.run(&key, &message).await,
+            Some((key, message)) => self.run(&key, &message, PushFacts::default()).await,
             None => Ok(()),
         }
     }
 
     /// Handles a push that this node has begun, or leaves it to the session's next owner.
-    async fn run(&self, key: &PushKey, message: &Message) -> Result<(), Close> {
+    async fn run(&self, key: &PushKey, message: &Message, facts: PushFacts) -> Result<(), Close> {
         let (id, hub) = (self.id(), self.session.hub());
         self.charge(message.len(), clock::now());
         if key.answered().is_some() {
@@ -65,7 +68,8 @@ impl BoundSession {
         let mut retries = Retries::default();
         // Each run numbers its effects from the start, so that a later one does not repeat them.
         while let Some((result, pause)) =
-            because(id, key.clone(), self.run_once(key, message, &mut retries)).await
+            because(id, key.clone(), self.scope(facts), self.run_once(key, message, &mut retries))
+                .await
         {
             let Some(pause) = pause else {
                 hub.with(|core, now| core.finish_push(id, key, now));
@@ -83,6 +87,17 @@ impl BoundSession {
         self.has_left_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns where the key of a push is unique. That follows from what the accepting node has recorded, so a push that a
+    /// node of an earlier version has accepted keeps the id that it has there.
+    fn scope(&self, facts: PushFacts) -> PushScope {
+        if facts.has_unique_key {
+            let principal = self.session.principal().cloned();
+            PushScope::User { path: self.session.path().clone(), principal }
+        } else {
+            PushScope::Session(self.id())
+        }
     }
 
     /// Returns the handler's result, and the pause before its next run if there is one. Returns `None` if the push is left
@@ -118,12 +133,13 @@ impl BoundSession {
     }
 
     /// Keeps the client's request while its pushes wait. The client may leave meanwhile, and guards need that request.
-    fn keep_request(&self) {
+    pub(super) fn keep_request(&self) {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
         let Some(mailbox) = directory.applicants.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {
+            let waits = |core: &Core| Turns::are_held(core, id) || core.is_taking_over(id);
             let waiting = async {
-                while directory.hub.look(|core| Turns::are_held(core, id)) {
+                while directory.hub.look(waits) {
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
             };

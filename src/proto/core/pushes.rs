@@ -10,7 +10,10 @@ use super::{AttachmentKey, Core, Refused, Turns, check_message};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
-    proto::{CloseReason, Durability, Inbox, Op, PostKey, Recipients, pushing::pushes::Unstored},
+    proto::{
+        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, Recipients,
+        pushing::pushes::Unstored,
+    },
 };
 
 /// The most pushes of one client that wait to be acknowledged, including those that it sent again. At the
@@ -39,17 +42,18 @@ impl Core {
         message: &Message,
         now: Instant,
     ) -> Push {
-        self.push_for(attachment, None, key, message, now)
+        self.push_for(attachment, None, key, message, PushFacts::of_key(key), now)
     }
 
-    /// Accepts a push as [`push`](Self::push) does. If it came with a post, the post receives the
-    /// acknowledgement.
-    pub(super) fn push_for(
+    /// Accepts a push as [`push`](Self::push) does, with the `facts` that its transport knows. If it came with a post,
+    /// the post receives the acknowledgement.
+    pub(crate) fn push_for(
         &mut self,
         attachment: AttachmentKey,
         post: Option<PostKey>,
         key: &PushKey,
         message: &Message,
+        facts: PushFacts,
         now: Instant,
     ) -> Push {
         let Some(session) = self.session_of(attachment) else {
@@ -80,9 +84,9 @@ impl Core {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }
-            let key = key.clone();
-            let message = message.clone();
-            self.commit(Op::Accepted { session, key, message }, now);
+            #[cfg(feature = "node")]
+            let facts = facts.with_sender(&self.replica, session, message);
+            self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
         } else {
             self.follow_acceptance(session, key, now);
         }

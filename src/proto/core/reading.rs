@@ -261,7 +261,7 @@ impl Core {
         let is_dead = last_owner != self.id && !self.peers.liveness.is_live(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         self.end_attachment(session, Ended::Superseded);
-        self.pushes.cancel_close(session);
+        super::SessionEnd::of(self, session).handle_return(now);
         // After a standstill, the request may be one that its client has given up long ago.
         let is_weak = resumed && self.standstill.stale_until(now).is_some();
         if is_weak {

@@ -23,7 +23,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::runner::{Runner, Running};
+use super::{
+    facts::PushFacts,
+    runner::{Runner, Running},
+};
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
@@ -72,6 +75,8 @@ pub struct OpenPush {
     pub id: MessageId,
     /// The message.
     pub message: Message,
+    /// What the node that accepted it has recorded.
+    pub facts: PushFacts,
     /// The operations that the handler has made for it so far.
     pub effects: BTreeMap<u32, MessageId>,
     /// This node's run of it, if it has begun one.
@@ -81,7 +86,14 @@ pub struct OpenPush {
 impl OpenPush {
     /// Creates a push that operation `id` accepted.
     pub fn new(key: PushKey, id: MessageId, message: Message) -> Self {
-        Self { key, id, message, effects: BTreeMap::new(), runner: None }
+        Self {
+            key,
+            id,
+            message,
+            facts: PushFacts::default(),
+            effects: BTreeMap::new(),
+            runner: None,
+        }
     }
 
     /// Returns whether this is a client's request about its channels, which no handler receives.

@@ -61,11 +61,10 @@ impl Replica {
                 self.fold_leave(session, &topic, stamp(epoch), until);
             }
             Op::Accepted { session, key, message } => {
-                if let Some(known) = self.known_mut(session)
-                    && known.inbox.accept(OpenPush::new(key.clone(), id, message), now)
-                {
-                    self.changes.push_back(Change::Pushed { session, key });
-                }
+                self.fold_push(session, OpenPush::new(key, id, message), now);
+            }
+            Op::AcceptedWith { session, key, message, facts } => {
+                self.fold_push(session, OpenPush { facts, ..OpenPush::new(key, id, message) }, now);
             }
             Op::Handled { session, key } => {
                 let own = self.origins.own();
@@ -88,6 +87,15 @@ impl Replica {
             }
             Op::Withdrawn { topic, id, from } => self.fold_withdrawal(&topic, id, &from),
             Op::Follows { .. } | Op::Published { .. } | Op::Unknown => {}
+        }
+    }
+
+    fn fold_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
+        let key = push.key.clone();
+        if let Some(known) = self.known_mut(session)
+            && known.inbox.accept(push, now)
+        {
+            self.changes.push_back(Change::Pushed { session, key });
         }
     }
 

@@ -74,6 +74,12 @@ impl Replica {
         member.until.is_none().then_some(member.choice)
     }
 
+    /// Returns whether a session is in a channel to which the gate has let it write.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_writer(&self, session: SessionId, topic: &TopicName) -> bool {
+        self.choice(session, topic).is_some_and(Choice::is_writer)
+    }
+
     /// Returns whether the application has ended a session that still has to be closed.
     pub(crate) fn is_ended(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_some_and(|known| known.attributes.get(ENDED).is_some())
@@ -90,11 +96,7 @@ impl Replica {
         self.open_push(session, key).is_some()
     }
 
-    pub(in crate::proto) fn open_push(
-        &self,
-        session: SessionId,
-        key: &PushKey,
-    ) -> Option<&OpenPush> {
+    pub(crate) fn open_push(&self, session: SessionId, key: &PushKey) -> Option<&OpenPush> {
         self.inbox(session)?.open().find(|push| push.key == *key)
     }
 }

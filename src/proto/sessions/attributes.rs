@@ -12,6 +12,9 @@ use crate::id::NodeId;
 /// The attribute of a session that the application has ended, and whose last pushes are still being handled.
 pub(in crate::proto) const ENDED: &str = "exosphere.ended";
 
+/// The attribute of a session whose client has said that it is done, and whose last pushes are still being handled.
+pub(in crate::proto) const DONE: &str = "exosphere.done";
+
 /// The attributes of a session, by name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Vec<Row>", into = "Vec<Row>")]

@@ -16,6 +16,8 @@ impl Choice {
     pub(crate) const CHANNEL: Self = Self(4);
     /// The client has subscribed, and sees who is present.
     pub(crate) const CHANNEL_WITH_PRESENCE: Self = Self(4 | 8);
+    /// The gate has let the subscriber only read.
+    const READ_ONLY: Self = Self(16);
 
     pub(in crate::proto) const fn from_bits(bits: u8) -> Self {
         Self(bits)
@@ -34,10 +36,20 @@ impl Choice {
         self.has(Self::ROOM) || self.has(Self::CHANNEL)
     }
 
+    /// Returns this subscription, for a client that may only read.
+    pub(crate) const fn read_only(self) -> Self {
+        Self(self.0 | Self::READ_ONLY.0)
+    }
+
+    /// Returns whether the gate has let the member write. Without a record, the membership may be such a channel.
+    pub(crate) fn is_writer(self) -> bool {
+        self == Self::UNRECORDED || self.has(Self::CHANNEL) && !self.has(Self::READ_ONLY)
+    }
+
     /// Returns the choice after a member has joined again. Only a subscription adds to it: otherwise a handler that
-    /// joins the path of its channel would switch the gate off.
+    /// joins the path of its channel would switch the gate off. The latest subscription says whether it may write.
     pub(in crate::proto) const fn joined_again(self, again: Self) -> Self {
-        if again.has(Self::CHANNEL) { Self(self.0 | again.0) } else { self }
+        if again.has(Self::CHANNEL) { Self((self.0 & !Self::READ_ONLY.0) | again.0) } else { self }
     }
 }
 
@@ -53,5 +65,14 @@ mod tests {
         assert!(!Choice::APPLICATION.joined_again(Choice::ROOM).is_gated());
         let both = Choice::APPLICATION.joined_again(Choice::CHANNEL_WITH_PRESENCE);
         assert!(both.is_gated() && both.has(Choice::APPLICATION) && both.has(Choice::CHANNEL));
+    }
+
+    #[test]
+    fn the_latest_subscription_says_whether_a_member_may_write() {
+        let reader = Choice::CHANNEL.read_only();
+        assert!(reader.joined_again(Choice::CHANNEL).is_writer());
+        assert!(!Choice::CHANNEL.joined_again(reader).is_writer());
+        assert!(!reader.joined_again(Choice::APPLICATION).is_writer());
+        assert!(!Choice::APPLICATION.is_writer());
     }
 }

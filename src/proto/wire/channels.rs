@@ -186,6 +186,13 @@ impl Envelope {
         Some(Self::Push { topic: str::from_utf8(topic).ok()?.to_owned(), message })
     }
 
+    /// Returns the topic of an envelope with a push, without reading its message.
+    pub(crate) fn topic_of(message: &Message) -> Option<TopicName> {
+        let [b't' | b'b', rest @ ..] = message.as_bytes().strip_prefix(MAGIC)? else { return None };
+        let topic = rest.split(|&byte| byte == b'\n').next()?;
+        TopicName::parse(str::from_utf8(topic).ok()?).ok()
+    }
+
     pub(crate) fn encode(&self) -> Message {
         Message::binary(match self {
             Self::Request(request) => {
@@ -239,6 +246,8 @@ mod tests {
             assert!(Envelope::is_one(&message));
             if let Some(push @ Envelope::Push { .. }) = Envelope::decode(&message) {
                 assert_eq!(push.encode(), message);
+                let Envelope::Push { topic, .. } = push else { continue };
+                assert_eq!(Envelope::topic_of(&message), TopicName::parse(&topic).ok());
             }
         }
     }

@@ -10,8 +10,8 @@ use crate::{
     id::{Cause, MessageId, NodeId, Principal, Seq, TopicName},
     message::Message,
     proto::{
-        Choice, Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, Recipients, Released,
-        SessionState, Tick, Time, progress::Report,
+        Choice, Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, PushFacts, Recipients,
+        Released, SessionState, Tick, Time, progress::Report,
     },
 };
 
@@ -126,6 +126,9 @@ impl Encoded {
             Op::Accepted { session, key, message } => {
                 head(kind::ACCEPTED).array(&(session, key)).message(message)
             }
+            Op::AcceptedWith { session, key, message, facts } => {
+                head(kind::ACCEPTED).array(&(session, key)).push(message, *facts)
+            }
             Op::AttributeSet { session, name, number, value } => {
                 head(kind::ATTRIBUTE_SET).array(&(session, name, number, value)).end()
             }
@@ -226,7 +229,7 @@ impl Encoded {
             }
             SnapshotPart::Push { session, push } => {
                 let fields = (session, &push.key, push.id, &push.effects);
-                head(kind::SNAPSHOT_PUSH).array(&fields).message(&push.message)
+                head(kind::SNAPSHOT_PUSH).array(&fields).push(&push.message, push.facts)
             }
             SnapshotPart::Message { topic, entry } => {
                 let kept = (entry.time, entry.age, entry.is_past, entry.original.is_some());
@@ -472,6 +475,11 @@ impl Head {
     /// Ends a frame whose payload is a message.
     fn message(self, message: &Message) -> Encoded {
         self.message_and(message, None::<()>)
+    }
+
+    /// Ends a frame whose payload is a pushed message.
+    fn push(self, message: &Message, facts: PushFacts) -> Encoded {
+        self.message_and(message, facts.bits().map(|bits| (bits,)))
     }
 
     /// Ends a frame whose payload is a message. `further` is an array that follows the trace, or nil in its place.

@@ -11,7 +11,7 @@ use crate::{
     message::Message,
     proto::{
         Choice, Close, CloseCode, Closed, Closure, Dismissal, Dismissed, Entry, Fleeting,
-        InboxMemory, Mark, Op, OpenPush, Position, Post, Posted, Recipients, Released,
+        InboxMemory, Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Recipients, Released,
         SessionState, Tick, Time, progress::Report,
     },
 };
@@ -189,7 +189,8 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
     Ok(match kind {
         kind::ACCEPTED => {
             let (session, key) = header.read()?;
-            Op::Accepted { session, key, message: read_last(header, payload, text)? }
+            let (message, facts) = read_pushed(header, payload, text)?;
+            Op::accepting(session, key, message, facts)
         }
         kind::ATTRIBUTE_SET => {
             let (session, name, number, value) = header.read()?;
@@ -315,8 +316,8 @@ fn read_part(
         }
         kind::SNAPSHOT_PUSH => {
             let (session, key, id, effects) = header.read()?;
-            let mut push = OpenPush::new(key, id, read_last(header, payload, text)?);
-            push.effects = effects;
+            let (message, facts) = read_pushed(header, payload, text)?;
+            let push = OpenPush { facts, effects, ..OpenPush::new(key, id, message) };
             SnapshotPart::Push { session, push }
         }
         _ => {
@@ -350,9 +351,15 @@ fn read_pushes(
     if payload.is_empty() { Ok(pushes) } else { Err(WireError::Malformed) }
 }
 
-/// Reads the message that fills the payload. Only its trace may be left in the header.
-fn read_last(header: &mut Header<'_>, payload: Bytes, text: bool) -> Result<Message, WireError> {
-    Ok(read_message_and::<()>(header, payload, text)?.0)
+/// Reads the pushed message that fills the payload, and the facts that follow its trace.
+fn read_pushed(
+    header: &mut Header<'_>,
+    payload: Bytes,
+    text: bool,
+) -> Result<(Message, PushFacts), WireError> {
+    let (message, bits) = read_message_and(header, payload, text)?;
+    let (bits,) = bits.unwrap_or_default();
+    Ok((message, PushFacts::from_bits(bits)))
 }
 
 fn read_fleeting(

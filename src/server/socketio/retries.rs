@@ -9,6 +9,7 @@
 use std::{collections::VecDeque, time::Instant};
 
 use ring::digest;
+use uuid::{Uuid, Version};
 
 use super::{
     LOOK_EVERY,
@@ -21,7 +22,7 @@ use crate::{
     hub::Payload,
     id::{Answer, PushKey, SessionId},
     message::Message,
-    proto::{Core, Entry, Push, Refused, StoredPush},
+    proto::{Core, Entry, Push, PushFacts, Refused, StoredPush},
 };
 
 /// The keyed events whose acknowledgement a client awaits, and their handlers' answers.
@@ -100,6 +101,15 @@ fn push_key(core: &Core, session: SessionId, key: &str, now: Instant) -> PushKey
     PushKey::event(id, attempt)
 }
 
+/// Returns whether an idempotency key names its event beyond its session. The page chooses the key: a counter would begin
+/// again in the next tab, and two guests may both use the UUID of something that they share.
+fn is_unique(core: &Core, session: SessionId, key: &str) -> bool {
+    let version = Uuid::try_parse(key).ok().and_then(|key| key.get_version());
+    let has_user =
+        core.replica().session(session).is_some_and(|known| known.holder.principal.is_some());
+    has_user && matches!(version, Some(Version::Random | Version::SortRand))
+}
+
 fn has_failed(core: &Core, session: SessionId, key: &PushKey, now: Instant) -> bool {
     let inbox = core.replica().inbox(session);
     let is_noted = |failed: PushKey| inbox.is_some_and(|inbox| inbox.has(&failed, now));
@@ -137,11 +147,15 @@ impl Conn {
 impl Channel {
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
         let session = self.feed.session();
-        let key = self.feed.hub().with(|core, now| push_key(core, session, key, now));
+        let (key, facts) = self.feed.hub().with(|core, now| {
+            let facts =
+                PushFacts { has_unique_key: is_unique(core, session, key), ..PushFacts::default() };
+            (push_key(core, session, key, now), facts)
+        });
         if let Some(id) = id {
             self.retried.expect(&key, id, false);
         }
-        self.feed.push(&key, event).unwrap_or(Push::Refused(Refused::NoSession))
+        self.feed.push_with(&key, event, facts).unwrap_or(Push::Refused(Refused::NoSession))
     }
 
     /// Returns the unacknowledged events whose handlers have returned. Their answers are among this node's

@@ -89,7 +89,7 @@ pub(super) async fn connect(
         .unwrap()
 }
 
-fn serve(Machine { node, dead, .. }: Machine, cut: CancellationToken) -> DuplexStream {
+pub(super) fn serve(Machine { node, dead, .. }: Machine, cut: CancellationToken) -> DuplexStream {
     let (device, mut near) = duplex(16 << 10);
     let (mut far, served) = duplex(16 << 10);
     let serving = http1::Builder::new().serve_connection(TokioIo::new(served), node.service());

@@ -5,8 +5,8 @@ use std::time::Instant;
 use crate::{
     id::NodeId,
     proto::{
-        CloseReason, Mark, Post, PostKey, Posted,
-        core::{AttachmentKey, Core, Push},
+        Mark, Post, PostKey, Posted, PushFacts,
+        core::{AttachmentKey, Core, Push, SessionEnd},
         pushing::posts::Poster,
     },
 };
@@ -59,7 +59,7 @@ impl Core {
     fn take_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.
-            self.close_when_idle(post.session, CloseReason::Client, now);
+            SessionEnd::of(self, post.session).close_for_client(now);
             return self.posts.answer(poster, Posted::Stored(Vec::new()), &mut self.peers);
         }
         let Some(attachment) = self.attachment_of(post.session) else {
@@ -72,7 +72,8 @@ impl Core {
         let mut is_taken = post.pushes.is_empty();
         for (name, message) in &post.pushes {
             self.posts.begin_one(key);
-            if self.push_for(attachment, Some(key), name, message, now) != Push::Accepted {
+            let facts = PushFacts::of_key(name);
+            if self.push_for(attachment, Some(key), name, message, facts, now) != Push::Accepted {
                 self.posts.finish_one(key, None, &mut self.peers);
                 break; // Later pushes must not overtake it.
             }

@@ -1,4 +1,4 @@
-//! [`SessionEnd`]: how the application ends a session without losing the pushes that were acknowledged.
+//! [`SessionEnd`]: how the application or the client ends a session without losing the pushes that were acknowledged.
 //!
 //! ```text
 //!          end: the attribute is set            its owner has handled all pushes
@@ -9,6 +9,9 @@
 //!
 //! An ended session has no connection, and no client can resume it. Only its owner knows all of its pushes, so that
 //! node closes it. Nodes of earlier versions carry the attribute along, and close the session for the dismissal.
+//!
+//! A client that is done sets another attribute, so that each later owner closes its session too. That client keeps its
+//! connection meanwhile, and may take its word back by resuming the session.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +20,7 @@ use crate::{
     proto::{
         CloseReason, Detachment, Op, Presence,
         core::{Core, Ended, steering},
-        sessions::attributes::ENDED,
+        sessions::attributes::{DONE, ENDED},
     },
 };
 
@@ -44,20 +47,32 @@ impl<'a> SessionEnd<'a> {
         if !is_elsewhere && core.is_idle(*session) {
             core.close(*session, CloseReason::Application, now);
         } else if !core.replica.is_ended(*session) {
-            let number = core.replica.next_attribute();
-            let value = Some("true".into());
             if owner != core.id {
                 core.deadlines.set(*session, now + OWNER_TIMEOUT);
             }
-            core.commit(
-                Op::AttributeSet { session: *session, name: ENDED.into(), number, value },
-                now,
-            );
+            self.set(ENDED, true, now);
         }
     }
 
-    /// Does this node's part, if the session has ended.
+    /// Closes a session of this node once its pushes are handled, because its client is done.
+    pub(in crate::proto::core) fn close_for_client(&mut self, now: Instant) {
+        self.core.close_when_idle(self.session, CloseReason::Client, now);
+        self.set(DONE, true, now);
+    }
+
+    /// Keeps the session open, because its client is back.
+    pub(in crate::proto::core) fn handle_return(&mut self, now: Instant) {
+        self.core.pushes.cancel_close(self.session);
+        self.set(DONE, false, now);
+    }
+
+    /// Does this node's part, if the session has ended or its client is done.
     pub(in crate::proto::core) fn check(&mut self, now: Instant) {
+        if self.has(DONE) == Some(true)
+            && self.core.replica.owner(self.session) == Some(self.core.id)
+        {
+            self.core.close_when_idle(self.session, CloseReason::Client, now);
+        }
         let Self { core, session } = self;
         let known = core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
         let Some(known) = known.cloned() else { return };
@@ -81,5 +96,21 @@ impl<'a> SessionEnd<'a> {
     /// Closes an ended session that has waited for its owner, or waits for its remaining pushes.
     pub(in crate::proto::core) fn handle_timeout(&mut self, now: Instant) {
         self.core.close_when_idle(self.session, CloseReason::Application, now);
+    }
+
+    /// Returns whether the session has an attribute, or `None` if the session is not open.
+    fn has(&self, name: &str) -> Option<bool> {
+        self.core.replica.session(self.session)?;
+        Some(self.core.replica.attributes(self.session)?.get(name).is_some())
+    }
+
+    /// Sets or removes an attribute of an open session, unless that changes nothing.
+    fn set(&mut self, name: &str, is_set: bool, now: Instant) {
+        if self.has(name) == Some(!is_set) {
+            let number = self.core.replica.next_attribute();
+            let value = is_set.then(|| "true".into());
+            let op = Op::AttributeSet { session: self.session, name: name.into(), number, value };
+            self.core.commit(op, now);
+        }
     }
 }
