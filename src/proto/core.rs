@@ -44,7 +44,7 @@ use bytes::Bytes;
 
 use super::{
     Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Dismissal, Op, Recipients,
-    Replica, Time, View, What,
+    Replica, SessionRecord, Time, TopicKey, View, What,
     duties::{
         exclusives::Exclusives, lease::Standstill, schedules::Schedules, sweep_timer::SweepTimer,
     },
@@ -439,20 +439,7 @@ impl Core {
                     }
                 }
                 Change::Closed { session, owner, reason, topics } => {
-                    for topic in topics {
-                        self.index_session(session.id, topic);
-                    }
-                    self.note_closed(&session, reason);
-                    steering::report_dismissal(self, &session, reason);
-                    self.end_attachment(session.id, Ended::Closed(reason));
-                    self.deadlines.clear(&session.id);
-                    self.pushes.forget_giving_up(session.id);
-                    self.waits.remove(session.id);
-                    self.waits.confirmed.remove(&session.id);
-                    self.watches.handle_session(session.id, &mut self.replica);
-                    if owner == self.id {
-                        self.queues.push(CoreEvent::SessionEnded { session, reason });
-                    }
+                    self.handle_closed(session, owner, reason, topics);
                 }
                 Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
                 Change::Detached(_) => {}
@@ -490,6 +477,30 @@ impl Core {
         self.replica.set_polled(false);
         self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
+    }
+
+    /// Drops what this node keeps for a session that has ended. `owner` is the node that notifies its handler.
+    fn handle_closed(
+        &mut self,
+        session: SessionRecord,
+        owner: NodeId,
+        reason: CloseReason,
+        topics: Vec<TopicKey>,
+    ) {
+        for topic in topics {
+            self.index_session(session.id, topic);
+        }
+        self.note_closed(&session, reason);
+        steering::report_dismissal(self, &session, reason);
+        self.end_attachment(session.id, Ended::Closed(reason));
+        self.deadlines.clear(&session.id);
+        self.pushes.forget_giving_up(session.id);
+        self.waits.remove(session.id);
+        self.waits.confirmed.remove(&session.id);
+        self.watches.handle_session(session.id, &mut self.replica);
+        if owner == self.id {
+            self.queues.push(CoreEvent::SessionEnded { session, reason });
+        }
     }
 
     /// Sets a replicated record to a value, or removes it.

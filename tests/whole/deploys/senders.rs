@@ -10,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use exosphere::{
-    Access, Builder, Close, CloseCode, Limits, Message, Principal, Refusal, Session, SessionId,
-    client::Client,
+    Access, Builder, Close, CloseCode, Limits, Message, Principal, Refusal, Retry, Session,
+    SessionId, client::Client,
 };
 use http::{Response, StatusCode, request::Parts};
 use tokio::time::sleep;
@@ -110,6 +110,7 @@ impl Site {
         self.state().runs.push(run);
         match &*text {
             "hang" if machine == 0 => sleep(Duration::from_secs(3_600)).await,
+            "retry" if machine == 0 => return Err(Retry::because("the database is away").into()),
             "slow" => sleep(SOON).await,
             "cut" if machine == 0 => self.reach(None),
             _ => {}
@@ -225,6 +226,22 @@ fn the_next_node_ends_a_session_that_its_client_has_closed() {
         site.until_all_agree().await;
         site.cluster.crash(0);
         until("the session ends", SOON, || !site.cluster.knows(1, session)).await;
+    });
+}
+
+#[test]
+fn a_node_that_shuts_down_leaves_a_push_that_waits_for_its_retry_to_the_next_node() {
+    simulate(2, async |dice| {
+        let site = Site::start(Weather::CALM, dice).await;
+        let client = site.connect("ana").await;
+        for text in ["retry", "second", "last"] {
+            client.push(text).await.unwrap();
+        }
+        let runs_here = || site.state().runs.iter().filter(|run| run.machine == 0).count();
+        let before = runs_here();
+        site.cluster.node(0).shutdown().await;
+        assert_eq!(site.runs_elsewhere(SOON).await, ["retry", "second", "last"]);
+        assert_eq!(runs_here(), before);
     });
 }
 

@@ -270,3 +270,34 @@ fn a_client_that_keeps_up_is_not_closed_whatever_is_dropped() {
         assert!(nodes.get(1).outputs().events.pop_front().is_none());
     }
 }
+
+#[test]
+fn a_session_can_be_closed_from_any_node() {
+    for (owner, closer) in [(1, 2), (2, 1)] {
+        let mut nodes = Nodes::new([1, 2]);
+        nodes.attach(owner);
+        let now = nodes.now;
+        nodes.get(closer).close(session(), CloseReason::Application, now);
+        nodes.settle();
+        for core in nodes.cores.values() {
+            assert!(core.replica().session(session()).is_none(), "{closer} closes on {owner}");
+        }
+        let ended = nodes.get(owner).outputs().events.pop_front();
+        let why = Ended::Closed(CloseReason::Application);
+        assert!(matches!(ended, Some(CoreEvent::AttachmentEnded { why: told, .. }) if told == why));
+    }
+}
+
+#[test]
+fn a_session_stays_closed_if_its_claim_arrives_after_the_close() {
+    let mut nodes = Nodes::new([1]);
+    nodes.attach(1);
+    let state = nodes.get(1).replica().state_of(session()).unwrap();
+    let (owner, reason) = (NodeId::from_bits(1), CloseReason::Client);
+    let close = Op::SessionClosed { session: session(), owner, reason };
+    let mut replica = Replica::new(NodeId::from_bits(1), CoreLimits::default().log);
+    for (origin, op) in (1..).zip([close, Op::SessionClaimed(state)]) {
+        replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, nodes.now);
+    }
+    assert!(replica.session(session()).is_none());
+}
