@@ -39,7 +39,7 @@ impl Core {
             }
             let topic = |topic| self.replica.topics().get(topic);
             let is_asking =
-                self.waits.get(attachment.session).is_some_and(|wait| wait.holds_reading);
+                self.waits.fence(attachment.session).is_some_and(|fence| fence.holds_reading);
             if is_slow || is_asking && !attachment.has_told() {
                 attachment.waiting = true;
                 return;

@@ -22,7 +22,7 @@ impl Core {
 
     /// Returns whether the last owner of a session is still to report how far the client has read.
     pub fn is_asking(&self, session: SessionId) -> bool {
-        self.waits.get(session).is_some_and(|wait| wait.holds_reading)
+        self.waits.fence(session).is_some_and(|fence| fence.holds_reading)
     }
 
     /// Returns how a client left the last owner of its session. This is known once that node has reported all
@@ -33,7 +33,7 @@ impl Core {
 
     /// Returns the last owners that have not yet reported how far their former clients have read.
     pub fn asked(&self) -> BTreeSet<NodeId> {
-        self.waits.asked()
+        self.waits.holding().map(|(_, owner)| owner).collect()
     }
 
     /// Notes that the process of `node` is gone, although its link is still up and membership considers it
@@ -42,10 +42,12 @@ impl Core {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unreachable = true;
         }
-        for session in self.waits.handle_unreachable(node) {
+        let held: Vec<_> = self.waits.holding().filter(|&(_, owner)| owner == node).collect();
+        for (session, _) in held {
+            self.waits.fence_mut(session).expect("a fence holds it").holds_reading = false;
             self.attachments.wake_session(session);
-            self.queues.note_news();
         }
+        self.queues.note_news();
     }
 }
 
@@ -80,10 +82,10 @@ impl<'a> Takeover<'a> {
             let has_promised = core.waits.has_promised(*session, claim);
             let fence = core.waits.raise(*session, &core.peers, now);
             fence.last_owner = Some(last_owner);
+            fence.holds_reading = can_answer;
             if can_answer && !has_promised {
                 fence.expect_handover(claim.epoch);
             }
-            core.waits.entry(*session).holds_reading = can_answer;
             core.waits.has_asked |= can_answer;
             core.attachments.recall(*session);
         } else if core.is_taking_over(*session) {
@@ -177,11 +179,9 @@ impl<'a> Takeover<'a> {
                 Encoded::claim_answer(&answer),
             );
         }
-        let Some(wait) = core.waits.get_mut(*session) else { return };
-        if let Some(fence) = &mut wait.fence {
-            fence.handle_answer(answer.from, answer.number, &answer.awaited);
-        }
-        wait.running.merge(answer.running);
+        let Some(fence) = core.waits.fence_mut(*session) else { return };
+        fence.handle_answer(answer.from, answer.number, &answer.awaited);
+        core.waits.entry(*session).running.merge(answer.running);
         Turns::of(core, *session).look(now);
     }
 

@@ -25,6 +25,9 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
+/// How long reading is held at most.
+const ASK_FOR: Duration = Duration::from_secs(1);
+
 /// How often a peer without a link is asked through other nodes, before it counts as cut off.
 const MAX_DETOURS: u8 = 4;
 
@@ -35,18 +38,20 @@ const LONGEST_WAIT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Fence {
     /// When the wait began.
-    pub(in crate::proto) since: Instant,
+    pub(crate) since: Instant,
     /// The node from which the session was claimed, if a claim is the reason for this fence.
-    pub(in crate::proto) last_owner: Option<NodeId>,
+    pub(crate) last_owner: Option<NodeId>,
+    /// True while the client is not written to, because the last owner may still report how far it has read.
+    pub(crate) holds_reading: bool,
     /// The number of the current query. Answers to earlier ones do not count.
     pub(super) query: u64,
     handover: Handover,
     /// The peers that have not answered, and how often each was asked through other nodes.
     unanswered: Vec<(NodeId, u8)>,
     /// The operations that the answers have named.
-    pub(in crate::proto) awaited: Position,
+    pub(crate) awaited: Position,
     /// When to ask next, and the pause before that.
-    pub(super) ask_at: Instant,
+    ask_at: Instant,
     pause: Duration,
 }
 
@@ -67,10 +72,11 @@ pub(crate) enum Missing {
 
 impl Fence {
     /// Creates a fence that has yet to be [started](Self::start).
-    pub(in crate::proto) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             since: now,
             last_owner: None,
+            holds_reading: false,
             query: 0,
             handover: Handover::None,
             unanswered: Vec::new(),
@@ -82,7 +88,7 @@ impl Fence {
 
     /// Forgets all answers, and waits for those of the peers that are alive now.
     pub(super) fn start(&mut self, query: u64, peers: &Peers, now: Instant) {
-        if self.is_handed_over() {
+        if self.handed_over_by().is_some() {
             self.handover = Handover::None;
         }
         self.query = query;
@@ -93,19 +99,19 @@ impl Fence {
     }
 
     /// Lets a handover end the wait, and gives it a moment to arrive.
-    pub(in crate::proto) fn expect_handover(&mut self, epoch: Epoch) {
+    pub(crate) fn expect_handover(&mut self, epoch: Epoch) {
         self.handover = Handover::Expected(epoch);
         self.ask_at += FIRST_PAUSE;
     }
 
     /// Notes that this node has answered a higher claim. It asks only if that claim does not arrive.
-    pub(in crate::proto) fn give_way(&mut self) {
+    pub(crate) fn give_way(&mut self) {
         self.handover = Handover::None;
         self.ask_at += FIRST_PAUSE;
     }
 
     /// Takes the handover, if `released` is one. If not, none will come.
-    pub(in crate::proto) fn handle_released(
+    pub(crate) fn handle_released(
         &mut self,
         from: NodeId,
         released: &Released,
@@ -129,8 +135,8 @@ impl Fence {
         }
     }
 
-    pub(in crate::proto) fn handle_answer(&mut self, from: NodeId, query: u64, awaited: &Position) {
-        if query == self.query && !self.is_handed_over() {
+    pub(crate) fn handle_answer(&mut self, from: NodeId, query: u64, awaited: &Position) {
+        if query == self.query && self.handed_over_by().is_none() {
             self.unanswered.retain(|&(node, _)| node != from);
             self.awaited.merge(awaited);
         }
@@ -165,6 +171,13 @@ impl Fence {
         self.unanswered.iter().map(|&(node, _)| node).collect()
     }
 
+    /// Ends the hold on reading once its time is over. Returns when that or the next query is due.
+    pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
+        let held_until = self.since + ASK_FOR;
+        self.holds_reading &= now < held_until;
+        if self.holds_reading { self.ask_at.min(held_until) } else { self.ask_at }
+    }
+
     /// Returns what is still missing, or `None` once the fence is passed.
     pub(super) fn missing(&self, replica: &Replica, now: Instant) -> Option<Missing> {
         if now >= self.since + LONGEST_WAIT {
@@ -176,13 +189,8 @@ impl Fence {
         }
     }
 
-    /// Returns whether the short cut was taken.
-    pub(in crate::proto) fn is_handed_over(&self) -> bool {
-        matches!(self.handover, Handover::From(_))
-    }
-
-    /// Returns whether the last owner itself has handed the session over.
-    pub(in crate::proto) fn has_heard_last_owner(&self) -> bool {
-        self.last_owner.is_some_and(|node| self.handover == Handover::From(node))
+    /// Returns the node whose handover has ended the asking, if one has.
+    pub(crate) fn handed_over_by(&self) -> Option<NodeId> {
+        if let Handover::From(node) = self.handover { Some(node) } else { None }
     }
 }

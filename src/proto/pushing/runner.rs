@@ -23,12 +23,12 @@ use crate::{
 /// One run of a push: the node that has begun it, and the end of that node's journal at that moment.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
-pub(crate) struct Runner(pub(in crate::proto) MessageId);
+pub(crate) struct Runner(pub(crate) MessageId);
 
 impl Runner {
     /// Returns the key that the runner records as handled if it leaves the push to another node. So the session's inbox
     /// carries that news, also in snapshots and through nodes of earlier versions.
-    pub(in crate::proto) fn resignation(self) -> PushKey {
+    pub(crate) fn resignation(self) -> PushKey {
         PushKey::Named(format!("resigned:{}", self.0).into())
     }
 }
@@ -36,10 +36,10 @@ impl Runner {
 /// The pushes of one session that handlers are running.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(transparent)]
-pub(crate) struct Running(pub(in crate::proto) Vec<(PushKey, Runner)>);
+pub(crate) struct Running(pub(crate) Vec<(PushKey, Runner)>);
 
 impl Running {
-    pub(in crate::proto) fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
         self.0.sort_unstable();
         self.0.dedup();
@@ -53,7 +53,7 @@ impl Running {
         });
     }
 
-    pub(in crate::proto) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }

@@ -17,7 +17,7 @@ const WEAK: &str = "exosphere.weak";
 /// The claim by which a node has a session for one of its connections.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Evidence {
-    pub(in crate::proto) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     is_weak: bool,
     /// The claim that another node has made next, knowing this one.
     successor: Option<Stamp>,
@@ -25,7 +25,7 @@ pub(crate) struct Evidence {
 
 /// What becomes of a connection whose session another node has won.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::proto) enum Loss {
+pub(crate) enum Loss {
     /// The node claims the session again.
     Reclaim,
     /// The connection ends. If its client is still there, it resumes the session.
@@ -35,12 +35,12 @@ pub(in crate::proto) enum Loss {
 }
 
 impl Evidence {
-    pub(in crate::proto) fn new(epoch: Epoch, is_weak: bool) -> Self {
+    pub(crate) fn new(epoch: Epoch, is_weak: bool) -> Self {
         Self { epoch, is_weak, successor: None }
     }
 
     /// Marks the claim that `node` is about to make of `state` as weak.
-    pub(in crate::proto) fn mark_weak(state: &mut SessionState, node: NodeId) {
+    pub(crate) fn mark_weak(state: &mut SessionState, node: NodeId) {
         let epoch = state.session.claim.epoch.next();
         let value = Some(Arc::from(epoch.to_string()));
         let mark = Attribute { number: epoch.get(), node, value };
@@ -48,7 +48,7 @@ impl Evidence {
     }
 
     /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds.
-    pub(in crate::proto) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
+    pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
         let claim = claimed.session.claim;
         let before = claimed.memberships.iter().filter_map(|(_, member)| member.carried).max();
         let succeeds_rival =
@@ -59,7 +59,7 @@ impl Evidence {
     }
 
     /// Judges the claim that has won. `is_away` is true for a polling client between two requests.
-    pub(in crate::proto) fn judge(self, winner: &SessionState, is_away: bool) -> Loss {
+    pub(crate) fn judge(self, winner: &SessionState, is_away: bool) -> Loss {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
         if winner.session.presence != Presence::Attached {

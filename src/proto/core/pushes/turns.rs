@@ -63,17 +63,22 @@ impl<'a> Turns<'a> {
     pub(in crate::proto::core) fn look(&mut self, now: Instant) {
         let Self { core, session } = self;
         let claim = core.replica.session(*session).map(|known| known.claim);
-        let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
-        let progress = core.waits.look(*session, claim, &mut core.peers, &core.replica, now);
-        let Some(progress) = progress else { return };
-        if progress.passed.is_some() || progress.may_read {
+        let Some(claim) =
+            claim.filter(|claim| claim.node == core.id && core.waits.get(*session).is_some())
+        else {
+            return;
+        };
+        let was_asking = core.is_asking(*session);
+        let passed = core.waits.look(*session, claim, &mut core.peers, &core.replica, now);
+        if passed.is_some() || was_asking && !core.is_asking(*session) {
             core.attachments.wake_session(*session);
             core.queues.note_news();
         }
-        if let Some(fence) = &progress.passed {
+        let is_over = core.waits.get(*session).is_none();
+        if let Some(fence) = &passed {
             self.pass(fence, now);
         }
-        if progress.passed.is_some() || progress.is_over {
+        if passed.is_some() || is_over {
             self.announce();
             self.handle_progress(now);
         }
@@ -199,11 +204,11 @@ impl<'a> Turns<'a> {
 
     /// Orders this node's next operations after those of the earlier owners.
     fn pass(&mut self, fence: &Fence, now: Instant) {
-        if !fence.is_handed_over() && self.is_in_doubt(now) {
+        if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
             self.core.waits.confirmed.insert(self.session);
         }
         let Self { core, session } = self;
-        if fence.has_heard_last_owner() {
+        if fence.last_owner.is_some() && fence.handed_over_by() == fence.last_owner {
             core.attachments.note_parting(*session, Parting::Whole);
         }
         let mut followed = fence.awaited.clone();
