@@ -3,13 +3,14 @@
 //! The driver makes no choices and causes no faults. A test decides when time passes, which links
 //! are up, and when a frame is sent and delivered. Every frame is encoded and decoded on its way.
 //!
-//! `restarts.rs`, `small.rs`, `tests/limits.rs` and the fuzzer `schedule` share this driver.
+//! `restarts.rs`, `search.rs`, `small.rs`, `tests/limits.rs` and the fuzzer `schedule` share this driver.
 //! The large simulation does not use it, because each end of its links has its own state.
 
 #![allow(dead_code, reason = "each test uses a part")]
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt,
     time::Instant,
 };
 
@@ -103,11 +104,15 @@ impl Driver {
     /// Delivers the frames that are due at `until`, the earliest first. Each wire keeps its order.
     pub(crate) fn deliver_due(&mut self, until: Instant) {
         loop {
-            let oldest =
-                self.wires.iter().filter_map(|(&wire, frames)| Some((frames.front()?.due, wire)));
+            let oldest = self.oldest().map(|(wire, sent)| (sent.due, wire));
             let Some((_, wire)) = oldest.min().filter(|&(due, _)| due <= until) else { return };
             self.deliver(wire);
         }
+    }
+
+    /// Takes the oldest frame off a wire, without delivering it.
+    pub(crate) fn lose(&mut self, wire: Wire) {
+        self.wires.get_mut(&wire).and_then(VecDeque::pop_front);
     }
 
     /// Runs a node's timer if it is due.
@@ -137,6 +142,11 @@ impl Driver {
         self.wires.keys().copied().collect()
     }
 
+    /// Returns the oldest frame of each wire that has any.
+    pub(crate) fn oldest(&self) -> impl Iterator<Item = (Wire, &InFlight)> {
+        self.wires.iter().filter_map(|(&wire, frames)| Some((wire, frames.front()?)))
+    }
+
     pub(crate) fn is_linked(&self, from: NodeId, to: NodeId) -> bool {
         self.wires.contains_key(&Wire { from, to, lane: Lane::Control })
     }
@@ -148,6 +158,12 @@ pub(crate) struct Wire {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) lane: Lane,
+}
+
+impl fmt::Debug for Wire {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} -> {:?} {:?}", self.from, self.to, self.lane)
+    }
 }
 
 /// A frame on a wire, and its earliest arrival.
