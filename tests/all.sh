@@ -236,8 +236,7 @@ run_everything() {
     set -m # The job gets its own process group, so that it can be ended as a whole.
     (
         renice 19 "$BASHPID" >/dev/null
-        # The model's search does not depend on the library, so it is among the long checks.
-        simulate -- --skip all_rules_hold_in_every_scenario || failed=$?
+        simulate || failed=$?
         [[ $ignored == only ]] || cargo test "${everything[@]}" --doc || failed=$?
         exit "${failed:-0}"
     ) </dev/null >"$log" 2>&1 &

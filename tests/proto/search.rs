@@ -39,7 +39,7 @@ use std::{collections::BTreeMap, env, panic};
 
 use play::Play;
 use rules::{Excuse, Violation};
-use schedule::Schedule;
+use schedule::{Offer, Schedule};
 use stories::{STORIES, Story};
 
 #[test]
@@ -50,7 +50,7 @@ fn every_schedule_keeps_the_rules() {
     let mut all = Findings::default();
     for story in STORIES.iter().filter(is_chosen) {
         let findings = match env::var("SCHEDULE") {
-            Ok(schedule) => replay(story, Schedule::parse(&schedule)),
+            Ok(schedule) => replay(story, &Schedule::parse(&schedule)),
             Err(_) => search(story, deviations),
         };
         findings.print(story);
@@ -63,7 +63,7 @@ fn every_schedule_keeps_the_rules() {
     }
 }
 
-fn replay(story: &Story, schedule: Schedule) -> Findings {
+fn replay(story: &Story, schedule: &Schedule) -> Findings {
     let mut findings = Findings::default();
     findings.play(story, schedule, true);
     findings
@@ -72,11 +72,14 @@ fn replay(story: &Story, schedule: Schedule) -> Findings {
 /// Plays a story with every schedule that has at most so many deviations.
 fn search(story: &Story, deviations: u64) -> Findings {
     let mut findings = Findings::default();
-    let singles = findings.play(story, Schedule::default(), false);
+    let plain = Schedule::default();
+    let offers = findings.play(story, &plain, false);
     if deviations > 0 {
-        let branches = seeds::run(0..singles.len() as u64, |index| {
+        let branches = seeds::run(0..offers.len() as u64, |index| {
             let mut branch = Findings::default();
-            branch.explore(story, singles[index as usize].clone(), deviations - 1);
+            let Offer { deviation, is_minor } = offers[index as usize];
+            let more = if is_minor { 0 } else { deviations - 1 };
+            branch.explore(story, &plain.with(deviation), more);
             branch
         });
         for branch in branches {
@@ -98,28 +101,28 @@ struct Findings {
 
 impl Findings {
     /// Plays a schedule, and all that continue it with up to `more` deviations.
-    fn explore(&mut self, story: &Story, schedule: Schedule, more: u64) {
-        let longer = self.play(story, schedule, false);
+    fn explore(&mut self, story: &Story, schedule: &Schedule, more: u64) {
+        let offers = self.play(story, schedule, false);
         if more > 0 {
-            for schedule in longer {
-                self.explore(story, schedule, more - 1);
+            for offer in offers.into_iter().filter(|offer| !offer.is_minor) {
+                self.explore(story, &schedule.with(offer.deviation), more - 1);
             }
         }
     }
 
-    /// Plays a schedule. Unless it fails, returns the schedules that continue it with one deviation.
-    fn play(&mut self, story: &Story, schedule: Schedule, is_traced: bool) -> Vec<Schedule> {
+    /// Plays a schedule. Unless it fails, returns the deviations that could follow.
+    fn play(&mut self, story: &Story, schedule: &Schedule, is_traced: bool) -> Vec<Offer> {
         self.schedules += 1;
-        let played = panic::catch_unwind(|| Play::new(story, &schedule, is_traced).run());
+        let played = panic::catch_unwind(|| Play::new(story, schedule, is_traced).run());
         match played.unwrap_or_else(|_| Err(Violation::new("no panic", "see above".to_owned()))) {
             Ok(outcome) => {
                 for (excuse, _) in outcome.excused {
                     *self.excused.entry(excuse).or_default() += 1;
                 }
-                outcome.offers.into_iter().map(|deviation| schedule.with(deviation)).collect()
+                outcome.offers
             }
             Err(violation) => {
-                self.failures.push((schedule, violation));
+                self.failures.push((schedule.clone(), violation));
                 Vec::new()
             }
         }

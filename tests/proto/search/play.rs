@@ -17,7 +17,7 @@ use crate::{
     client::{Client, SESSION, key_of, number_of, room},
     network::{A, Millis, NODES, Network},
     rules::{Checked, Excuse, Rules, violated},
-    schedule::{Deviation, Points, Schedule},
+    schedule::{Offer, Points, Schedule},
     stories::{Step, Story, Transport},
 };
 
@@ -56,7 +56,7 @@ struct Handler {
 
 /// The result of a play that has kept all rules.
 pub(crate) struct Outcome {
-    pub(crate) offers: Vec<Deviation>,
+    pub(crate) offers: Vec<Offer>,
     pub(crate) excused: BTreeSet<(Excuse, u64)>,
 }
 

@@ -4,6 +4,8 @@
 //! them. A frame is no point if its wire has carried the same frame before, or if it only serves readers and clocks.
 //! A deviation strikes the frame's lane, link, sender or receiver. One that would strike the same target twice within
 //! a millisecond is tried only at the first of those points.
+//!
+//! There are too many pairs to try all, so a *minor* deviation is only tried alone. See [`is_minor`].
 
 use std::{collections::BTreeSet, fmt};
 
@@ -50,6 +52,13 @@ pub(crate) struct Deviation {
     kind: usize,
 }
 
+/// A deviation that could follow a schedule.
+#[derive(Clone, Copy)]
+pub(crate) struct Offer {
+    pub(crate) deviation: Deviation,
+    pub(crate) is_minor: bool,
+}
+
 /// Deviations, in the order of their points.
 #[derive(Clone, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Schedule(Vec<Deviation>);
@@ -89,19 +98,14 @@ pub(crate) struct Points<'a> {
     /// The frames of the points so far.
     passed: BTreeSet<(Wire, String)>,
     /// The deviations that could follow the schedule's last one.
-    pub(crate) offers: Vec<Deviation>,
-    /// The faults of the latest offers, each with its time and duration.
-    offered: Vec<(Millis, Fault, Millis)>,
+    pub(crate) offers: Vec<Offer>,
+    /// The offers of the latest millisecond.
+    tried: Vec<Tried>,
 }
 
 impl<'a> Points<'a> {
     pub(crate) fn new(schedule: &'a Schedule) -> Self {
-        Self {
-            ahead: &schedule.0,
-            passed: BTreeSet::new(),
-            offers: Vec::new(),
-            offered: Vec::new(),
-        }
+        Self { ahead: &schedule.0, passed: BTreeSet::new(), offers: Vec::new(), tried: Vec::new() }
     }
 
     /// Notes a frame that is about to arrive. Returns the fault that strikes first, and how long it lasts.
@@ -133,26 +137,49 @@ impl<'a> Points<'a> {
     }
 
     fn offer(&mut self, point: usize, wire: Wire, now: Millis) {
-        self.offered.retain(|&(at, ..)| at == now);
+        self.tried.retain(|tried| tried.at == now);
         for (kind, (_, lasts, fault_at)) in KINDS.into_iter().enumerate() {
             let fault = fault_at(wire);
-            let is_new = !self.offered.contains(&(now, fault, lasts));
-            let is_tried = match fault {
-                // The other lanes number their frames, or repeat them anyway.
-                Fault::Loss(_) | Fault::Echo(_) => wire.lane == Lane::Control,
-                // One peer may get what the other never gets.
-                Fault::Crash(_) => is_new || !self.has_offered_lane(wire),
-                _ => is_new,
-            };
-            if is_tried {
-                self.offers.push(Deviation { point, kind });
+            let is_minor = is_minor(fault, lasts, wire.lane);
+            let tried = Tried { at: now, fault, lasts, is_minor, wire };
+            if !self.tried.iter().any(|earlier| earlier.covers(&tried)) {
+                self.offers.push(Offer { deviation: Deviation { point, kind }, is_minor });
+                self.tried.push(tried);
             }
         }
-        self.offered.extend(KINDS.map(|(_, lasts, fault_at)| (now, fault_at(wire), lasts)));
     }
+}
 
-    fn has_offered_lane(&self, wire: Wire) -> bool {
-        self.offered.iter().any(|&(_, fault, _)| fault == Fault::Late(wire))
+/// The fault of an offer.
+struct Tried {
+    at: Millis,
+    fault: Fault,
+    lasts: Millis,
+    is_minor: bool,
+    wire: Wire,
+}
+
+impl Tried {
+    /// Returns whether a later offer of the same millisecond adds nothing to this one.
+    fn covers(&self, later: &Self) -> bool {
+        let is_same = match self.fault {
+            Fault::Loss(_) | Fault::Echo(_) => false,
+            // One peer may get what the other never gets.
+            Fault::Crash(_) => self.fault == later.fault && self.wire == later.wire,
+            _ => self.fault == later.fault && self.lasts == later.lasts,
+        };
+        is_same && (later.is_minor || !self.is_minor)
+    }
+}
+
+/// Returns whether a fault at a frame of this lane differs little from the same fault at a frame nearby.
+fn is_minor(fault: Fault, lasts: Millis, lane: Lane) -> bool {
+    match fault {
+        // The other lanes number their frames, or repeat them anyway.
+        Fault::Loss(_) | Fault::Echo(_) => lane != Lane::Control,
+        Fault::Late(_) => lane == Lane::Progress && lasts == BRIEF,
+        Fault::Pause(_) if lasts == STUMBLE => true,
+        _ => lane == Lane::Progress,
     }
 }
 
