@@ -83,6 +83,11 @@ mutate() {
   add "$1" "src/proto/$2" "$3" "${4:+unit $4}"
 }
 
+# search <story> <rule> <name> <file below src/proto> <perl expression>
+search() {
+  add "search, $2: $3" "src/proto/$4" "$5" "search $1 ${2// /.}"
+}
+
 # whole <test of tests/whole> <rule> <name> <file below src> <perl expression>
 whole() {
   add "${1%%::*}, $2: $3" "src/$4" "$5" "whole $1 ${2// /.}"
@@ -286,6 +291,9 @@ mutate 'a reader is woken only once in a loan' readers/live_topic.rs \
 mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
   's/entry\.to\(\)\.include\(reader\.session\)/true/'
 
+search polls soon 'the right to run pushes depends on one frame' pushing/fence.rs \
+  's/self\.unanswered\.iter\(\)\.map\(\|&\(node, _\)\| node\)\.collect\(\)/Vec::new()/; s/since \+ LONGEST_WAIT/since + Duration::from_secs(3)/'
+
 whole channels::rights rights 'a returning client is not checked again' app/route/rights.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
 whole channels::rights once 'a channel resumes at the end' app/route/channels.rs \
@@ -355,15 +363,22 @@ first_failure() {
   done
 }
 
+# run_search <story> <rule>: fails if a schedule of the story breaks the rule.
+run_search() {
+  STORY=$1 cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test search >search.log 2>&1 || true
+  ! grep -aE "break the rule \"$2\"" search.log
+}
+
 run_script() {
   node tests/clients/seeded/run.mjs --seed "$SEED"
 }
 
-# check [unit TEST | whole TEST RULE | script FILE RULE]: fails if the check notices a fault. The default is the simulation.
+# check [unit TEST | search STORY RULE | whole TEST RULE | script FILE RULE]: fails if the check notices a fault. The default is the simulation.
 check() {
   local status=0
   case ${1:-} in
   unit) cargo test --quiet --target-dir "$target/mutations" --lib "$2" ;;
+  search) run_search "$2" "$3" ;;
   whole) first_failure "$3" cargo test --quiet --target-dir "$target/mutations" --test whole -- --include-ignored "$2" ;;
   script)
     cp "mutated-$MUTATION" "$2"
@@ -379,6 +394,7 @@ cd "$copy"
 sed -i '1i #![allow(warnings)]' src/lib.rs
 # Without a mutation, the copy must build and keep the rules.
 [[ ${checks[*]} != *unit* ]] || check unit proto::
+[[ ${checks[*]} != *search* ]] || cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test search
 [[ ${checks[*]} != *whole* ]] || SEEDS=1 cargo test --quiet --target-dir "$target/mutations" --test whole keys::
 for number in "${!names[@]}"; do
   [[ -n ${checks[number]} ]] || { SEEDS=20 check; break; }
@@ -391,7 +407,7 @@ for number in "${!names[@]}"; do
     missed=$((missed + 1))
   else
     report "${names[number]}" "${by:-$(perl -ne \
-      'if (/\d+ of (\d+) seeds failed, first seed \d+: ([^:]*):/) { print "$2, after $1 seeds"; exit }' log)}"
+      'if (/\d+ of (\d+) seeds failed, first seed \d+: ([^:]*):/) { print "$2, after $1 seeds"; exit } print $1 if /(\d+ break the rule.*):/' log)}"
   fi
 done
 exit "$((missed > 0))"
