@@ -121,6 +121,8 @@ impl Rules {
         for run in &self.runs {
             let rule = if run.number == number {
                 "once"
+            } else if run.is_going(network) && self.is_handled(run.number) {
+                "alone, beside a second run"
             } else if run.is_going(network) {
                 "alone"
             } else if run.number > number && !is_overtaken {
@@ -251,8 +253,11 @@ impl Rules {
 
     /// Returns whether a push still has to be handled.
     fn is_due(&self, number: u64, network: &Network) -> bool {
-        !self.runs.iter().any(|run| run.number == number && run.returned_at.is_some())
-            && !self.is_lost(number, network)
+        !self.is_handled(number) && !self.is_lost(number, network)
+    }
+
+    fn is_handled(&self, number: u64) -> bool {
+        self.runs.iter().any(|run| run.number == number && run.returned_at.is_some())
     }
 
     fn is_lost(&self, number: u64, network: &Network) -> bool {

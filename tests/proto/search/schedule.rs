@@ -120,7 +120,7 @@ impl<'a> Points<'a> {
             return None;
         }
         match self.ahead {
-            [] => self.offer(point, wire, now),
+            [] => self.offer(point, wire, frame, now),
             [next, rest @ ..] if next.point == point => {
                 self.ahead = rest;
                 let (_, lasts, fault_at) = KINDS[next.kind];
@@ -136,10 +136,16 @@ impl<'a> Points<'a> {
         self.ahead.is_empty()
     }
 
-    fn offer(&mut self, point: usize, wire: Wire, now: Millis) {
+    fn offer(&mut self, point: usize, wire: Wire, frame: &Frame, now: Millis) {
         self.tried.retain(|tried| tried.at == now);
         for (kind, (_, lasts, fault_at)) in KINDS.into_iter().enumerate() {
             let fault = fault_at(wire);
+            // Nodes never repeat a forwarded post. They rely on a lane to lose frames only with its link.
+            if fault == Fault::Loss(wire)
+                && matches!(frame, Frame::Post { .. } | Frame::Posted { .. })
+            {
+                continue;
+            }
             let is_minor = is_minor(fault, lasts, wire.lane);
             let tried = Tried { at: now, fault, lasts, is_minor, wire };
             if !self.tried.iter().any(|earlier| earlier.covers(&tried)) {
@@ -195,7 +201,8 @@ fn name_of(frame: &Frame) -> String {
 fn is_incidental(frame: &Frame) -> bool {
     matches!(
         frame,
-        Frame::Awaits { .. }
+        Frame::AnswersQueries
+            | Frame::Awaits { .. }
             | Frame::Confirm
             | Frame::Needs { .. }
             | Frame::Report(_)
