@@ -9,6 +9,7 @@
 //! | soon | within 5 s of the survivors being linked and no lane being late, the next push is acknowledged and begins |
 //! | | a late journal does not count as late, unless its sender has had the session or must pass on operations |
 //! | third node | it takes at most 1 s if all faults have struck one node that has had nothing to do with the client |
+//! | | this ends when that node returns from a false death |
 //! | kept | the client's only live connection is not ended for good, and each node resumes its session |
 //! | rest | in the end no survivor has an open push, and all name the same owner |
 //!
@@ -57,6 +58,8 @@ pub(crate) struct Rules {
     /// The latest claim of each node.
     claims: BTreeMap<NodeId, Stamp>,
     rifts: BTreeMap<(NodeId, NodeId), Rift>,
+    /// True once a node has returned from a false death. It may have adopted the session, so the owner must ask it.
+    has_returned: bool,
     /// True if a fault lets pushes wait.
     is_disturbed: bool,
     /// When that was last so.
@@ -170,6 +173,7 @@ impl Rules {
                 let claims =
                     [a, b].iter().filter_map(|node| self.claims.get(node)).copied().collect();
                 *rift = Rift::Healed { at: network.now, claims };
+                self.has_returned = true;
             }
         }
     }
@@ -271,7 +275,8 @@ impl Rules {
     /// Returns whether all faults so far have struck one node that has had nothing to do with the client.
     fn has_bystander(&self, network: &Network) -> bool {
         let mut bystanders = NODES.into_iter().filter(|node| !self.involved.contains(node));
-        bystanders.any(|node| network.history.iter().all(|(fault, _)| fault.concerns(node)))
+        !self.has_returned
+            && bystanders.any(|node| network.history.iter().all(|(fault, _)| fault.concerns(node)))
     }
 
     fn may_wait(&self, network: &Network) -> bool {
