@@ -156,6 +156,19 @@ impl Cluster {
         self.network.cut(from, to);
     }
 
+    /// Limits each lane from one node to another, until the cluster is [healed](Self::heal).
+    #[doc(hidden)]
+    pub fn narrow(&self, from: usize, to: usize, bytes_per_second: u32) {
+        self.network.narrow(from, to, bytes_per_second);
+    }
+
+    /// Ends the link between two nodes, which then make a new one.
+    #[doc(hidden)]
+    pub fn reset_link(&self, a: usize, b: usize) {
+        let _guard = self.runtime.enter();
+        self.network.reset_link(a, b);
+    }
+
     /// Ends all partitions and cuts.
     pub fn heal(&self) {
         self.network.heal();

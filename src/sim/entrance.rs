@@ -26,6 +26,11 @@ impl Entrance {
         machine.serve(connection);
         true
     }
+
+    /// Returns whether a link carries frames between each two running nodes.
+    pub fn is_linked(&self) -> bool {
+        self.0.is_linked()
+    }
 }
 
 impl fmt::Debug for Entrance {

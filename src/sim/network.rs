@@ -54,6 +54,8 @@ struct State {
     machines: Vec<Option<Arc<Machine>>>,
     /// The blocked directions, as (from, to) places. A place is a node's index, and survives restarts.
     cuts: BTreeSet<(usize, usize)>,
+    /// The narrow directions, with the time that each of their lanes takes for a byte.
+    narrow: BTreeMap<(usize, usize), Duration>,
     links: BTreeMap<(usize, usize), Link>,
     /// What each node believes of each other node.
     views: BTreeMap<(NodeId, NodeId), View>,
@@ -84,6 +86,7 @@ impl Network {
             dice: Dice::new(seed),
             machines: vec![None; nodes],
             cuts: BTreeSet::new(),
+            narrow: BTreeMap::new(),
             links: pairs.map(|pair| (pair, Link::default())).collect(),
             views: BTreeMap::new(),
         };
@@ -139,15 +142,33 @@ impl Network {
         self.changed.notify_waiters();
     }
 
+    /// Limits each lane from the node with the index `from` to the one with the index `to`.
+    pub(super) fn narrow(&self, from: usize, to: usize, bytes_per_second: u32) {
+        self.state.lock().narrow.insert((from, to), Duration::from_secs(1) / bytes_per_second);
+    }
+
+    /// Ends the link between two nodes, with the frames that are under way. Both nodes notice that at once.
+    pub(super) fn reset_link(&self, a: usize, b: usize) {
+        let mut state = self.state.lock();
+        let link = state.links.get_mut(&(a.min(b), a.max(b))).expect("both nodes exist");
+        link.generation += 1;
+        link.due = None;
+        let lost = link.between.take();
+        drop(state);
+        self.changed.notify_waiters();
+        self.report_lost(lost);
+    }
+
     /// Unblocks the traffic from and to one node.
     pub(super) fn reconnect(&self, place: usize) {
         self.state.lock().cuts.retain(|&(from, to)| from != place && to != place);
         self.changed.notify_waiters();
     }
 
-    /// Unblocks everything.
+    /// Unblocks and widens everything.
     pub(super) fn heal(&self) {
         self.state.lock().cuts.clear();
+        self.state.lock().narrow.clear();
         self.changed.notify_waiters();
     }
 
@@ -155,6 +176,15 @@ impl Network {
     pub(super) fn is_whole(&self) -> bool {
         let state = self.state.lock();
         state.links.values().all(|link| link.between.is_some())
+    }
+
+    /// Returns whether a link carries frames between each two running nodes.
+    pub(super) fn is_linked(&self) -> bool {
+        let state = self.state.lock();
+        state.links.iter().all(|(&(a, b), link)| {
+            let both_run = state.machines[a].is_some() && state.machines[b].is_some();
+            !both_run || link.between.is_some() && link.between == state.reach_each_other((a, b))
+        })
     }
 
     /// Returns a random latency for a frame.
@@ -180,6 +210,14 @@ impl Network {
             }
             changed.await;
         }
+    }
+
+    /// Waits until a frame has passed a direction, if that is narrow.
+    async fn squeeze(&self, way: (usize, usize), bytes: usize) {
+        let Some(per_byte) = self.state.lock().narrow.get(&way).copied() else { return };
+        let widened = self.until(|| !self.state.lock().narrow.contains_key(&way));
+        let time = per_byte * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let _ = tokio::time::timeout(time, widened).await;
     }
 
     /// Returns the node with this id, unless it has crashed.
@@ -232,16 +270,21 @@ impl Network {
         let machines = state.machines.clone();
         drop(state);
         self.changed.notify_waiters();
-        for (node, other) in lost.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
-            if let Some(machine) = self.find(node) {
-                machine.hub.with(|core, _| core.handle_link_down(other));
-            }
-        }
+        self.report_lost(lost);
         for (pair, generation, ..) in made {
             if let (Some(a), Some(b)) = (&machines[pair.0], &machines[pair.1]) {
                 a.meet(b);
                 b.meet(a);
                 make_links(self, pair, generation, [a, b]);
+            }
+        }
+    }
+
+    /// Notifies both ends of each of these links that it is down.
+    fn report_lost(&self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
+        for (node, other) in links.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
+            if let Some(machine) = self.find(node) {
+                machine.hub.with(|core, _| core.handle_link_down(other));
             }
         }
     }
@@ -399,6 +442,7 @@ async fn deliver(wire: Wire, hub: Arc<Hub>, from: NodeId, mut parcels: mpsc::Rec
     let Wire { network, way, generation, .. } = wire;
     while let Some((arrives, bytes)) = parcels.recv().await {
         sleep_until(arrives.into()).await;
+        network.squeeze(way, bytes.len()).await;
         let is_lost = || network.generation(way) != generation;
         network.until(|| is_lost() || !network.state.lock().cuts.contains(&way)).await;
         if is_lost() {
