@@ -34,8 +34,8 @@ fn a_seed_always_gives_the_same_story() {
 
 fn live_here(seed: u64) {
     let record = crate::record::live(seed, story::live);
-    let record = record.lock();
-    let broken = rules::broken(&record);
+    let mut record = record.lock();
+    let broken = rules::broken(&mut record);
     if !broken.is_empty() {
         println!("\n{}", record.steps.join("\n"));
         for what in broken.iter().take(20) {
@@ -44,5 +44,6 @@ fn live_here(seed: u64) {
         panic!("seed {seed} breaks a rule");
     }
     let counts = record.counts.iter().map(|(what, count)| format!("{what}={count}"));
+    let counts = counts.chain(record.excuses.counts());
     println!("\n{}{}", crate::LIVED, counts.collect::<Vec<_>>().join(" "));
 }

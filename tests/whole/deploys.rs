@@ -33,7 +33,7 @@ fn ready_age_and_gap_hold_through_any_deploys() {
         return hold_rules(
             "deploys::ready_age_and_gap_hold_through_any_deploys",
             6,
-            &["replaced", "received", "streams"],
+            &["replaced", "received", "streams", "pushes"],
         );
     };
     simulate(seed, story::live).lock().unwrap().conclude();

@@ -1,4 +1,4 @@
-//! The lines between devices and nodes. They delay bytes, and can be cut or stalled.
+//! The lines between devices and nodes. They delay bytes, and can be cut, abandoned or stalled.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,9 @@ use std::{
 
 use exosphere::sim::Entrance;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split},
+    io::{
+        AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split,
+    },
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
@@ -36,8 +38,30 @@ struct State {
     stalled: Option<usize>,
     /// The nodes that are out of reach.
     barred: BTreeSet<usize>,
-    /// The open connections, with their nodes.
-    open: Vec<(usize, CancellationToken)>,
+    open: Vec<Connection>,
+    /// The nodes that have got a connection since the last call of [`Line::take_nodes`].
+    dialed: BTreeSet<usize>,
+}
+
+struct Connection {
+    node: usize,
+    /// Cancelled when the connection ends.
+    cut: CancellationToken,
+    /// Cancelled if only the device learns of that end.
+    abandoned: CancellationToken,
+}
+
+impl State {
+    /// Returns the node that gets a connection which the device has meant for `dialed`.
+    fn choose(&mut self, dialed: usize) -> usize {
+        let Some(next) = self.next_node else { return dialed };
+        let mut in_turn = (next..next + self.nodes).map(|node| node % self.nodes);
+        // As nginx does, the balancer of requests passes over a node that is out of reach.
+        let node = in_turn.find(|node| !self.is_per_request || !self.barred.contains(node));
+        let node = node.unwrap_or(next);
+        self.next_node = Some((node + 1) % self.nodes);
+        node
+    }
 }
 
 impl Line {
@@ -47,30 +71,49 @@ impl Line {
         Self { entrance, state: Arc::new(Mutex::new(state)) }
     }
 
-    pub(crate) fn connect(&self, mut node: usize) -> io::Result<DuplexStream> {
+    pub(crate) fn connect(&self, dialed: usize) -> io::Result<DuplexStream> {
         let mut state = self.state.lock().unwrap();
-        let nodes = state.nodes;
-        if let Some(next) = &mut state.next_node {
-            node = std::mem::replace(next, (*next + 1) % nodes);
-        }
+        let node = state.choose(dialed);
         let (device, near) = duplex(BUFFER_BYTES);
         let (far, served) = duplex(BUFFER_BYTES);
         if state.is_down || state.barred.contains(&node) || !self.entrance.accept(node, served) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let cut = CancellationToken::new();
-        state.open.push((node, cut.clone()));
+        let abandoned = CancellationToken::new();
+        state.open.retain(|connection| !connection.cut.is_cancelled());
+        state.open.push(Connection { node, cut: cut.clone(), abandoned: abandoned.clone() });
+        state.dialed.insert(node);
         let line = self.clone();
         crate::spawn(async move {
-            let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
+            let (from_near, to_near) = split(near);
+            let (mut from_far, mut to_far) = split(far);
             tokio::select! {
                 biased;
                 () = cut.cancelled() => {}
-                _ = line.carry(node, from_near, to_far) => {}
-                _ = line.carry(node, from_far, to_near) => {}
+                _ = line.carry(node, from_near, &mut to_far) => {}
+                _ = line.carry(node, &mut from_far, to_near) => {}
+            }
+            cut.cancel();
+            if abandoned.is_cancelled() {
+                let _ = copy(&mut from_far, &mut sink()).await;
             }
         });
         Ok(device)
+    }
+
+    /// Returns whether the live nodes are linked.
+    pub(crate) fn are_nodes_linked(&self) -> bool {
+        self.entrance.is_linked()
+    }
+
+    /// Returns the nodes to which the device has had a connection since the last call.
+    pub(crate) fn take_nodes(&self) -> BTreeSet<usize> {
+        let mut state = self.state.lock().unwrap();
+        let mut nodes = std::mem::take(&mut state.dialed);
+        let open = state.open.iter().filter(|connection| !connection.cut.is_cancelled());
+        nodes.extend(open.map(|connection| connection.node));
+        nodes
     }
 
     /// Lets a balancer, if there is one, send each request to the next of these nodes.
@@ -89,8 +132,17 @@ impl Line {
     pub(crate) fn cut(&self, is_down: bool) {
         let mut state = self.state.lock().unwrap();
         state.is_down = is_down;
-        for (_, cut) in state.open.drain(..) {
-            cut.cancel();
+        for connection in state.open.drain(..) {
+            connection.cut.cancel();
+        }
+    }
+
+    /// Cuts the connections to a node, which never learns of that. What it writes to them is lost.
+    pub(crate) fn abandon(&self, node: usize) {
+        let mut state = self.state.lock().unwrap();
+        for connection in state.open.extract_if(.., |connection| connection.node == node) {
+            connection.abandoned.cancel();
+            connection.cut.cancel();
         }
     }
 
@@ -106,8 +158,8 @@ impl Line {
             return;
         }
         state.barred.insert(node);
-        for (_, cut) in state.open.extract_if(.., |(to, _)| *to == node) {
-            cut.cancel();
+        for connection in state.open.extract_if(.., |connection| connection.node == node) {
+            connection.cut.cancel();
         }
     }
 

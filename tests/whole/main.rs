@@ -7,6 +7,7 @@
 //! | variable | what it does |
 //! |---|---|
 //! | `SEED=n` | runs only this seed, in this process, and prints a summary |
+//! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes or keys, also if it passes |
 //! | `MACHINES=n` | sets the number of machines |
 //! | `SEEDS=n` | sets the number of seeds; 12 by default |
 //! | `FIRST=n` | sets the first seed; 0 by default |
@@ -27,6 +28,8 @@ mod deploys;
 mod dice;
 mod entropy;
 #[cfg(all(feature = "client", feature = "sim"))]
+mod excuses;
+#[cfg(all(feature = "client", feature = "sim"))]
 mod keys;
 mod licensed;
 #[cfg(all(feature = "client", feature = "sim"))]
@@ -38,6 +41,8 @@ mod reader;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod record;
 mod silence;
+#[cfg(feature = "client")]
+mod soon;
 mod story;
 mod timings;
 
@@ -164,6 +169,9 @@ fn run_alone(test: &str, seed: u64, variables: &[(&str, &str)]) -> Result<String
 /// The prefix of the line with the summary of a run.
 const LIVED: &str = "lived: ";
 
+/// The prefix of the counts in such a summary that say how much an excuse has covered.
+const EXCUSED: &str = "excused:";
+
 /// Goal: after any faults all nodes have the same state, and every reader has received what was promised.
 ///
 /// Method: many seeds. Each runs 3 to 6 machines for three quarters of a minute, while all of them publish.
@@ -192,7 +200,12 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
 fn hold_rules(test: &str, usual: u64, counted: &[&str]) {
     let seeds = variable("SEEDS").unwrap_or(usual);
     let (seen, failed) = for_each_seed(seeds, |seed| run_alone(test, seed, &[]));
+    let (excused, seen): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        seen.into_iter().partition(|(what, _)| what.starts_with(EXCUSED));
     println!("{seeds} seeds: {seen:?}");
+    for (excuse, covered) in excused {
+        println!("{excuse} {covered}");
+    }
     let mut by_rule = BTreeMap::<&str, Vec<u64>>::new();
     for (seed, said) in &failed {
         for line in said.lines().filter_map(|line| line.strip_prefix("broken: ")) {

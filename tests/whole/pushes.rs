@@ -1,12 +1,13 @@
 //! Goal: each acknowledged push runs once and in order, wherever its client goes.
 //!
 //! Method: each seed runs nodes of `exosphere::sim`, and real clients that move between them. Their handlers take up to
-//! 5 s, fail, or ask their clients. `story.rs` draws the actions, and `rules.rs` checks the record of all runs. In half of
-//! the seeds, nodes also crash and freeze.
+//! 5 s, fail, or ask their clients. `story.rs` draws the actions, and `rules.rs` checks the record of all runs. In three
+//! of four seeds, nodes and links also fail, and the room stays busy: `faults.rs` says what that excuses.
 //!
 //! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 8.
 
 mod device;
+mod faults;
 mod rules;
 mod site;
 mod story;
@@ -20,7 +21,7 @@ fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
         None => hold_rules(
             "pushes::each_push_runs_once_and_in_order_wherever_its_client_goes",
             8,
-            &["runs", "moves", "signouts", "opened", "told", "crashes", "freezes"],
+            story::COUNTED,
         ),
     }
 }

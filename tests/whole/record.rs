@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, panic, thread, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{dice::Dice, entropy, now};
+use crate::{dice::Dice, entropy, excuses::Excuses, now};
 
 /// What has happened in a run.
 #[derive(Default)]
@@ -13,6 +13,7 @@ pub(crate) struct Steps {
     steps: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
     broken: Vec<String>,
+    pub(crate) excuses: Excuses,
 }
 
 impl Steps {
@@ -35,12 +36,23 @@ impl Steps {
         }
     }
 
+    /// Notes that `subject` has broken a rule, and that an excuse covers it.
+    pub(crate) fn excuse(&mut self, excuse: &'static str, subject: impl ToString, what: String) {
+        let millis = self.now().as_millis();
+        self.steps.push(format!("{millis:7} excused as {excuse}: {what}"));
+        self.excuses.cover(excuse, subject);
+    }
+
     /// Prints the counts, or fails with the steps.
     pub(crate) fn conclude(&self) {
         if !self.broken.is_empty() {
             panic!("\n{}\nbroken: {}", self.steps.join("\n"), self.broken.join("\nbroken: "));
         }
+        if crate::variable("STEPS").is_some() {
+            println!("\n{}", self.steps.join("\n"));
+        }
         let counts = self.counts.iter().map(|(what, count)| format!("{what}={count}"));
+        let counts = counts.chain(self.excuses.counts());
         println!("\n{}{}", crate::LIVED, counts.collect::<Vec<_>>().join(" "));
     }
 }

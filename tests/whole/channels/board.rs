@@ -2,8 +2,8 @@
 //! its rows. The list is also restored from backups, and made again.
 //!
 //! The rule "state": what a device shows as confirmed is a window of the database at one version, without a hole. At rest,
-//! that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice. The mix may
-//! stay only in a row whose change has used a version again, and was never published.
+//! that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice, and until its
+//! next epoch. The mix may stay only in a row whose change has used a version again, and was never published.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -49,8 +49,8 @@ pub(super) struct Board {
     earlier: Vec<(u64, Vec<Row>)>,
     /// The version and the row of each item, for a handler that runs again.
     handled: BTreeMap<u64, (u64, Row)>,
-    /// The lowest version that the list has gone back to.
-    restored: Option<u64>,
+    /// The versions that the list has gone back to without a new epoch.
+    restored: Vec<u64>,
     /// The row of each item that has used a version again, until it is published.
     unseen: BTreeMap<u64, i64>,
     pub(super) lists: [Option<List>; 4],
@@ -79,13 +79,19 @@ impl Board {
         if has_epoch {
             self.now.0 = self.earlier.len() as u64 * EPOCH + self.now.0 % EPOCH;
         } else {
-            self.restored = self.restored.into_iter().chain([self.now.0]).min();
+            self.restored.push(self.now.0);
         }
     }
 
     fn has_had(&self, list: &List) -> bool {
-        self.restored.is_some_and(|restored| list.confirmed().0 > restored)
-            || self.earlier.iter().chain([&self.now]).any(|database| is_window(list, database))
+        self.earlier.iter().chain([&self.now]).any(|database| is_window(list, database))
+    }
+
+    /// Returns whether a version follows a restore within its epoch.
+    fn may_be_mixed(&self, version: u64) -> bool {
+        self.restored
+            .iter()
+            .any(|&restored| restored < version && restored / EPOCH == version / EPOCH)
     }
 }
 
@@ -140,13 +146,24 @@ pub(super) async fn watch(
     let Ok(mut list) = following.await else { return }; // The database was away for too long.
     record.lock().count("followers").board.lists[device] = Some(list.clone());
     loop {
-        let is_true = record.lock().board.has_had(&list);
-        record.lock().check(is_true, &format!("state: device {device} has {:?}", list.confirmed()));
+        check_shown(&mut record.lock(), device, &list);
         if let Err(why) = list.changed().await {
             return record
                 .lock()
                 .check(false, &format!("state: device {device} stops following: {why}"));
         }
+    }
+}
+
+fn check_shown(record: &mut Record, device: usize, list: &List) {
+    if record.board.has_had(list) {
+        return;
+    }
+    let (version, rows) = list.confirmed();
+    if record.board.may_be_mixed(version) {
+        record.excuses.cover("reused", version);
+    } else {
+        record.check(false, &format!("state: device {device} has {rows:?} at version {version}"));
     }
 }
 

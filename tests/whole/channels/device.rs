@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use exosphere::{
     Older,
-    client::{Channel, Client, Event, SubscribeError},
+    client::{Channel, Client, ConnectionState, Event, SubscribeError},
     id::SessionId,
 };
 use futures_util::{SinkExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
-    time::{sleep, timeout},
+    time::{interval, sleep, timeout},
 };
 use tokio_tungstenite::{client_async, tungstenite::client::IntoClientRequest};
 
@@ -22,7 +22,7 @@ use super::{
     rules::Paging,
     site::{ARCHIVE, STAFF, Shared, USERS},
 };
-use crate::lines::Line;
+use crate::{lines::Line, soon::TICK};
 
 /// What a user does.
 #[derive(Debug)]
@@ -46,6 +46,7 @@ pub(super) struct Device {
     number: usize,
     user: &'static str,
     record: Shared,
+    line: Line,
     client: Client,
     /// The channels, or `None` while the node has not answered.
     channels: BTreeMap<&'static str, Option<Channel>>,
@@ -60,8 +61,8 @@ impl Device {
         record: &Shared,
     ) -> mpsc::UnboundedSender<Command> {
         let urls = (0..3).map(|node| format!("ws://127.0.0.1:{}/live", 1 + (number + node) % 3));
-        let line = line.clone();
-        let dial = move |port: u16| line.connect(usize::from(port) - 1);
+        let dialer = line.clone();
+        let dial = move |port: u16| dialer.connect(usize::from(port) - 1);
         let mut builder = Client::builder(urls).header("user", user).dial_with(dial);
         if polls {
             builder = builder.long_polling_only();
@@ -75,22 +76,36 @@ impl Device {
         let following = client.follow_list(BOARD, 2, |row: &board::Row| row.n, board::apply);
         crate::spawn(board::watch(number, following, record.clone()));
         let (channels, subscribing) = Default::default();
-        let device = Self { number, user, record: record.clone(), client, channels, subscribing };
+        let device = Self {
+            number,
+            user,
+            record: record.clone(),
+            line: line.clone(),
+            client,
+            channels,
+            subscribing,
+        };
         let (commands, received) = mpsc::unbounded_channel();
         crate::spawn(device.run(received));
         commands
     }
 
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+        let mut ticks = interval(TICK);
         loop {
             tokio::select! {
                 biased;
                 Some((name, result)) = self.subscribing.next() => self.handle_subscribed(name, result),
                 Some(event) = self.client.next() => self.handle_event(event),
                 Some(command) = commands.recv() => self.obey(command),
-                else => return,
+                _ = ticks.tick() => self.watch(),
             }
         }
+    }
+
+    fn watch(&self) {
+        let is_connected = self.client.state() == ConnectionState::Connected;
+        self.record.lock().watch(self.number, self.line.are_nodes_linked(), is_connected);
     }
 
     fn topic(&self, name: &str) -> String {

@@ -6,13 +6,25 @@
 //! | once | A channel gets its history and then every message once, in its publisher's order. No gap is false. |
 //! | outcome | Each push goes to its topic. It is handled, or its client is told that it was not. |
 //! | share | What a greedy user does costs others no message. |
+//! | soon | While its guard works, a subscription is answered within 5 s: see `soon.rs`. |
+//! | session | A client keeps its session unless it is away for as long as that lasts. |
+//!
+//! | excuse | what it allows |
+//! |---|---|
+//! | `twin` | A node that was cut off and a peer have both handled a push. The older pages of a channel that opened in that partition lack it. |
+//! | `expired` | The news of a failed push ends with its session, if the client has left before it could get that news. |
+//! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use exosphere::id::SessionId;
+use exosphere::{NodeId, Session, id::SessionId};
 use tokio::time::Instant;
 
-use super::site::{Health, Right, STAFF, millis_since};
+use super::site::{Health, Right, SESSION_KEPT, STAFF, millis_since};
+use crate::{
+    excuses::Excuses,
+    soon::{Absence, Moment, SOON, Wait},
+};
 
 /// Milliseconds of virtual time since the beginning of the run.
 type Millis = u64;
@@ -36,6 +48,9 @@ pub(super) struct Record {
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// The history of each topic at the end.
     pub(super) kept: BTreeMap<String, BTreeSet<String>>,
+    pub(super) excuses: Excuses,
+    /// The present partition, if there is one.
+    partition: Option<Partition>,
     broken: Vec<String>,
     /// Each right of a user in a topic, with the time from which it held.
     rights: BTreeMap<(String, String), Vec<(Millis, Right)>>,
@@ -50,11 +65,35 @@ pub(super) struct Record {
     readings: Vec<Reading>,
 }
 
+/// A node is cut off from its peers.
+#[derive(Clone, Copy, Eq, PartialEq)]
+struct Partition {
+    node: NodeId,
+    since: Millis,
+}
+
 struct DeviceRecord {
     user: &'static str,
     session: SessionId,
     cuts: Vec<Millis>,
-    expiries: Vec<Millis>,
+    absence: Absence,
+    /// When it last lost its connection.
+    left_at: Millis,
+    expiries: Vec<Expiry>,
+}
+
+/// A device has lost its connection at `left_at`, and has got a new session at `at`.
+struct Expiry {
+    left_at: Millis,
+    at: Millis,
+}
+
+/// A run of a handler.
+#[derive(Clone, Copy)]
+struct Handling {
+    session: SessionId,
+    node: NodeId,
+    at: Millis,
 }
 
 struct Published {
@@ -69,10 +108,9 @@ struct Push {
     topic: String,
     at: Millis,
     is_acknowledged: Option<bool>,
-    /// The first session for which a handler has had it.
-    handled_for: Option<SessionId>,
-    /// True if a handler has had it again during a partition.
-    has_twin: bool,
+    first_handling: Option<Handling>,
+    /// The partition in which both sides have handled it.
+    twin_of: Option<Partition>,
     is_told: bool,
 }
 
@@ -82,7 +120,9 @@ struct Reading {
     topic: String,
     history: usize,
     asked_at: Millis,
-    began_in_partition: bool,
+    began_in: Option<Partition>,
+    /// `None` once it is answered, or if the guard has failed meanwhile. The client then pauses between its attempts.
+    wait: Option<Wait>,
     confirmed_at: Option<Millis>,
     is_open: bool,
     received: Vec<String>,
@@ -120,7 +160,48 @@ impl Record {
     }
 
     pub(super) fn add_device(&mut self, user: &'static str, session: SessionId) {
-        self.devices.push(DeviceRecord { user, session, cuts: Vec::new(), expiries: Vec::new() });
+        self.devices.push(DeviceRecord {
+            user,
+            session,
+            cuts: Vec::new(),
+            absence: Absence::default(),
+            left_at: 0,
+            expiries: Vec::new(),
+        });
+    }
+
+    pub(super) fn begin_partition(&mut self, node: NodeId) {
+        self.partition = Some(Partition { node, since: self.now() });
+    }
+
+    pub(super) fn end_partition(&mut self) {
+        self.partition = None;
+    }
+
+    /// Looks at a device, once in every tick.
+    pub(super) fn watch(&mut self, device: usize, are_linked: bool, is_connected: bool) {
+        if !is_connected && self.devices[device].absence.is_over() {
+            self.devices[device].left_at = self.now();
+        }
+        self.devices[device].absence.pass(is_connected);
+        let moment = Moment::new(are_linked, is_connected);
+        let mut overdue = Vec::new();
+        for reading in self.readings.iter_mut().filter(|reading| reading.device == device) {
+            if !reading.is_open || matches!(self.health, Health::RefusesForNow | Health::Panics) {
+                reading.wait = None;
+            }
+            if let Some(wait) = &mut reading.wait
+                && wait.pass(moment.unless(self.health == Health::Slow))
+            {
+                overdue.push(reading.topic.clone());
+            }
+        }
+        for topic in overdue {
+            self.check(
+                false,
+                &format!("soon: device {device} waits for {topic} for over {SOON:?}"),
+            );
+        }
     }
 
     pub(super) fn session_of(&self, device: usize) -> SessionId {
@@ -134,7 +215,10 @@ impl Record {
 
     pub(super) fn expire(&mut self, device: usize, session: SessionId) {
         let now = self.count("expired").now();
-        self.devices[device].expiries.push(now);
+        let left_at = self.devices[device].left_at;
+        self.devices[device].expiries.push(Expiry { left_at, at: now });
+        let is_due = self.devices[device].absence.take_expiry(SESSION_KEPT);
+        self.check(is_due, &format!("session: device {device} loses its session"));
         self.devices[device].session = session;
         // The application's own join begins anew with each session.
         if self.open(device, STAFF).is_some() {
@@ -238,7 +322,8 @@ impl Record {
             topic: topic.to_owned(),
             history,
             asked_at: self.now(),
-            began_in_partition: self.counts.get("partitions") > self.counts.get("heals"),
+            began_in: self.partition,
+            wait: Some(Wait::default()),
             confirmed_at: None,
             is_open: true,
             received: Vec::new(),
@@ -250,6 +335,7 @@ impl Record {
         let now = self.now();
         let Some(reading) = self.open(device, topic) else { return };
         reading.confirmed_at = Some(now);
+        reading.wait = None;
         let since = reading.asked_at;
         let may = self.has_had(device, topic, since, Right::Read);
         self.check(may, &format!("rights: device {device} subscribes to {topic}"));
@@ -320,8 +406,8 @@ impl Record {
             topic,
             at,
             is_acknowledged: None,
-            handled_for: None,
-            has_twin: false,
+            first_handling: None,
+            twin_of: None,
             is_told: false,
         };
         self.pushes.insert(text.to_owned(), push);
@@ -335,14 +421,22 @@ impl Record {
     ///
     /// A push that was not acknowledged when its session expired comes again in the next one. Only the application can
     /// tell that it is the same.
-    pub(super) fn handle(&mut self, text: &str, by: (&str, SessionId), topic: &str) -> bool {
-        let (user, session) = by;
+    pub(super) fn handle(&mut self, text: &str, session: &Session) -> bool {
+        let user = session.principal().unwrap().as_str();
+        let topic = session.path().as_str();
+        let node = session.cluster().node();
+        let handling = Handling { session: session.id(), node, at: self.now() };
         self.count("handled").step(format!("the handler of {topic} gets {text} of {user}"));
         let is_fleeting = text.starts_with('~');
         let push = self.pushes.get_mut(text).unwrap();
-        let was_handled = push.handled_for.is_some();
-        push.has_twin |= was_handled && self.counts.get("partitions") > self.counts.get("heals");
-        let is_first_session = *push.handled_for.get_or_insert(session) == session;
+        let was_handled = push.first_handling.is_some();
+        let first = *push.first_handling.get_or_insert(handling);
+        if let Some(partition) = self.partition
+            && (first.node == partition.node) != (node == partition.node)
+        {
+            push.twin_of = Some(partition);
+        }
+        let is_first_session = first.session == handling.session;
         let (device, is_there) = (push.device, push.topic == topic);
         let mut since = push.at.saturating_sub(if is_fleeting { REUSE + DECIDING } else { 0 });
         // `ready` is asked once for a connection.
@@ -368,20 +462,26 @@ impl Record {
         self.check(is_its, &format!("outcome: device {device} is told of {text} in {topic}"));
     }
 
-    fn check_push(&self, text: &str, push: &Push) -> Option<String> {
+    fn check_push(&self, text: &str, push: &Push, excuses: &mut Excuses) -> Option<String> {
         let Push { device, topic, at, .. } = push;
-        let has_expired = self.devices[*device].expiries.iter().any(|expiry| expiry >= at);
         let fails = text.ends_with('!');
-        // The news of a failure or a refusal ends with its session.
+        let expiry = self.devices[*device].expiries.iter().find(|expiry| expiry.at >= *at);
+        let has_left_before_news = expiry.is_some_and(|expiry| {
+            push.first_handling.is_none_or(|first| expiry.left_at <= first.at + DECIDING)
+        });
         let is_untold =
-            has_expired && (fails || self.has_lacked(*device, topic, *at, Right::Write));
+            has_left_before_news && (fails || self.has_lacked(*device, topic, *at, Right::Write));
         let is_kept = self.kept[topic].contains(text);
         let is_told = push.is_told;
         let what = match push.is_acknowledged {
             _ if text.starts_with('~') => return None,
             None => "is never acknowledged",
-            Some(false) if push.handled_for.is_some() => "is refused, and handled",
-            Some(true) if !is_kept && !is_told && !is_untold => "is lost in silence",
+            Some(false) if push.first_handling.is_some() => "is refused, and handled",
+            Some(true) if !is_kept && !is_told && is_untold => {
+                excuses.cover("expired", text);
+                return None;
+            }
+            Some(true) if !is_kept && !is_told => "is lost in silence",
             Some(true) if !is_kept && is_told && !fails => {
                 if self.has_lacked(*device, topic, *at, Right::Write) {
                     return None;
@@ -396,7 +496,7 @@ impl Record {
 
 /// The rule "once".
 impl Record {
-    fn check_reading(&self, reading: &Reading) -> Option<String> {
+    fn check_reading(&self, reading: &Reading, excuses: &mut Excuses) -> Option<String> {
         let Reading { device, topic, .. } = reading;
         let received: Vec<_> =
             reading.older.iter().flatten().chain(&reading.received).cloned().collect();
@@ -409,15 +509,18 @@ impl Record {
         let is_kept = |message: &&Published| self.kept[topic].contains(&message.text);
         // A node may keep the other side's twin of an older message, which is not before the channel's start.
         let is_in_no_page = |Published { text, at, .. }: &Published| {
-            let has_twin = self.pushes.get(text).is_some_and(|push| push.has_twin);
-            has_twin
-                && reading.began_in_partition
+            let twin_of = self.pushes.get(text).and_then(|push| push.twin_of);
+            twin_of.is_some()
+                && reading.began_in == twin_of
                 && *at < reading.asked_at
                 && reading.older.is_some()
                 && !received.contains(text)
         };
-        let all: Vec<_> =
-            self.messages.iter().filter(is_kept).filter(|it| !is_in_no_page(it)).collect();
+        let (twins, all): (Vec<_>, Vec<_>) =
+            self.messages.iter().filter(is_kept).partition(|message| is_in_no_page(message));
+        for twin in twins {
+            excuses.cover("twin", &twin.text);
+        }
         for publisher in all.iter().map(|message| &message.publisher).collect::<BTreeSet<_>>() {
             let own = all.iter().filter(|message| message.publisher == *publisher);
             let own: Vec<_> = own.map(|message| &message.text).collect();
@@ -443,15 +546,21 @@ impl Record {
 }
 
 /// Returns the rules that a finished run has broken.
-pub(super) fn broken(record: &Record) -> Vec<String> {
+pub(super) fn broken(record: &mut Record) -> Vec<String> {
+    let mut excuses = std::mem::take(&mut record.excuses);
+    excuses.list(&["twin", "expired", "reused"]);
     let of_nodes = record.messages.iter().filter(|message| message.publisher.starts_with('n'));
     let lost = of_nodes.filter(|message| !record.kept[&message.topic].contains(&message.text));
     let lost = lost.take(1).map(|message| format!("share: {} has lost its history", message.topic));
-    let pushes = record.pushes.iter().filter_map(|(text, push)| record.check_push(text, push));
-    let readings = record.readings.iter().filter_map(|reading| record.check_reading(reading));
-    lost.chain(pushes)
-        .chain(readings)
-        .chain(super::board::differing(record))
-        .chain(record.broken.iter().cloned())
-        .collect()
+    let mut broken: Vec<_> = lost.collect();
+    for (text, push) in &record.pushes {
+        broken.extend(record.check_push(text, push, &mut excuses));
+    }
+    for reading in &record.readings {
+        broken.extend(record.check_reading(reading, &mut excuses));
+    }
+    broken.extend(super::board::differing(record));
+    broken.extend(record.broken.iter().cloned());
+    record.excuses = excuses;
+    broken
 }

@@ -165,8 +165,7 @@ impl Handler for Room {
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let text = message.as_text().unwrap();
-        let user = session.principal().unwrap().as_str();
-        if !self.record.lock().handle(text, (user, session.id()), session.path()) {
+        if !self.record.lock().handle(text, session) {
             return Ok(());
         }
         if text.ends_with('!') {

@@ -286,6 +286,7 @@ impl Story {
         let node = self.below(3);
         self.wait(300, 300);
         self.say("partitions", format!("node {node} is cut off"));
+        self.now(|| self.record.lock().begin_partition(self.cluster.handle(node).node()));
         self.cluster.partition(node, (node + 1) % 3);
         self.cluster.partition(node, (node + 2) % 3);
         for device in 0..DEVICES.len() {
@@ -299,6 +300,7 @@ impl Story {
         self.command(device, Command::Subscribe(TOPICS[0], 2));
         self.wait(1_000, 1_000);
         self.say("heals", format!("node {node} is back"));
+        self.record.lock().end_partition();
         self.cluster.heal();
         self.wait(2_000, 2_000);
         self.bar(node, false);

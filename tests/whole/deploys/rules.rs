@@ -5,6 +5,7 @@
 //! | ready | A node that says it is ready answers as an old node does. No session expires, and no stream fails. |
 //! | age | Nothing is kept longer than its topic says, and no old message is delivered as a new one. |
 //! | gap | A client gets each message once, or a gap. No gap is false. |
+//! | soon | While all running nodes are ready, a connected client's push is handled within 5 s: see `soon.rs`. |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,10 @@ use exosphere::{Message, Node, client::Event};
 use tokio::time::Instant;
 
 use super::site::BRIEF;
-use crate::now;
+use crate::{
+    now,
+    soon::{Moment, SOON, Wait},
+};
 
 /// How long a small message may take to reach all nodes, and by how much a node may misjudge an age.
 const SPREAD: Duration = Duration::from_secs(10);
@@ -31,6 +35,10 @@ pub(super) struct Record {
     readings: BTreeMap<(usize, String), Reading>,
     /// The devices that were away for so long that their sessions may expire.
     pub(super) long_away: BTreeSet<usize>,
+    /// True from the start of a node until it is ready.
+    pub(super) is_node_starting: bool,
+    /// The wait of each device that has an open push.
+    waits: BTreeMap<usize, Wait>,
 }
 
 struct Reading {
@@ -64,6 +72,23 @@ impl Record {
         let reading =
             Reading { asked_at, confirmed_at: now(), received: BTreeSet::new(), last_gap: None };
         self.readings.insert((device, topic.to_owned()), reading);
+    }
+
+    pub(super) fn begin_push(&mut self, device: usize) {
+        self.waits.insert(device, Wait::default());
+    }
+
+    pub(super) fn end_push(&mut self, device: usize) {
+        self.waits.remove(&device);
+        self.step("pushes", &format!("the push of device {device} has ended"));
+    }
+
+    /// Looks at a device, once in every tick.
+    pub(super) fn watch(&mut self, device: usize, is_connected: bool) {
+        let moment = Moment::new(!self.is_node_starting, is_connected);
+        if self.waits.get_mut(&device).is_some_and(|wait| wait.pass(moment)) {
+            self.check(false, &format!("soon: a push of device {device} waits for over {SOON:?}"));
+        }
     }
 
     pub(super) fn see(&mut self, device: usize, event: &Event) {

@@ -5,8 +5,11 @@ use std::{
     time::Duration,
 };
 
-use exosphere::{Node, StreamEnd, StreamEvent};
-use tokio::time::{Instant, sleep};
+use exosphere::{
+    Node, StreamEnd, StreamEvent,
+    client::{Client, ConnectionState, Pusher},
+};
+use tokio::time::{Instant, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -17,7 +20,9 @@ use crate::{
     cluster::{Cluster, try_until},
     dice::Dice,
     net::Weather,
-    now, spawn,
+    now,
+    soon::TICK,
+    spawn,
 };
 
 const STEPS: usize = 10;
@@ -63,6 +68,31 @@ pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
     }
     story.finish().await;
     story.record
+}
+
+/// Pushes a question two seconds after each answer. The answer shows that the push is stored, and that its handler has run.
+async fn keep_pushing(device: usize, pusher: Pusher, record: Arc<Mutex<Record>>) {
+    loop {
+        record.lock().unwrap().begin_push(device);
+        let _ = pusher.ask("there?", 600 * SECOND).await; // The session may expire.
+        record.lock().unwrap().end_push(device);
+        sleep(2 * SECOND).await;
+    }
+}
+
+/// Records what a client sees, and how long it waits.
+async fn watch(device: usize, mut client: Client, record: Arc<Mutex<Record>>) {
+    let mut ticks = interval(TICK);
+    loop {
+        tokio::select! {
+            biased;
+            Some(event) = client.next() => record.lock().unwrap().see(device, &event),
+            _ = ticks.tick() => {
+                let is_connected = client.state() == ConnectionState::Connected;
+                record.lock().unwrap().watch(device, is_connected);
+            }
+        }
+    }
 }
 
 impl Story {
@@ -129,7 +159,7 @@ impl Story {
         let device = self.lines.len();
         let line = Arc::<Mutex<CancellationToken>>::default();
         self.lines.push((Arc::clone(&line), None));
-        let mut client =
+        let client =
             site::connect(&self.cluster, device, move || line.lock().unwrap().clone()).await;
         let inbox = format!("@user/{device}");
         for (name, topic) in CHANNELS.map(|name| (name, name)).into_iter().chain([("@me", &*inbox)])
@@ -139,12 +169,8 @@ impl Story {
             self.record().subscribe(device, topic, asked_at);
         }
         self.record().step("devices", &format!("device {device} has subscribed"));
-        let record = Arc::clone(&self.record);
-        spawn(async move {
-            while let Some(event) = client.next().await {
-                record.lock().unwrap().see(device, &event);
-            }
-        });
+        spawn(keep_pushing(device, client.pusher(), Arc::clone(&self.record)));
+        spawn(watch(device, client, Arc::clone(&self.record)));
     }
 
     fn set_away(&mut self, device: usize, is_away: bool) {
@@ -168,6 +194,7 @@ impl Story {
         let new = self.dice.pick(&self.cluster.down());
         let since = now() - SECOND;
         self.record().step("starts", &format!("node {new} starts"));
+        self.record().is_node_starting = true;
         site::start(&self.cluster, new, self.forget_dead_after).await;
         let node = self.cluster.node(new);
         if site::get(&node, "/healthz").await.0 != 200 && self.dice.happens(200) {
@@ -189,6 +216,7 @@ impl Story {
         let ready = async {
             site::until_ready(&node).await;
             self.record().step("ready", &format!("node {new} is ready"));
+            self.record().is_node_starting = false;
             self.record().check_node(new, &node, since);
         };
         tokio::join!(ready, self.check_stream(&node));

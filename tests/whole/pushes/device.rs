@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use exosphere::{
     AnswerError,
-    client::{Channel, Client, SubscribeError},
+    client::{Channel, Client, ConnectionState, SubscribeError},
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::interval};
 
 use super::site::{PATH, ROOM, Shared, Task};
-use crate::lines::Line;
+use crate::{lines::Line, soon::TICK};
 
 /// How a device connects.
 #[derive(Clone)]
 pub(super) struct Setup {
     pub(super) line: Line,
+    /// How long the line takes in each direction.
+    pub(super) delay: Duration,
     pub(super) nodes: usize,
     pub(super) polls: bool,
     pub(super) token_life: Duration,
@@ -41,6 +43,7 @@ pub(super) enum Command {
 struct Device {
     visit: usize,
     record: Shared,
+    line: Line,
     client: Client,
     room: Channel,
 }
@@ -50,33 +53,36 @@ pub(super) async fn start(
     setup: Setup,
     record: &Shared,
 ) -> (usize, mpsc::UnboundedSender<Command>) {
-    let Setup { line, nodes, polls, token_life } = setup;
-    let visit = record.lock().sign_in(token_life);
+    let Setup { line, nodes, polls, token_life, .. } = setup;
+    let visit = record.lock().sign_in();
     let urls =
         (0..nodes).map(|node| format!("ws://127.0.0.1:{}{PATH}", 1 + (visit + node) % nodes));
     let clock = record.clone();
+    let dialer = line.clone();
     let mut builder = Client::builder(urls)
         .header_with("token", move || {
             format!("{visit} {}", (clock.lock().steps.now() + token_life).as_millis())
         })
         .on_question(async |_| Ok("yes".into()))
         .report_failures()
-        .dial_with(move |port| line.connect(usize::from(port) - 1));
+        .dial_with(move |port| dialer.connect(usize::from(port) - 1));
     if polls {
         builder = builder.long_polling_only();
     }
     let client = builder.connect().await.unwrap();
     let room = client.subscribe(ROOM).await.unwrap();
     let (commands, received) = mpsc::unbounded_channel();
-    crate::spawn(Device { visit, record: record.clone(), client, room }.run(received));
+    crate::spawn(Device { visit, record: record.clone(), line, client, room }.run(received));
     (visit, commands)
 }
 
 impl Device {
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+        let mut ticks = interval(TICK);
         loop {
             tokio::select! {
                 biased;
+                _ = ticks.tick() => self.watch(),
                 Some(event) = self.client.next() => self.record.lock().see(self.visit, &event),
                 command = commands.recv() => match command {
                     Some(command) => self.obey(command).await,
@@ -84,6 +90,16 @@ impl Device {
                 },
             }
         }
+    }
+
+    fn watch(&self) {
+        let is_connected = self.client.state() == ConnectionState::Connected;
+        let mut record = self.record.lock();
+        let now = record.steps.now();
+        for place in self.line.take_nodes() {
+            record.faults.see(self.visit, place, now);
+        }
+        record.watch(self.visit, self.line.are_nodes_linked(), is_connected);
     }
 
     async fn obey(&self, command: Command) {
@@ -129,12 +145,11 @@ impl Device {
                 });
             }
             Command::Open => {
-                let (visit, since) = (self.visit, record.lock().steps.now());
-                let subscribe =
-                    self.client.subscribe(format!("/room/{}", since.as_micros())).history(5);
+                let opening = record.lock().begin_opening(self.visit);
+                let subscribe = self.client.subscribe(format!("/room/{opening}")).history(5);
                 crate::spawn(async move {
                     let channel = subscribe.await;
-                    record.lock().check_opening(visit, since, channel.is_ok());
+                    record.lock().end_opening(opening, channel.is_ok());
                     if let Ok(channel) = channel {
                         channel.unsubscribe();
                     }

@@ -3,47 +3,66 @@
 //! | rule | |
 //! |---|---|
 //! | one run | Each acknowledged push runs once, in its session's order, and never beside another of that session. |
+//! | one id | All runs of a push have the same `push_id()`, and no other push has it. |
+//! | soon | A push is acknowledged and begins within 5 s, and a channel opens within 5 s: see `soon.rs`. |
+//! | session | A client keeps its session unless it is away for as long as that lasts. It is never closed as superseded. |
 //! | users first | A channel opens in its usual time, whatever handlers do. A push can still grant the right to it. |
 //! | told | A client learns of each push that has failed, and can tell a failure from a refusal. |
 //!
-//! A fault excuses only the runs of a push that it has interrupted. A node that thaws may also finish the one push that it had begun.
+//! `faults.rs` says what the faults of nodes and links excuse. Two excuses follow from what a user does:
+//!
+//! | excuse | what it allows |
+//! |---|---|
+//! | `expired` | A push that was open when its client lost its session runs again in the next one, or ends without news. |
+//! | `signout` | A push that was open when its user signed out is dropped unless it was acknowledged, or ends without news. |
 
 use std::time::Duration;
 
-use exosphere::{NodeId, Session, SessionId, client::Event};
+use exosphere::{CloseCode, NodeId, Session, SessionId, client::Event};
 
-use super::site::Task;
-use crate::record::Steps;
+use super::{
+    faults::{Faults, Kind, Span, Target},
+    site::{SESSION_KEPT, Task},
+};
+use crate::{
+    record::Steps,
+    soon::{Absence, Moment, SOON, Wait},
+};
 
-/// How long the news of a finished run takes to reach the other nodes.
-const SPREAD: Duration = Duration::from_millis(300);
+const EXCUSES: &[&str] = &["killed", "apart", "stranded", "narrow", "expired", "signout"];
 
 /// How long a channel may take to open, with a slow line, a slow guard and a renewal. Slow handlers take 5 s.
 const USUAL_OPENING: Duration = Duration::from_secs(4);
 
-/// How long a client may take to come back after a cut or a fault.
-const RETURN: Duration = Duration::from_secs(15);
+/// The longest pause before a retry of these handlers.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) steps: Steps,
     pub(super) visits: Vec<Visit>,
+    pub(super) faults: Faults,
     pushes: Vec<Push>,
     runs: Vec<Run>,
-    faults: Vec<Fault>,
+    openings: Vec<Opening>,
 }
 
 /// One sign-in of a device.
 #[derive(Default)]
 pub(super) struct Visit {
     pub(super) is_signed_out: bool,
-    cut_at: Option<Duration>,
-    /// True if it has had a second session, in which unacknowledged pushes are sent again.
-    has_expired: bool,
-    has_brief_tokens: bool,
+    /// True while the story keeps its line down, until its session has expired.
+    pub(super) is_on_leave: bool,
+    absence: Absence,
+    /// When the client last had no connection.
+    away_at: Option<Duration>,
+    /// When the client learned of each new session.
+    expiries: Vec<Duration>,
+    /// Until when a guard decides for it, or a handler pauses before a retry.
+    busy_until: Duration,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Push {
     visit: usize,
     wait: Duration,
@@ -51,46 +70,42 @@ struct Push {
     is_question: bool,
     sent_at: Duration,
     acknowledged_at: Option<Duration>,
+    id: Option<String>,
+    /// True once a handler has returned, and has not asked for another run.
+    has_run: bool,
     is_told: bool,
-    /// True if its client was told that its token has expired.
-    is_denied: bool,
+    for_acknowledgement: Wait,
+    for_begin: Wait,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Run {
     push: usize,
-    node: NodeId,
+    visit: usize,
     session: SessionId,
-    begin: Duration,
-    end: Option<Duration>,
+    span: Span,
     /// True if the handler has asked for another run.
     wants_more: bool,
-    /// True if a node that has thawed had begun this push before.
-    is_leftover: bool,
 }
 
-struct Fault {
-    node: NodeId,
-    begin: Duration,
-    thawed_at: Option<Duration>,
-    end: Option<Duration>,
+/// A subscription to a further channel.
+struct Opening {
+    visit: usize,
+    since: Duration,
+    /// `None` once the client has the answer.
+    wait: Option<Wait>,
 }
 
 /// What users and nodes do.
 impl Record {
-    pub(super) fn sign_in(&mut self, token_life: Duration) -> usize {
-        self.visits.push(Visit { has_brief_tokens: token_life < RETURN, ..Visit::default() });
+    pub(super) fn sign_in(&mut self) -> usize {
+        self.visits.push(Visit::default());
         self.visits.len() - 1
     }
 
     pub(super) fn sign_out(&mut self, visit: usize) {
         self.steps.step("signouts", format!("visit {visit} signs out"));
         self.visits[visit].is_signed_out = true;
-    }
-
-    pub(super) fn cut(&mut self, visit: usize) {
-        self.steps.step("cuts", format!("the line of visit {visit} is cut"));
-        self.visits[visit].cut_at = Some(self.steps.now());
     }
 
     pub(super) fn send(
@@ -109,8 +124,11 @@ impl Record {
             is_question,
             sent_at,
             acknowledged_at: None,
+            id: None,
+            has_run: false,
             is_told: false,
-            is_denied: false,
+            for_acknowledgement: Wait::default(),
+            for_begin: Wait::default(),
         });
         self.pushes.len() - 1
     }
@@ -120,33 +138,59 @@ impl Record {
         self.pushes[push].acknowledged_at = Some(self.steps.now());
     }
 
-    pub(super) fn begin_fault(&mut self, node: NodeId, what: &'static str) {
-        self.steps.step(what, format!("node {node} {what}"));
-        self.faults.push(Fault { node, begin: self.steps.now(), thawed_at: None, end: None });
+    /// Returns the number of a new opening.
+    pub(super) fn begin_opening(&mut self, visit: usize) -> usize {
+        let since = self.steps.now();
+        self.openings.push(Opening { visit, since, wait: Some(Wait::default()) });
+        self.openings.len() - 1
+    }
+
+    pub(super) fn begin_fault(&mut self, kind: Kind, target: Target) {
+        let now = self.steps.now();
+        self.steps.step(kind.counted(), format!("{kind:?} of {target:?}"));
+        self.faults.begin(kind, target, now);
+        if kind.is_death() {
+            for run in self.runs.iter_mut().filter(|run| run.span.node == target.node) {
+                run.span.end.get_or_insert(now);
+            }
+        }
     }
 
     pub(super) fn thaw(&mut self) {
         self.steps.step("thaws", "the node thaws");
-        self.faults.last_mut().unwrap().thawed_at = Some(self.steps.now());
+        self.faults.thaw(self.steps.now());
     }
 
     pub(super) fn end_fault(&mut self) {
-        self.faults.last_mut().unwrap().end = Some(self.steps.now());
+        self.steps.step("linked", "the live nodes are linked");
+        for visit in 0..self.visits.len() {
+            if self.faults.is_in_narrows(visit) {
+                self.pass(visit, Moment::Unlinked);
+            }
+        }
+        self.faults.end(self.steps.now());
+    }
+
+    /// Notes that the application keeps the pushes of a visit waiting for this long.
+    pub(super) fn occupy(&mut self, visit: usize, time: Duration) {
+        let busy_until = &mut self.visits[visit].busy_until;
+        *busy_until = (self.steps.now() + time).max(*busy_until);
     }
 
     pub(super) fn see(&mut self, visit: usize, event: &Event) {
-        match event {
+        let counted = match event {
             Event::Message(_) => return,
-            Event::Moved { .. } => {
-                return self.steps.step("moves", format!("visit {visit} sees {event:?}"));
-            }
-            Event::Expired { .. } => self.visits[visit].has_expired = true,
-            Event::PushFailed { message: Some(message), is_temporary, .. } => {
-                self.tell(message.as_text().unwrap().parse().unwrap(), Some(*is_temporary));
-            }
-            _ => {}
+            Event::Moved { .. } => "moves",
+            Event::Expired { .. } => "expiries",
+            _ => "events",
+        };
+        self.steps.step(counted, format!("visit {visit} sees {event:?}"));
+        if let Event::PushFailed { message: Some(message), is_temporary, .. } = event {
+            self.tell(message.as_text().unwrap().parse().unwrap(), Some(*is_temporary));
         }
-        self.steps.step("events", format!("visit {visit} sees {event:?}"));
+        if !self.visits[visit].is_signed_out {
+            self.check_session(visit, event);
+        }
     }
 
     /// Returns the number of a new run, how long it takes, and what it does then.
@@ -160,43 +204,43 @@ impl Record {
         self.steps.step("runs", format!("node {node} begins push {push} of visit {visit}"));
         let is_senders = session.principal().is_some_and(|user| user.as_str() == visit.to_string());
         self.steps.check(is_senders, format!("one run: push {push} runs as another user's"));
-        let (begin, session) = (self.steps.now(), session.id());
-        let thawed_at = self
-            .faults
-            .last()
-            .filter(|fault| fault.node == node && fault.end.is_none())
-            .and_then(|fault| fault.thawed_at);
-        let is_leftover = thawed_at.is_some_and(|thawed_at| {
-            let is_since = |run: &&Run| run.end.is_none_or(|end| end >= thawed_at);
-            let mut here =
-                self.runs.iter().filter(|run| (run.node, run.session) == (node, session));
-            here.all(|run| !is_since(&run) || run.push == push)
-        });
+        self.check_id(push, session.push_id().unwrap());
+        self.pushes[push].for_begin = Wait::default();
+
+        let begin = self.steps.now();
+        let here = self.runs.iter().filter(|run| run.span.node == node && run.visit == visit);
+        let retried = here.clone().next_back().filter(|run| run.push == push && run.wants_more);
+        let since = retried.map_or(begin, |run| run.span.since);
+        let ends = here.filter(|run| run.push != push).filter_map(|run| run.span.end);
+        let idle_since = ends.max().unwrap_or_default();
+        let earlier_runs = self.runs.iter().filter(|run| run.push == push).count();
         let task = match task {
-            Task::Retry(times) => Task::Retry(times.saturating_sub(self.runs_of(push).count())),
+            Task::Retry(times) => Task::Retry(times.saturating_sub(earlier_runs)),
             task => task,
         };
-        self.runs.push(Run {
-            push,
-            node,
-            session,
-            begin,
-            end: None,
-            wants_more: false,
-            is_leftover,
-        });
+        let span = Span { node, since, begin, end: None, idle_since };
+        self.runs.push(Run { push, visit, session: session.id(), span, wants_more: false });
         (self.runs.len() - 1, wait, task)
     }
 
     pub(super) fn end_run(&mut self, run: usize, wants_more: bool) {
-        let Run { push, node, .. } = self.runs[run];
-        self.steps.step("ends", format!("node {node} ends push {push}"));
-        self.runs[run].end = Some(self.steps.now());
+        let Run { push, visit, span, .. } = self.runs[run];
+        self.steps.step("ends", format!("node {} ends push {push}", span.node));
+        self.runs[run].span.end = Some(self.steps.now());
         self.runs[run].wants_more = wants_more;
+        if wants_more {
+            self.occupy(visit, RETRY_PAUSE);
+        } else {
+            self.pushes[push].has_run = true;
+        }
     }
 
     pub(super) fn has_run(&self, push: usize) -> bool {
-        self.runs_of(push).any(|run| run.end.is_some() && !run.wants_more)
+        self.pushes[push].has_run
+    }
+
+    pub(super) fn sent(&self) -> usize {
+        self.pushes.len()
     }
 
     pub(super) fn is_all_acknowledged(&self, visit: usize) -> bool {
@@ -204,32 +248,105 @@ impl Record {
         own.all(|push| push.acknowledged_at.is_some())
     }
 
-    pub(super) fn is_done(&self) -> bool {
-        (0..self.pushes.len()).all(|push| self.has_run(push) || !self.is_due(push))
+    /// Returns whether the first `sent` pushes have run.
+    pub(super) fn is_done(&self, sent: usize) -> bool {
+        self.pushes[..sent].iter().all(|push| push.has_run || !self.is_due(push))
     }
 
     /// A push that is not acknowledged when its user signs out may be dropped.
-    fn is_due(&self, push: usize) -> bool {
-        let Push { visit, acknowledged_at, is_denied, .. } = self.pushes[push];
-        !is_denied && (acknowledged_at.is_some() || !self.visits[visit].is_signed_out)
+    fn is_due(&self, push: &Push) -> bool {
+        push.acknowledged_at.is_some() || !self.visits[push.visit].is_signed_out
     }
 
-    /// Returns whether a fault may have kept the client of a push from renewing its token in time.
-    fn may_be_denied(&mut self, push: usize) -> bool {
-        let (Push { visit, sent_at, .. }, now) = (self.pushes[push], self.steps.now());
-        self.visits[visit].has_brief_tokens && self.has_fault(sent_at, now)
+    /// Returns what excuses that a push and its client no longer reach each other.
+    fn parting(&self, push: usize) -> Option<&'static str> {
+        let Push { visit, sent_at, .. } = self.pushes[push];
+        let Visit { is_signed_out, expiries, .. } = &self.visits[visit];
+        if *is_signed_out {
+            Some("signout")
+        } else {
+            expiries.iter().any(|expiry| *expiry > sent_at).then_some("expired")
+        }
     }
 
-    fn runs_of(&self, push: usize) -> impl Iterator<Item = &Run> {
-        self.runs.iter().filter(move |run| run.push == push)
-    }
-
-    fn has_fault(&self, from: Duration, to: Duration) -> bool {
-        self.faults.iter().any(|fault| fault.begin <= to && fault.end.is_none_or(|end| from <= end))
+    /// Notes that a push has broken a rule, unless there is an excuse.
+    fn blame(&mut self, push: usize, excuse: Option<&'static str>, what: String) {
+        match excuse {
+            Some(excuse) => self.steps.excuse(excuse, push, what),
+            None => self.steps.check(false, what),
+        }
     }
 }
 
-/// The rules.
+/// The rules "soon" and "session".
+impl Record {
+    /// Looks at a visit, once in every tick.
+    pub(super) fn watch(&mut self, visit: usize, are_linked: bool, is_connected: bool) {
+        if self.visits[visit].is_signed_out {
+            return;
+        }
+        self.visits[visit].absence.pass(is_connected);
+        if !is_connected {
+            self.visits[visit].away_at = Some(self.steps.now());
+        }
+        self.pass(visit, Moment::new(are_linked, is_connected));
+    }
+
+    /// Adds a tick to all waits of a visit.
+    fn pass(&mut self, visit: usize, moment: Moment) {
+        let is_busy = self.steps.now() < self.visits[visit].busy_until
+            || self.runs.iter().any(|run| run.visit == visit && run.span.end.is_none());
+        let of_pushes = moment.unless(is_busy);
+        let mut overdue = Vec::new();
+        for (number, push) in self.pushes.iter_mut().enumerate() {
+            if push.visit != visit {
+                continue;
+            }
+            // The client does not show the acknowledgement of a question.
+            let is_open = push.acknowledged_at.is_none() && !push.is_question;
+            if is_open && push.for_acknowledgement.pass(of_pushes) {
+                overdue.push((format!("push {number}"), "is not acknowledged"));
+            }
+            if !push.has_run && push.for_begin.pass(of_pushes) {
+                overdue.push((format!("push {number}"), "does not begin"));
+            }
+        }
+        for (number, opening) in self.openings.iter_mut().enumerate() {
+            if opening.visit == visit
+                && let Some(wait) = &mut opening.wait
+                && wait.pass(moment)
+            {
+                overdue.push((format!("channel {number}"), "does not open"));
+            }
+        }
+        for (subject, what) in overdue {
+            let what = format!("soon: {subject} of visit {visit} {what} within {SOON:?}");
+            if self.faults.is_in_narrows(visit) {
+                self.steps.excuse("narrow", subject, what);
+            } else {
+                self.steps.check(false, what);
+            }
+        }
+    }
+
+    fn check_session(&mut self, visit: usize, event: &Event) {
+        let holds = match event {
+            Event::Expired { .. } => {
+                self.visits[visit].expiries.push(self.steps.now());
+                self.visits[visit].is_on_leave = false;
+                self.visits[visit].absence.take_expiry(SESSION_KEPT)
+            }
+            Event::Interrupted { reason } => {
+                !reason.starts_with(&format!("closed with {}", CloseCode::Superseded.get()))
+            }
+            Event::Ended { .. } | Event::UserChanged { .. } => false,
+            _ => true,
+        };
+        self.steps.check(holds, format!("session: visit {visit} sees {event:?}"));
+    }
+}
+
+/// The other rules.
 impl Record {
     /// `is_temporary` is `None` if the handler has answered.
     pub(super) fn tell(&mut self, push: usize, is_temporary: Option<bool>) {
@@ -240,100 +357,116 @@ impl Record {
             Task::Refuse => Some(false),
             _ => None,
         };
-        let is_signed_out = self.visits[self.pushes[push].visit].is_signed_out;
-        let is_denied =
-            is_temporary == Some(false) && self.may_be_denied(push) && !self.has_run(push);
-        self.pushes[push].is_denied = is_denied;
-        self.steps.check(
-            is_temporary == expected || is_signed_out || is_denied,
-            format!("told: push {push} ends with {is_temporary:?}"),
-        );
+        if is_temporary != expected {
+            let is_signed_out = self.visits[self.pushes[push].visit].is_signed_out;
+            let what = format!("told: push {push} ends with {is_temporary:?}");
+            self.blame(push, is_signed_out.then_some("signout"), what);
+        }
     }
 
     /// A channel that a push grants was asked for while that push was open.
     pub(super) fn check_grant(&mut self, push: usize, is_refused: bool) {
-        let is_excused =
-            self.visits[self.pushes[push].visit].is_signed_out || self.may_be_denied(push);
-        self.steps.check(
-            !is_refused || is_excused,
-            format!("users first: push {push} grants a channel too late"),
-        );
+        if is_refused {
+            let what = format!("users first: push {push} grants a channel too late");
+            self.blame(push, self.parting(push), what);
+        }
     }
 
     /// A handler can ask its client, wherever that is by now.
     pub(super) fn check_answer(&mut self, run: usize, is_answered: bool) {
-        let (Run { push, begin, .. }, now) = (self.runs[run], self.steps.now());
-        let is_excused = self.visits[self.pushes[push].visit].is_signed_out
-            || self.has_fault(begin.saturating_sub(RETURN), now);
-        self.steps.check(
-            is_answered || is_excused,
-            format!("one run: the client of push {push} does not answer"),
-        );
-    }
-
-    pub(super) fn check_opening(&mut self, visit: usize, since: Duration, is_open: bool) {
-        let (now, Visit { is_signed_out, cut_at, .. }) = (self.steps.now(), &self.visits[visit]);
-        let from = since.saturating_sub(RETURN);
-        if !is_signed_out && cut_at.is_none_or(|cut| cut < from) && !self.has_fault(from, now) {
-            let what = format!("visit {visit} opens a channel in {:?}: {is_open}", now - since);
-            self.steps.step("opened", &what);
-            self.steps
-                .check(is_open && now - since < USUAL_OPENING, format!("users first: {what}"));
+        if is_answered {
+            return;
         }
+        let Run { push, visit, span, .. } = self.runs[run];
+        let excuse = if self.visits[visit].is_signed_out {
+            Some("signout")
+        } else if self.visits[visit].is_on_leave {
+            Some("expired")
+        } else {
+            self.faults.has_split(visit, span.begin, self.steps.now()).then_some("apart")
+        };
+        self.blame(push, excuse, format!("one run: the client of push {push} does not answer"));
     }
 
-    /// Returns whether a fault has come while a run was under way, or before its end was known to all.
-    fn is_interrupted(&self, run: &Run) -> bool {
-        let pause = if run.wants_more { Duration::from_secs(1) } else { Duration::ZERO };
-        run.is_leftover || run.end.is_none_or(|end| self.has_fault(run.begin, end + pause + SPREAD))
+    pub(super) fn end_opening(&mut self, opening: usize, is_open: bool) {
+        self.openings[opening].wait = None;
+        let Opening { visit, since, .. } = self.openings[opening];
+        let Visit { is_signed_out, away_at, .. } = self.visits[visit];
+        if is_signed_out {
+            return;
+        }
+        let took = self.steps.now() - since;
+        let what = format!("visit {visit} opens channel {opening} in {took:?}: {is_open}");
+        let is_usual = away_at.is_none_or(|at| at < since)
+            && self.faults.is_calm_since(since.saturating_sub(SOON));
+        self.steps.step("opened", &what);
+        self.steps
+            .check(is_open && (took < USUAL_OPENING || !is_usual), format!("users first: {what}"));
     }
 
-    /// Returns what is wrong with two runs of one visit, of which `first` has begun first.
-    fn check_pair(&self, first: &Run, second: &Run) -> Option<String> {
+    fn check_id(&mut self, push: usize, id: String) {
+        let owner = self.pushes.iter().position(|other| other.id.as_ref() == Some(&id));
+        let is_first_run = self.pushes[push].id.replace(id).is_none();
+        let expected = if is_first_run { None } else { Some(push) };
+        self.steps.check(owner == expected, format!("one id: push {push} has the id of {owner:?}"));
+    }
+
+    /// Checks two runs of one visit, of which `first` has begun first.
+    fn check_pair(&mut self, first: &Run, second: &Run) {
         let (one, other) = (&self.pushes[first.push], &self.pushes[second.push]);
-        let is_excused = first.session != second.session || second.is_leftover;
         // A question has a queue of its own in the client.
         let is_earlier = second.push < first.push
             && (!one.is_question && !other.is_question
                 || other.acknowledged_at.is_some_and(|at| at < one.sent_at));
-        let what = if is_excused || self.runs_of(first.push).any(|run| self.is_interrupted(run)) {
-            return None;
-        } else if first.end.is_none_or(|end| second.begin < end) {
+        let are_beside = first.span.end.is_none_or(|end| second.span.begin < end);
+        let what = if are_beside {
             "runs beside"
         } else if first.push == second.push && !first.wants_more {
             "runs again after"
         } else if is_earlier {
             "runs after"
         } else {
-            return None;
+            return;
         };
-        Some(format!("one run: push {} {what} push {}", second.push, first.push))
+        let excuse = self.excuse_pair(first, second, are_beside);
+        let what = format!("one run: push {} {what} push {}", second.push, first.push);
+        self.blame(second.push, excuse, what);
+    }
+
+    fn excuse_pair(&self, first: &Run, second: &Run, are_beside: bool) -> Option<&'static str> {
+        let is_killed = |run: &Run| self.faults.has_killed(&run.span);
+        let is_repeated = self.runs.iter().any(|run| run.push == second.push && is_killed(run));
+        let stored_at = self.pushes[second.push].acknowledged_at;
+        let is_stranded = second.push < first.push
+            && stored_at.is_some_and(|at| self.faults.has_stranded(first.visit, at, &first.span));
+        if first.session != second.session {
+            Some("expired") // The rule "session" judges the expiry itself.
+        } else if !are_beside && is_killed(first) && is_repeated {
+            Some("killed")
+        } else if self.faults.keeps_apart(&first.span, &second.span, are_beside) {
+            Some("apart")
+        } else {
+            is_stranded.then_some("stranded")
+        }
     }
 
     pub(super) fn conclude(&mut self) {
-        let mut broken = Vec::new();
-        for (at, first) in self.runs.iter().enumerate() {
-            let is_alike =
-                |run: &&Run| self.pushes[run.push].visit == self.pushes[first.push].visit;
-            let later = self.runs[at + 1..].iter().filter(is_alike);
-            broken.extend(later.filter_map(|second| self.check_pair(first, second)));
-        }
-        for (number, push) in self.pushes.iter().enumerate() {
-            let Visit { is_signed_out, has_expired, .. } = self.visits[push.visit];
-            if self.is_due(number) && !self.has_run(number) {
-                broken.push(format!("one run: push {number} never runs"));
-            }
-            if matches!(push.task, Task::Fail | Task::Refuse)
-                && !push.is_told
-                && !is_signed_out
-                && !has_expired
-            {
-                broken.push(format!("told: push {number} fails in silence"));
+        let runs = self.runs.clone();
+        for (at, first) in runs.iter().enumerate() {
+            for second in runs[at + 1..].iter().filter(|run| run.visit == first.visit) {
+                self.check_pair(first, second);
             }
         }
-        for what in broken {
-            self.steps.check(false, what);
+        for (number, push) in self.pushes.clone().into_iter().enumerate() {
+            if !push.has_run {
+                let excuse = (!self.is_due(&push)).then_some("signout");
+                self.blame(number, excuse, format!("one run: push {number} never runs"));
+            } else if matches!(push.task, Task::Fail | Task::Refuse) && !push.is_told {
+                let what = format!("told: push {number} fails in silence");
+                self.blame(number, self.parting(number), what);
+            }
         }
+        self.steps.excuses.list(EXCUSES);
         self.steps.conclude();
     }
 }

@@ -18,6 +18,9 @@ use super::rules::Record;
 pub(super) const PATH: &str = "/live";
 pub(super) const ROOM: &str = "/room/all";
 
+/// How long a session waits for its client. No fault of a node keeps a client away for so long.
+pub(super) const SESSION_KEPT: Duration = Duration::from_secs(40);
+
 /// What a handler does after its wait.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Task {
@@ -42,18 +45,23 @@ impl Shared {
 }
 
 pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shared) -> Cluster {
-    let [signs, guards, paths, rooms] = [(); 4].map(|()| record.clone());
+    let [signs, guards, grants, paths, rooms] = [(); 5].map(|()| record.clone());
     Cluster::builder(seed)
         .nodes(nodes)
+        .core_limits(|limits| limits.session_kept = SESSION_KEPT)
         .authenticate(move |request| std::future::ready(sign_in(&signs, &request)))
         .route(PATH, move || Worker(paths.clone()))
         .route("/room/{name}", move || Worker(rooms.clone()))
-        .authorize("/room/{name}", move |_| async move {
-            sleep(guard_time).await;
-            Ok(())
+        .authorize("/room/{name}", move |access: Access| {
+            let visit = access.principal().unwrap().as_str().parse().unwrap();
+            guards.lock().occupy(visit, guard_time);
+            async move {
+                sleep(guard_time).await;
+                Ok(())
+            }
         })
         .authorize("/granted/{push}", move |access: Access| {
-            let is_granted = guards.lock().has_run(access.param("push").unwrap().parse().unwrap());
+            let is_granted = grants.lock().has_run(access.param("push").unwrap().parse().unwrap());
             std::future::ready(if is_granted { Ok(()) } else { Err(Refusal::new("not yet")) })
         })
         .start()
