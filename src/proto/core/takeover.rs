@@ -223,6 +223,7 @@ impl<'a> Takeover<'a> {
         let claim = state.session.claim;
         let mut released = Released::new(*session, claim.epoch, next, positions);
         released.running = wait.running;
+        released.left_out.extend(&core.peers.liveness.silent);
         if core.is_linked(claim.node) {
             core.peers.push_control(claim.node, Encoded::released(&released));
         }

@@ -121,7 +121,8 @@ impl Fence {
         if !matches!(self.handover, Handover::Expected(epoch) if epoch <= released.epoch) {
             return;
         }
-        let Some(next) = released.next else {
+        let is_whole = !released.left_out.iter().any(|&node| peers.liveness.is_live(node));
+        let Some(next) = released.next.filter(|_| is_whole) else {
             self.ask_at = now;
             return;
         };

@@ -65,6 +65,8 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) have: Position,
     /// What it had when its link began, until this node has applied all of that.
     pub(in crate::proto) backlog: Position,
+    /// True if it was taken for dead, and is back without a link. Its backlog is not known yet.
+    pub(in crate::proto) is_returning: bool,
     /// True if it has said that it answers queries about claims.
     pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.

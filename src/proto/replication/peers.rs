@@ -83,6 +83,7 @@ impl Peers {
         peer.unreported = topics;
         peer.sending.insert(self.own, have.get(self.own));
         peer.backlog = have.clone();
+        peer.is_returning = false;
         peer.have = have;
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
@@ -90,8 +91,9 @@ impl Peers {
     /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, backlog, answers_queries, needs_all, handed_on, .. } =
+        let Peer { have, backlog, is_returning, answers_queries, needs_all, handed_on, .. } =
             std::mem::take(peer);
+        peer.is_returning = is_returning;
         peer.answers_queries = answers_queries;
         peer.backlog = backlog;
         peer.have = have;
@@ -100,8 +102,9 @@ impl Peers {
     }
 
     pub(crate) fn handle_live(&mut self, node: NodeId) {
+        let peer = self.all.entry(node).or_default();
+        peer.is_returning |= !peer.linked && self.liveness.silent.contains(&node);
         self.liveness.handle_live(node);
-        self.all.entry(node).or_default();
     }
 
     /// Notes what a peer has stored. Returns what it had before, unless its report is ignored.
@@ -301,7 +304,7 @@ impl Peers {
     pub(crate) fn has_backlog(&mut self, replica: &Replica) -> bool {
         let mut has_any = false;
         for (&node, peer) in &mut self.all {
-            if !replica.knows(&peer.backlog) {
+            if peer.is_returning || !replica.knows(&peer.backlog) {
                 has_any |= self.liveness.is_live(node);
             } else if peer.backlog != Position::new() {
                 peer.backlog = Position::new();

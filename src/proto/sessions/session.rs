@@ -369,6 +369,9 @@ pub struct Released {
     /// The pushes that the handlers of earlier owners are still running.
     #[serde(skip)]
     pub(crate) running: Running,
+    /// The nodes that the sender takes for dead, although they have not said goodbye. It has not asked them.
+    #[serde(skip)]
+    pub(crate) left_out: Vec<NodeId>,
 }
 
 impl Released {
@@ -386,6 +389,7 @@ impl Released {
             positions,
             awaited: Position::new(),
             running: Running(Vec::new()),
+            left_out: Vec::new(),
         }
     }
 }

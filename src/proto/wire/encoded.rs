@@ -53,8 +53,11 @@ impl Encoded {
     /// Encodes the frame that hands over what this node knew of a session when another one claimed it.
     pub fn released(released: &Released) -> Self {
         let head = Head::new(kind::RELEASED).array(released);
-        if !released.running.is_empty() {
-            head.array(&(&released.awaited,)).array(&released.running).end()
+        if !released.running.is_empty() || !released.left_out.is_empty() {
+            head.array(&(&released.awaited,))
+                .array(&released.running)
+                .array(&released.left_out)
+                .end()
         } else if released.awaited != Position::new() {
             head.array(&(&released.awaited,)).end()
         } else {

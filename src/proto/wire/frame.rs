@@ -171,7 +171,8 @@ impl Frame {
                 let released = header.read()?;
                 let (awaited,) = header.read_further().unwrap_or_default();
                 let running = header.read_further().unwrap_or_default();
-                Self::Released(Released { awaited, running, ..released })
+                let left_out = header.read_further().unwrap_or_default();
+                Self::Released(Released { awaited, running, left_out, ..released })
             }
             kind::SNAPSHOT_SESSION..=kind::SNAPSHOT_PUSH
             | kind::SNAPSHOT_WITHDRAWN
