@@ -154,7 +154,7 @@ fn a_keyed_event_keeps_its_id_in_a_later_session_only_with_a_user_and_a_random_k
             Some(user) => cluster.socket_io_client_as(user.parse().unwrap(), 0, "/", json!({})),
             None => cluster.socket_io_client(0, "/", json!({})),
         };
-        client.emit_with_retries("order", &Arguments::new(&("tea", key)).unwrap());
+        client.emit_with_retries("order", Arguments::new(&("tea", key)).unwrap());
         cluster.run_for(SECOND);
         client.acknowledgements()[0].parse().unwrap()
     };

@@ -46,6 +46,8 @@ pub(crate) enum Excuse {
     /// One of two nodes has taken the other for dead. Their runs may conflict until they know of each other's claims,
     /// but not if both runs began after the reunion.
     FalseDeath,
+    /// A false death has made a push run twice, and one of the runs has handled it. No push waits for the other run.
+    SurplusRun,
 }
 
 #[derive(Default)]
@@ -124,8 +126,6 @@ impl Rules {
         for run in &self.runs {
             let rule = if run.number == number {
                 "once"
-            } else if run.is_going(network) && self.is_handled(run.number) {
-                "alone, beside a second run"
             } else if run.is_going(network) {
                 "alone"
             } else if run.number > number && !is_overtaken {
@@ -137,6 +137,8 @@ impl Rules {
                 Excuse::Crash
             } else if self.are_estranged(node, run.node, run.began_at, network) {
                 Excuse::FalseDeath
+            } else if rule == "alone" && self.is_surplus(run) {
+                Excuse::SurplusRun
             } else {
                 let Run { number: other, node: by, began_at, .. } = run;
                 let text =
@@ -150,6 +152,10 @@ impl Rules {
         }
         self.runs.push(Run { number, node, began_at: network.now, returned_at: None });
         Ok(())
+    }
+
+    fn is_surplus(&self, run: &Run) -> bool {
+        self.is_handled(run.number) && self.excused.contains(&(Excuse::FalseDeath, run.number))
     }
 
     pub(crate) fn handle_returned(&mut self, node: NodeId, now: Millis) {

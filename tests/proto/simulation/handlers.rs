@@ -131,11 +131,10 @@ impl World {
     ) -> Option<Excuse> {
         let mut ends = pushed.finished.iter().zip(&pushed.finished_knowing);
         let Some((&end, knew)) = ends.find(|(id, _)| id.origin == self.nodes[other].id) else {
-            let is_forked = other != node && self.is_forked(session, other);
-            return self
-                .is_gone(other)
-                .then_some(Excuse::Death)
-                .or(is_forked.then_some(Excuse::Fork));
+            if self.is_gone(other) {
+                return Some(Excuse::Death);
+            }
+            return (other != node && self.is_forked(session, other)).then_some(Excuse::Fork);
         };
         if self.rests_on_lost_operations(node, knew) {
             return Some(Excuse::Death);

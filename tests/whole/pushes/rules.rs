@@ -9,11 +9,12 @@
 //! | users first | A channel opens in its usual time, whatever handlers do. A push can still grant the right to it. |
 //! | told | A client learns of each push that has failed, and can tell a failure from a refusal. |
 //!
-//! `faults.rs` says what the faults of nodes and links excuse. Two excuses follow from what a user does:
+//! `faults.rs` says what the faults of nodes and links excuse. Three excuses follow from what a user does:
 //!
 //! | excuse | what it allows |
 //! |---|---|
 //! | `expired` | A push that was open when its client lost its session runs again in the next one, or ends without news. |
+//! | `token` | A push is dropped, because `authenticate` has refused its token and its client never returned to that session. |
 //! | `signout` | A push that was open when its user signed out is dropped unless it was acknowledged, or ends without news. |
 
 use std::time::Duration;
@@ -29,7 +30,8 @@ use crate::{
     soon::{Absence, Moment, SOON, Wait},
 };
 
-const EXCUSES: &[&str] = &["killed", "apart", "stranded", "narrow", "expired", "signout"];
+const EXCUSES: &[&str] =
+    &["killed", "apart", "surplus", "stranded", "narrow", "expired", "token", "signout"];
 
 /// How long a channel may take to open, with a slow line, a slow guard and a renewal. Slow handlers take 5 s.
 const USUAL_OPENING: Duration = Duration::from_secs(4);
@@ -58,6 +60,8 @@ pub(super) struct Visit {
     away_at: Option<Duration>,
     /// When the client learned of each new session.
     expiries: Vec<Duration>,
+    /// When `authenticate` has refused its token.
+    pub(super) refusals: Vec<Duration>,
     /// Until when a guard decides for it, or a handler pauses before a retry.
     busy_until: Duration,
 }
@@ -253,9 +257,10 @@ impl Record {
         self.pushes[..sent].iter().all(|push| push.has_run || !self.is_due(push))
     }
 
-    /// A push that is not acknowledged when its user signs out may be dropped.
+    /// A push may be dropped if it is not acknowledged when its user signs out, or if the gate refuses it.
     fn is_due(&self, push: &Push) -> bool {
-        push.acknowledged_at.is_some() || !self.visits[push.visit].is_signed_out
+        let is_kept = push.acknowledged_at.is_some() || !self.visits[push.visit].is_signed_out;
+        is_kept && !self.has_stale_token(push)
     }
 
     /// Returns what excuses that a push and its client no longer reach each other.
@@ -298,10 +303,11 @@ impl Record {
             || self.runs.iter().any(|run| run.visit == visit && run.span.end.is_none());
         let of_pushes = moment.unless(is_busy);
         let mut overdue = Vec::new();
-        for (number, push) in self.pushes.iter_mut().enumerate() {
-            if push.visit != visit {
+        for number in 0..self.pushes.len() {
+            if self.pushes[number].visit != visit || self.has_stale_token(&self.pushes[number]) {
                 continue;
             }
+            let push = &mut self.pushes[number];
             // The client does not show the acknowledgement of a question.
             let is_open = push.acknowledged_at.is_none() && !push.is_question;
             if is_open && push.for_acknowledgement.pass(of_pushes) {
@@ -445,9 +451,34 @@ impl Record {
             Some("killed")
         } else if self.faults.keeps_apart(&first.span, &second.span, are_beside) {
             Some("apart")
+        } else if are_beside
+            && first.push != second.push
+            && self.is_surplus(first, second.span.begin)
+        {
+            Some("surplus")
         } else {
             is_stranded.then_some("stranded")
         }
+    }
+
+    /// Returns whether a false death has made the push of `run` run twice, and the other run has handled it by `time`.
+    fn is_surplus(&self, run: &Run, time: Duration) -> bool {
+        let mut others =
+            self.runs.iter().filter(|other| other.push == run.push && !other.wants_more);
+        others.any(|other| {
+            let are_apart = |first: &Run, second: &Run| {
+                self.faults.keeps_apart(&first.span, &second.span, true)
+            };
+            other.span.end.is_some_and(|end| end <= time)
+                && (are_apart(run, other) || are_apart(other, run))
+        })
+    }
+
+    /// Returns whether the session of a push has expired, after `authenticate` had refused its token in that session.
+    fn has_stale_token(&self, push: &Push) -> bool {
+        let Visit { expiries, refusals, .. } = &self.visits[push.visit];
+        let expiry = expiries.iter().find(|&&expiry| expiry > push.sent_at);
+        expiry.is_some_and(|&expiry| refusals.iter().any(|&at| push.sent_at <= at && at < expiry))
     }
 
     pub(super) fn conclude(&mut self) {
@@ -459,7 +490,13 @@ impl Record {
         }
         for (number, push) in self.pushes.clone().into_iter().enumerate() {
             if !push.has_run {
-                let excuse = (!self.is_due(&push)).then_some("signout");
+                let is_signed_out = self.visits[push.visit].is_signed_out;
+                let cause = if is_signed_out && push.acknowledged_at.is_none() {
+                    "signout"
+                } else {
+                    "token"
+                };
+                let excuse = (!self.is_due(&push)).then_some(cause);
                 self.blame(number, excuse, format!("one run: push {number} never runs"));
             } else if matches!(push.task, Task::Fail | Task::Refuse) && !push.is_told {
                 let what = format!("told: push {number} fails in silence");
