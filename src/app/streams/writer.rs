@@ -178,8 +178,12 @@ impl TextStream {
             return Ok(is_running);
         }
         Entry::new(run.number, Step::Notice(Notice::Stop)).publish(&self.topic)?;
-        let end = tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten();
-        Ok(end.is_none_or(|end| end == StreamEvent::End(StreamEnd::Stopped)))
+        let writer = run.writer;
+        Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
+            Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
+            // A writer that is only slow will still stop. One whose node has died meanwhile has failed.
+            None => writer.is_none_or(|node| self.cluster.members().current().get(node).is_some()),
+        })
     }
 }
 
