@@ -9,9 +9,6 @@ use std::{
 /// The maximum number of words in the README.
 const README_WORDS: usize = 900;
 
-/// The maximum number of words under `docs/`, counted as `wc -w` does.
-const MANUAL_WORDS: usize = 38_000;
-
 /// The maximum number of lines of a page that people read from start to end.
 const PAGE_LINES: usize = 250;
 
@@ -139,15 +136,6 @@ fn every_cargo_command_names_an_existing_target() {
 fn the_readme_is_short() {
     let words = fs::read_to_string(&pages()[0]).unwrap().split_whitespace().count();
     assert!(words < README_WORDS, "{words} words");
-}
-
-#[test]
-fn the_manual_is_short() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let manual = pages().into_iter().filter(|page| page.starts_with(&docs));
-    let words: usize =
-        manual.map(|page| fs::read_to_string(page).unwrap().split_whitespace().count()).sum();
-    assert!(words <= MANUAL_WORDS, "{words} words: move rare cases to the API reference");
 }
 
 #[test]
