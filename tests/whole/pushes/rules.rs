@@ -14,7 +14,7 @@
 //! | excuse | what it allows |
 //! |---|---|
 //! | `expired` | A push that was open when its client lost its session runs again in the next one, or ends without news. |
-//! | `token` | A push is dropped, because `authenticate` has refused its token and its client never returned to that session. |
+//! | `token` | A push is dropped, because `authenticate` has refused its token while its client was away and could not renew it. |
 //! | `signout` | A push that was open when its user signed out is dropped unless it was acknowledged, or ends without news. |
 
 use std::time::Duration;
@@ -44,6 +44,8 @@ pub(super) struct Record {
     pub(super) steps: Steps,
     pub(super) visits: Vec<Visit>,
     pub(super) faults: Faults,
+    /// True while a death goes unnoticed for longer than on a real network. That time is no wait of the nodes' making.
+    pub(super) is_detector_late: bool,
     pushes: Vec<Push>,
     runs: Vec<Run>,
     openings: Vec<Opening>,
@@ -60,8 +62,8 @@ pub(super) struct Visit {
     away_at: Option<Duration>,
     /// When the client learned of each new session.
     expiries: Vec<Duration>,
-    /// When `authenticate` has refused its token.
-    pub(super) refusals: Vec<Duration>,
+    /// When `authenticate` has refused its token while it had no connection.
+    refusals: Vec<Duration>,
     /// Until when a guard decides for it, or a handler pauses before a retry.
     busy_until: Duration,
 }
@@ -173,6 +175,12 @@ impl Record {
             }
         }
         self.faults.end(self.steps.now());
+    }
+
+    pub(super) fn refuse_token(&mut self, visit: usize) {
+        if !self.visits[visit].absence.is_over() {
+            self.visits[visit].refusals.push(self.steps.now());
+        }
     }
 
     /// Notes that the application keeps the pushes of a visit waiting for this long.
@@ -294,14 +302,14 @@ impl Record {
         if !is_connected {
             self.visits[visit].away_at = Some(self.steps.now());
         }
-        self.pass(visit, Moment::new(are_linked, is_connected));
+        self.pass(visit, Moment::new(are_linked, is_connected && !self.is_detector_late));
     }
 
     /// Adds a tick to all waits of a visit.
     fn pass(&mut self, visit: usize, moment: Moment) {
-        let is_busy = self.steps.now() < self.visits[visit].busy_until
-            || self.runs.iter().any(|run| run.visit == visit && run.span.end.is_none());
-        let of_pushes = moment.unless(is_busy);
+        let moment = moment.unless(self.steps.now() < self.visits[visit].busy_until);
+        let is_running = self.runs.iter().any(|run| run.visit == visit && run.span.end.is_none());
+        let of_pushes = moment.unless(is_running);
         let mut overdue = Vec::new();
         for number in 0..self.pushes.len() {
             if self.pushes[number].visit != visit || self.has_stale_token(&self.pushes[number]) {
@@ -366,7 +374,12 @@ impl Record {
         if is_temporary != expected {
             let is_signed_out = self.visits[self.pushes[push].visit].is_signed_out;
             let what = format!("told: push {push} ends with {is_temporary:?}");
-            self.blame(push, is_signed_out.then_some("signout"), what);
+            let excuse = if is_signed_out {
+                Some("signout")
+            } else {
+                self.has_stale_token(&self.pushes[push]).then_some("token")
+            };
+            self.blame(push, excuse, what);
         }
     }
 
@@ -374,7 +387,9 @@ impl Record {
     pub(super) fn check_grant(&mut self, push: usize, is_refused: bool) {
         if is_refused {
             let what = format!("users first: push {push} grants a channel too late");
-            self.blame(push, self.parting(push), what);
+            let Push { visit, sent_at, .. } = self.pushes[push];
+            let is_apart = self.faults.has_split(visit, sent_at, self.steps.now());
+            self.blame(push, self.parting(push).or_else(|| is_apart.then_some("apart")), what);
         }
     }
 
@@ -397,8 +412,9 @@ impl Record {
     pub(super) fn end_opening(&mut self, opening: usize, is_open: bool) {
         self.openings[opening].wait = None;
         let Opening { visit, since, .. } = self.openings[opening];
-        let Visit { is_signed_out, away_at, .. } = self.visits[visit];
-        if is_signed_out {
+        let Visit { is_signed_out, is_on_leave, away_at, .. } = self.visits[visit];
+        // The client gives a subscription up if its line is down for 30 s.
+        if is_signed_out || is_on_leave && !self.visits[visit].absence.is_over() {
             return;
         }
         let took = self.steps.now() - since;
@@ -474,11 +490,11 @@ impl Record {
         })
     }
 
-    /// Returns whether the session of a push has expired, after `authenticate` had refused its token in that session.
+    /// Returns whether a push has ended without a run, after its token was refused in its client's absence.
     fn has_stale_token(&self, push: &Push) -> bool {
         let Visit { expiries, refusals, .. } = &self.visits[push.visit];
-        let expiry = expiries.iter().find(|&&expiry| expiry > push.sent_at);
-        expiry.is_some_and(|&expiry| refusals.iter().any(|&at| push.sent_at <= at && at < expiry))
+        let Some(refusal) = refusals.iter().find(|&&at| push.sent_at <= at) else { return false };
+        !push.has_run && (push.is_told || expiries.iter().any(|expiry| expiry > refusal))
     }
 
     pub(super) fn conclude(&mut self) {

@@ -73,12 +73,12 @@ pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shar
 fn sign_in(record: &Shared, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
     let (visit, until) = request.headers["token"].to_str().unwrap().split_once(' ').unwrap();
     let mut record = record.lock();
-    let now = record.steps.now();
-    let known = &mut record.visits[visit.parse::<usize>().unwrap()];
-    if now.as_millis() < until.parse().unwrap() && !known.is_signed_out {
+    let number: usize = visit.parse().unwrap();
+    let is_fresh = record.steps.now().as_millis() < until.parse().unwrap();
+    if is_fresh && !record.visits[number].is_signed_out {
         return Ok(Principal::new(visit).ok());
     }
-    known.refusals.push(now);
+    record.refuse_token(number);
     Err(Response::builder().status(StatusCode::UNAUTHORIZED).body(Bytes::new()).unwrap())
 }
 

@@ -53,6 +53,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How often a busy room gets a message.
 const BUSY: Duration = Duration::from_millis(300);
 
+/// How long real nodes take to notice a death. The simulated network takes up to twice as long.
+const NOTICED_WITHIN: Duration = Duration::from_secs(2);
+
 /// What each lane of a narrow link carries in a second.
 const NARROW_BYTES: u32 = 5_000;
 
@@ -327,6 +330,9 @@ impl Story {
         }
         let device = self.dice.below(DEVICES as u64) as usize;
         self.command(device, Command::Open);
+        if kind == Kind::Kill {
+            self.await_death(place);
+        }
         self.let_pushes_run(20 * SECOND);
         self.next_message = None;
     }
@@ -340,6 +346,16 @@ impl Story {
         self.bar(node);
         self.cluster.crash(node);
         self.out = Some(node);
+    }
+
+    /// Lets time pass until all survivors have noticed the death of a node.
+    fn await_death(&mut self, dead: usize) {
+        self.pass(NOTICED_WITHIN);
+        self.record.lock().is_detector_late = true;
+        while (0..self.nodes).any(|node| node != dead && self.sees_all(node)) {
+            self.pass(TICK);
+        }
+        self.record.lock().is_detector_late = false;
     }
 
     /// Starts the node again that was killed, if there is one.
@@ -421,9 +437,11 @@ impl Story {
 
     /// Returns whether a node takes another for dead, although all live.
     fn is_taken_for_dead(&self) -> bool {
-        let sees_all =
-            |node| self.cluster.handle(node).members().current().members().len() == self.nodes;
-        !(0..self.nodes).all(sees_all)
+        !(0..self.nodes).all(|node| self.sees_all(node))
+    }
+
+    fn sees_all(&self, node: usize) -> bool {
+        self.cluster.handle(node).members().current().members().len() == self.nodes
     }
 
     fn await_links(&mut self) {
