@@ -158,6 +158,8 @@ pub struct Replica {
     origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
     told: Position,
+    /// The same, for good. Any of these operations may have handled a push.
+    merged: Position,
     changes: VecDeque<Change>,
     /// True while the core handles `changes`.
     is_polled: bool,
@@ -184,6 +186,7 @@ impl Replica {
             tombstone_order: VecDeque::new(),
             origins: Origins::new(own),
             told: Position::new(),
+            merged: Position::new(),
             changes: VecDeque::new(),
             is_polled: false,
         }
@@ -399,8 +402,9 @@ impl Replica {
                 self.tombstones.contains_key(&session) || claim.is_known_at(&self.known);
             return if has_ended { self.applied.clone() } else { Position::new() };
         };
-        let mut awaited = known.inbox.last_operations();
-        awaited.merge(&self.told);
+        let mut awaited = self.merged.clone();
+        awaited.meet(&self.applied);
+        awaited.merge(&known.inbox.last_operations());
         let highest = known.session.claim;
         if highest > claim {
             awaited.advance(highest.node, highest.seq.next());

@@ -69,6 +69,8 @@ impl Replica {
         });
         let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
         self.told.merge(&news);
+        self.merged.meet(&self.applied); // This drops retired origins.
+        self.merged.merge(&news);
         let parts = parts.into_values().peekable();
         let named = Vec::new();
         let inbox = None;

@@ -19,6 +19,8 @@ const WEAK: &str = "exosphere.weak";
 pub(crate) struct Evidence {
     pub(crate) epoch: Epoch,
     is_weak: bool,
+    /// True once another node is known to have made a claim of the same epoch.
+    has_rival: bool,
     /// The claim that another node has made next, knowing this one.
     successor: Option<Stamp>,
 }
@@ -36,7 +38,7 @@ pub(crate) enum Loss {
 
 impl Evidence {
     pub(crate) fn new(epoch: Epoch, is_weak: bool) -> Self {
-        Self { epoch, is_weak, successor: None }
+        Self { epoch, is_weak, has_rival: false, successor: None }
     }
 
     /// Marks the claim that `node` is about to make of `state` as weak.
@@ -51,9 +53,9 @@ impl Evidence {
     pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
         let claim = claimed.session.claim;
         let before = claimed.memberships.iter().filter_map(|(_, member)| member.carried).max();
-        let succeeds_rival =
-            before.is_some_and(|before| before.node != own && before.epoch == self.epoch);
-        if claim.epoch == self.epoch.next() && !succeeds_rival {
+        let is_rival = |stamp: Stamp| stamp.node != own && stamp.epoch == self.epoch;
+        self.has_rival |= is_rival(claim) || before.is_some_and(is_rival);
+        if claim.epoch == self.epoch.next() && !self.has_rival {
             self.successor = Some(claim);
         }
     }
