@@ -210,7 +210,9 @@ impl World {
                 continue;
             }
             for &id in &pushes.all[&(session, earlier.clone())].accepted {
-                excused = self.excuse_for_lacking(node, session, id);
+                // Pushes without numbers keep the order in which they were accepted.
+                let overtook = this.overtook.filter(|_| matches!(key, PushKey::Named(_)));
+                excused = self.excuse_for_lacking(node, session, id).or(overtook);
                 if excused.is_none() {
                     let text =
                         format!("n{node} handles {key} of {} before {earlier}", short(session));

@@ -8,7 +8,7 @@ use exosphere::{
     proto::{Entry, Position},
 };
 
-use super::{Checked, ghost::Ghost, violated, world::short};
+use super::{Checked, excuses::Excuse, ghost::Ghost, violated, world::short};
 
 /// The record of one push.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub(super) struct Pushed {
     pub(super) died: usize,
     /// True if the last node that had stored it has died.
     pub(super) lost: bool,
+    /// Why a node has accepted it without an earlier push, if one has.
+    pub(super) overtook: Option<Excuse>,
     /// The nodes whose handlers received it.
     pub(super) begun: Vec<usize>,
     /// The operations that record the return of a handler.
@@ -60,6 +62,7 @@ impl Pushes {
             copies: None,
             died: 0,
             lost: false,
+            overtook: None,
             begun: Vec::new(),
             finished: Vec::new(),
             finished_knowing: Vec::new(),

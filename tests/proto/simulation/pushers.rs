@@ -189,16 +189,22 @@ impl World {
         let Connection { session, node, .. } = self.connections[connection];
         let (pushes, inbox) = (&self.ghost.pushes, self.core(node).replica().inbox(session));
         let this = &pushes.all[&(session, key.clone())];
+        let mut excused = None;
         for (_, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
             if inbox.is_none_or(|inbox| inbox.has(earlier, now)) {
                 continue;
             }
-            let accepted = &pushes.all[&(session, earlier.clone())].accepted;
-            if accepted.iter().any(|&id| self.excuse_for_lacking(node, session, id).is_none()) {
-                let text =
-                    format!("n{node} accepts {key} of {}, but lacks {earlier}", short(session));
-                return violated("S3 order", text);
+            for &id in &pushes.all[&(session, earlier.clone())].accepted {
+                excused = self.excuse_for_lacking(node, session, id);
+                if excused.is_none() {
+                    let text =
+                        format!("n{node} accepts {key} of {}, but lacks {earlier}", short(session));
+                    return violated("S3 order", text);
+                }
             }
+        }
+        if let Some(pushed) = self.ghost.pushes.get_mut(session, key) {
+            pushed.overtook = pushed.overtook.or(excused);
         }
         Ok(())
     }

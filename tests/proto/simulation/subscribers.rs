@@ -75,7 +75,8 @@ impl World {
     }
 
     /// Reads the whole history, and begins a subscription where it ends. Checks that the pages have every kept
-    /// message once, or another one with its cause, unless one of these has expired or was withdrawn.
+    /// message once, or another one with its cause, unless one of these has expired, was withdrawn, or belongs to a
+    /// snapshot that is still being restored. The manual names that last limit.
     fn subscribe(
         &mut self,
         node: usize,
@@ -103,7 +104,8 @@ impl World {
         if let Some(log) = topics.by_name(topic).map(|topic| &topic.log) {
             let expired: Vec<_> = log.expired(Some(self.instant())).collect();
             let is_gone = |id| expired.contains(&id) || log.is_withdrawn(id);
-            excused.extend(log.iter().filter(|entry| is_gone(entry.id())));
+            let is_later = |entry: &Entry| !end.covers(entry.place());
+            excused.extend(log.iter().filter(|entry| is_gone(entry.id()) || is_later(entry)));
         }
         let is_shown = |entry: &Entry| {
             shown.iter().copied().chain(&excused).any(|it| {
