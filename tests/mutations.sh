@@ -313,7 +313,7 @@ whole deploys::ready gap 'the client takes no message for a duplicate' client/in
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
   's/self\.finish_pushes\(end\)\.await;//'
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushing/waits.rs \
-  's/ && wait\.running\.is_empty\(\)//'
+  's/ \|\| !wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
   's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
