@@ -118,6 +118,11 @@ impl Binder {
         Ok(())
     }
 
+    /// Returns how long a peer may be silent before its connection ends.
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        self.idle
+    }
+
     /// Returns the configuration with which the endpoints dial.
     pub(crate) fn dialing(&self) -> ClientConfig {
         self.client.clone()

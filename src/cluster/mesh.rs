@@ -10,6 +10,7 @@ mod dials;
 mod hand_over;
 mod peers;
 mod run;
+mod silences;
 
 use std::{
     error::Error,

@@ -37,6 +37,7 @@ mod lines;
 mod net;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod pushes;
+mod queues;
 mod reader;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod record;

@@ -200,7 +200,7 @@ fn unacknowledged_pushes_go_to_the_next_node_in_order() {
 }
 
 #[test]
-fn a_new_session_gets_unacknowledged_pushes_under_new_keys() {
+fn a_new_session_gets_unacknowledged_pushes_under_their_old_keys() {
     let mut world = World::connected(1);
     world.machine.push("a".into());
     world.machine.push("b".into());
@@ -210,8 +210,7 @@ fn a_new_session_gets_unacknowledged_pushes_under_new_keys() {
     world.lose();
     world.connect(2, 1, false);
     let again = world.pushes();
-    assert_ne!(again[0].0, pushes[0].0);
-    assert_eq!((again[0].1, again[0].2.as_str()), (1, "b"));
+    assert_eq!(again, pushes[1..]);
     assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     let (session, node) = (SessionId::from_bits(2), NodeId::from_bits(1));
     assert_eq!(world.machine.inbox.next(), Some(Event::Expired { session, node }));
@@ -338,7 +337,7 @@ fn a_connection_can_continue_on_another_node() {
         cluster: None,
     });
     let pushes = world.pushes();
-    assert!(pushes[0].0 != epoch && pushes[0].2 == "a", "the new session knows no push");
+    assert!(pushes[0].0 == epoch && pushes[0].2 == "a", "the new session gets the same push");
     assert_eq!(world.machine.inbox.next(), Some(Event::Expired { session, node }));
 }
 

@@ -142,6 +142,12 @@ impl<C> Peers<C> {
         self.0.get(&node).map_or(&[], |peer| &peer.connections[1..])
     }
 
+    /// Returns all connections to `node`.
+    pub(super) fn connections(&self, node: NodeId) -> impl Iterator<Item = &C> {
+        let all = self.active(node).into_iter().chain(self.spare(node));
+        all.map(|established| &established.connection)
+    }
+
     /// Returns the connection for sending to the peer at `addr`.
     pub(super) fn at(&self, addr: SocketAddr) -> Option<&Established<C>> {
         self.0.values().find(|peer| peer.addr == addr)?.connections.first()

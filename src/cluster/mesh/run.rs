@@ -20,6 +20,7 @@ use super::{
     connect::{dial, establish},
     dials::Dials,
     peers::{Established, Next, Peers},
+    silences::Silences,
 };
 use crate::{
     base::clock,
@@ -59,6 +60,9 @@ const ELSEWHERE: u32 = 0x24;
 
 /// The close code for connections to a node that exceeds the licensed node limit.
 const ONE_TOO_MANY: u32 = 0x25;
+
+/// The close code for silent connections to a node that gossip has given up.
+const SILENT: u32 = 0x26;
 
 /// An event of a connection.
 enum MeshEvent {
@@ -102,6 +106,7 @@ pub(super) async fn run(
         told: BTreeMap::new(),
         peers: Peers::default(),
         dials: Dials::default(),
+        silences: Silences::default(),
         live: BTreeMap::new(),
         departed: BTreeMap::new(),
         sending: BTreeMap::new(),
@@ -153,6 +158,7 @@ struct MeshTask {
     told: BTreeMap<NodeId, Arc<Announcement>>,
     peers: Peers<Connection>,
     dials: Dials,
+    silences: Silences,
     /// The members that gossip believes to be alive.
     live: BTreeMap<NodeId, SocketAddr>,
     /// The nodes that are certainly gone, each with the time and the manner of its departure.
@@ -456,17 +462,33 @@ impl MeshTask {
         self.local.tasks.spawn(Span::current(), dial);
     }
 
-    /// Returns whether there is nobody to dial, and there is no licensed node limit to enforce.
+    /// Returns whether there is nobody to dial or to suspect, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
         self.warden.is_none()
             && self.local.hub.arrival().reach().to_dial().is_empty()
             && self.live.keys().all(|&node| node == own || self.peers.has(node))
+            && self.peers.iter().all(|(node, _)| self.live.contains_key(&node))
     }
 
-    /// Dials the members without a link, and the other addresses that should answer.
+    /// Closes the links on which nothing arrives, if gossip has given up their peers too.
+    fn close_silent(&mut self, now: Instant) {
+        let received = |connection: &Connection| connection.stats().udp_rx.datagrams;
+        let suspects = self.peers.iter().filter(|(node, _)| !self.live.contains_key(node));
+        let suspects =
+            suspects.map(|(node, _)| (node, self.peers.connections(node).map(received).sum()));
+        let limit = self.local.binder.lock().idle_timeout();
+        for node in self.silences.observe(suspects, limit, now) {
+            for connection in self.peers.connections(node) {
+                connection.close(SILENT.into(), b"silent");
+            }
+        }
+    }
+
+    /// Closes silent links. Dials the members without a link, and the other addresses that should answer.
     fn handle_tick(&mut self) {
         let now = clock::now();
+        self.close_silent(now);
         let is_refused = |node| self.warden.as_ref().is_some_and(|warden| warden.refuses(node));
         self.departed.retain(|&node, (since, _)| {
             is_refused(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
@@ -503,9 +525,8 @@ impl MeshTask {
 
     async fn refuse(&mut self, node: NodeId) {
         warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
-        let connections = self.peers.active(node).into_iter().chain(self.peers.spare(node));
-        for established in connections {
-            established.connection.close(ONE_TOO_MANY.into(), b"one node too many");
+        for connection in self.peers.connections(node) {
+            connection.close(ONE_TOO_MANY.into(), b"one node too many");
         }
         self.depart(node, Departure::Died).await;
     }

@@ -143,6 +143,10 @@ impl ReceiveError {
 /// again.
 const STORED_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a short post waits if another node owns its session. The link to that node may be narrow, and the client's
+/// next try is likely to take another way.
+const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Handles a post of a client that speaks postman: its pushes, and its confirmation.
 ///
 /// The answer has one line for each push that is stored. These are always the first ones of the
@@ -186,7 +190,7 @@ pub(in crate::server) async fn answer_posts(
         }
     }
     let is_empty = is_written && post.pushes.is_empty() && post.confirmed.is_none();
-    let lines = if is_empty { Vec::new() } else { store(hub, &pass, post).await? };
+    let lines = if is_empty { Vec::new() } else { store(hub, &pass, post, body.len()).await? };
     let lines: String = lines.into_iter().chain(refused).map(|line| line.encode() + "\n").collect();
     Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
 }
@@ -209,10 +213,30 @@ fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
     writes.map(|(key, _)| FromNode::Refused { key, error: reason.to_owned() }).collect()
 }
 
-async fn store(hub: &Hub, pass: &Pass, post: Post) -> Result<Vec<FromNode>, Response<Body>> {
-    match tokio::time::timeout(STORED_TIMEOUT, hub.post(pass, post)).await {
-        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
-        Ok(_) | Err(_) => Err(responses::post_again()),
+async fn store(
+    hub: &Hub,
+    pass: &Pass,
+    post: Post,
+    bytes: usize,
+) -> Result<Vec<FromNode>, Response<Body>> {
+    let session = post.session;
+    let posted = tokio::select! {
+        biased;
+        posted = hub.post(pass, post) => posted,
+        () = until_overdue(hub, session, bytes) => proto::Posted::Later,
+    };
+    match posted {
+        proto::Posted::Stored(stored) => Ok(stored.into_iter().map(line).collect()),
+        _ => Err(responses::post_again()),
+    }
+}
+
+/// Waits until the client had better post these bytes again.
+async fn until_overdue(hub: &Hub, session: SessionId, bytes: usize) {
+    let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
+    tokio::time::sleep(if_forwarded).await;
+    if hub.look(|core| core.replica().owner(session) == Some(core.id())) {
+        tokio::time::sleep(STORED_TIMEOUT - if_forwarded).await;
     }
 }
 
