@@ -363,6 +363,7 @@ async fn an_operator_sees_the_warnings_of_another_node() {
     }
     let report = within(TIMEOUT, "a warning is reported", shown(&["--json", "members"])).await;
     let report: Value = serde_json::from_str(&report).unwrap();
-    assert_eq!(report["warnings"][0]["kind"], "sessions");
-    assert_eq!(report["warnings"][0]["node"], id);
+    // A node of another test may dial this port, and cause a warning of its own.
+    let mut warnings = report["warnings"].as_array().unwrap().iter();
+    assert_eq!(warnings.find(|warning| warning["kind"] == "sessions").unwrap()["node"], id);
 }

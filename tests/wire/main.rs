@@ -135,6 +135,7 @@ fn an_incomplete_frame_is_not_decoded() {
 fn an_incomplete_header_is_an_error() {
     // The last arrays of these headers are optional.
     let optional = [
+        "accepted-facts",
         "claimed-attributes",
         "published-timed",
         "published-traced",

@@ -308,7 +308,7 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
             27,
             Op::Accepted { session: session(1), key: push_key(), message: Message::text("hello") },
         ),
-        ("accepted with facts", 27, accepted_with_facts()),
+        ("accepted-facts", 27, accepted_with_facts()),
         ("handled", 28, Op::Handled { session: session(1), key: PushKey::Named("a".into()) }),
         ("follows", 29, Op::Follows { after: MessageId::new(node(2), Seq::new(6)) }),
     ]

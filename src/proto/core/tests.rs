@@ -27,7 +27,6 @@ mod gaps;
 mod leases;
 mod load;
 mod partitions;
-mod posts;
 mod presence;
 mod pushes;
 mod recovery;

@@ -2,6 +2,7 @@
 
 mod fences;
 mod moves;
+mod posts;
 
 use super::*;
 use crate::{

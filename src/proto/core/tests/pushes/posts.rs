@@ -1,16 +1,9 @@
 //! Posts to any node, for a session that is attached to one of them.
 
 use super::*;
-use crate::{
-    id::PushKey,
-    proto::{Detachment, Mark, Post, PostKey, Posted, wire::MAX_MESSAGE_BYTES},
-};
+use crate::proto::{Mark, Post, PostKey, Posted, wire::MAX_MESSAGE_BYTES};
 
 const SERIES: u64 = 5;
-
-fn key(number: u64) -> PushKey {
-    PushKey::Counted { epoch: 9, number }
-}
 
 impl Nodes {
     fn attach_series(&mut self, id: u64, series: u64) -> AttachmentKey {
