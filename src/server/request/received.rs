@@ -219,24 +219,12 @@ async fn store(
     post: Post,
     bytes: usize,
 ) -> Result<Vec<FromNode>, Response<Body>> {
-    let session = post.session;
-    let posted = tokio::select! {
-        biased;
-        posted = hub.post(pass, post) => posted,
-        () = until_overdue(hub, session, bytes) => proto::Posted::Later,
-    };
-    match posted {
-        proto::Posted::Stored(stored) => Ok(stored.into_iter().map(line).collect()),
-        _ => Err(responses::post_again()),
-    }
-}
-
-/// Waits until the client had better post these bytes again.
-async fn until_overdue(hub: &Hub, session: SessionId, bytes: usize) {
+    let is_own = hub.look(|core| core.replica().owner(post.session) == Some(core.id()));
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
-    tokio::time::sleep(if_forwarded).await;
-    if hub.look(|core| core.replica().owner(session) == Some(core.id())) {
-        tokio::time::sleep(STORED_TIMEOUT - if_forwarded).await;
+    let timeout = if is_own { STORED_TIMEOUT } else { if_forwarded };
+    match tokio::time::timeout(timeout, hub.post(pass, post)).await {
+        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
+        Ok(_) | Err(_) => Err(responses::post_again()),
     }
 }
 
