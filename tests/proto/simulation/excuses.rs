@@ -97,14 +97,18 @@ impl World {
     pub(super) fn end_forks(&mut self) {
         let mut forks = std::mem::take(&mut self.excuses.forks);
         forks.retain(|&session, nodes| {
-            let nodes: Vec<_> = nodes.iter().copied().filter(|&node| self.is_alive(node)).collect();
+            let (nodes, dead): (Vec<_>, Vec<_>) =
+                nodes.iter().copied().partition(|&node| self.is_alive(node));
             let differs = |a: usize, b: usize| {
                 self.are_apart(a, b)
                     || self.is_involved(a, b, session)
                     || self.is_involved(b, a, session)
             };
             let others = self.alive();
-            nodes.iter().any(|&a| others.iter().any(|&b| a != b && differs(a, b)))
+            nodes.iter().any(|&a| {
+                others.iter().any(|&b| a != b && differs(a, b))
+                    || dead.iter().any(|&b| self.has_yet_to_learn(a, b, session))
+            })
         });
         self.excuses.forks = forks;
     }
@@ -155,6 +159,16 @@ impl World {
         };
         let is_connected = is_linked(a, b) || self.alive().into_iter().any(connects);
         !(self.views[&(a, b)].live && self.views[&(b, a)].live && is_connected)
+    }
+
+    /// Returns whether `dead` has finished a push of a session, and a survivor has yet to tell `node` of that.
+    fn has_yet_to_learn(&self, node: usize, dead: usize, session: SessionId) -> bool {
+        let mut finished = self.ghost.pushes.of(session).flat_map(|push| &push.finished);
+        finished.any(|&id| {
+            self.index_of(id.origin) == Some(dead)
+                && !self.core(node).replica().known().covers(id)
+                && !self.has_died_with_its_node(node, id)
+        })
     }
 
     fn owns(&self, node: usize, session: SessionId) -> bool {

@@ -15,8 +15,8 @@ use super::{
     world::{World, short},
 };
 
-/// Maximum number of requests that wait for a peer.
-const MAX_REQUESTS: usize = 256;
+/// Maximum number of requests that wait for a peer. A lane that stands still collects the repeated queries of each fence.
+const MAX_REQUESTS: usize = 512;
 
 /// Maximum number of frames in a snapshot: all messages of a full node, and some more for the rest.
 const MAX_SNAPSHOT_FRAMES: usize = 3_000;
