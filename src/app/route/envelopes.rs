@@ -22,7 +22,8 @@ use crate::{
 };
 
 /// How long a stored push waits for its client to connect again, once `authenticate` has refused the old request.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The client's next poll may hang on a frozen node, so this must outlast the time after which a client gives a poll up.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a session stands while one of its pushes waits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
