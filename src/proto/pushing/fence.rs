@@ -10,9 +10,9 @@
 //!             every live peer has answered
 //! ```
 //!
-//! The node that had the right to run the pushes hands it over as it learns of the claim. That frame is only a short cut.
-//! Without it, the owner asks every live peer, again and again. A peer that answers has given the right up, or names a
-//! higher claim.
+//! The last owner, if it had the right to run the pushes, hands it over as it learns of the claim. That frame is only a
+//! short cut. Without it, the owner asks every live peer, again and again. A peer that answers has given the right up, or
+//! names a higher claim.
 
 use std::time::{Duration, Instant};
 
@@ -122,7 +122,9 @@ impl Fence {
             return;
         }
         let is_whole = !released.left_out.iter().any(|&node| peers.liveness.is_live(node));
-        let Some(next) = released.next.filter(|_| is_whole) else {
+        // An earlier owner may not know that the last one has taken it for dead, and runs the pushes too.
+        let is_last = self.last_owner == Some(from);
+        let Some(next) = released.next.filter(|_| is_whole && is_last) else {
             self.ask_at = now;
             return;
         };

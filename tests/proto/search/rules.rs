@@ -9,7 +9,7 @@
 //! | soon | within 5 s of the survivors being linked and no lane being late, the next push is acknowledged and begins |
 //! | | a late journal does not count as late, unless its sender has had the session or must pass on operations |
 //! | third node | it takes at most 1 s if all faults have struck one node that has had nothing to do with the client |
-//! | | this ends when that node returns from a false death |
+//! | | this ends when that node returns from a false death, or has another fault besides one |
 //! | kept | the client's only live connection is not ended for good, and each node resumes its session |
 //! | rest | in the end no survivor has an open push, and all name the same owner |
 //!
@@ -281,7 +281,12 @@ impl Rules {
     /// Returns whether all faults so far have struck one node that has had nothing to do with the client.
     fn has_bystander(&self, network: &Network) -> bool {
         let mut bystanders = NODES.into_iter().filter(|node| !self.involved.contains(node));
+        // A node that was taken for dead may have adopted the session, so the owner must be able to ask it.
+        let is_suspect =
+            network.history.iter().any(|(fault, _)| matches!(fault, Fault::FalseDeath { .. }));
+        let is_hard_to_ask = is_suspect && network.history.len() > 1;
         !self.has_returned
+            && !is_hard_to_ask
             && bystanders.any(|node| network.history.iter().all(|(fault, _)| fault.concerns(node)))
     }
 

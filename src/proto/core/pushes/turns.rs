@@ -208,7 +208,7 @@ impl<'a> Turns<'a> {
             self.core.waits.confirmed.insert(self.session);
         }
         let Self { core, session } = self;
-        if fence.last_owner.is_some() && fence.handed_over_by() == fence.last_owner {
+        if fence.handed_over_by().is_some() {
             core.attachments.note_parting(*session, Parting::Whole);
         }
         let mut followed = fence.awaited.clone();
