@@ -78,6 +78,11 @@ impl Absence {
 
     /// Returns whether the client has been away for as long as its session lasts, and forgets that absence.
     pub(crate) fn take_expiry(&mut self, session_kept: Duration) -> bool {
-        std::mem::take(&mut self.time) + Self::MARGIN >= session_kept
+        std::mem::replace(self, Self { time: Duration::ZERO, ..*self }).outlasts(session_kept)
+    }
+
+    /// Returns whether the latest absence is as long as a session lasts.
+    pub(crate) fn outlasts(self, session_kept: Duration) -> bool {
+        self.time + Self::MARGIN >= session_kept
     }
 }

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `twin` | A node that was cut off and a peer have both handled a push. The older pages of a channel that opened in that partition lack it. |
 //! | `expired` | The news of a failed push ends with its session, if the client has left before it could get that news. |
+//! | `apart` | A session ends in a partition or as it heals, if it began in that partition or its client had been away for too long. |
 //! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,9 @@ pub(super) struct Record {
     pub(super) excuses: Excuses,
     /// The present partition, if there is one.
     partition: Option<Partition>,
+    healed_at: Option<Millis>,
+    /// When the last slow call of a guard ends.
+    pub(super) slow_until: Millis,
     broken: Vec<String>,
     /// Each right of a user in a topic, with the time from which it held.
     rights: BTreeMap<(String, String), Vec<(Millis, Right)>>,
@@ -77,6 +81,8 @@ struct DeviceRecord {
     session: SessionId,
     cuts: Vec<Millis>,
     absence: Absence,
+    /// True if one side of a partition may not know its session, or may let it expire.
+    is_at_risk: bool,
     /// When it last lost its connection.
     left_at: Millis,
     expiries: Vec<Expiry>,
@@ -135,7 +141,7 @@ pub(super) struct Paging(usize, Millis);
 
 /// What happens.
 impl Record {
-    fn now(&self) -> Millis {
+    pub(super) fn now(&self) -> Millis {
         millis_since(self.began)
     }
 
@@ -165,6 +171,7 @@ impl Record {
             session,
             cuts: Vec::new(),
             absence: Absence::default(),
+            is_at_risk: false,
             left_at: 0,
             expiries: Vec::new(),
         });
@@ -176,6 +183,7 @@ impl Record {
 
     pub(super) fn end_partition(&mut self) {
         self.partition = None;
+        self.healed_at = Some(self.now());
     }
 
     /// Looks at a device, once in every tick.
@@ -184,14 +192,16 @@ impl Record {
             self.devices[device].left_at = self.now();
         }
         self.devices[device].absence.pass(is_connected);
-        let moment = Moment::new(are_linked, is_connected);
+        self.devices[device].is_at_risk |= self.devices[device].absence.outlasts(SESSION_KEPT);
+        let is_slow = self.health == Health::Slow || self.now() < self.slow_until;
+        let moment = Moment::new(are_linked, is_connected).unless(is_slow);
         let mut overdue = Vec::new();
         for reading in self.readings.iter_mut().filter(|reading| reading.device == device) {
             if !reading.is_open || matches!(self.health, Health::RefusesForNow | Health::Panics) {
                 reading.wait = None;
             }
             if let Some(wait) = &mut reading.wait
-                && wait.pass(moment.unless(self.health == Health::Slow))
+                && wait.pass(moment)
             {
                 overdue.push(reading.topic.clone());
             }
@@ -218,7 +228,14 @@ impl Record {
         let left_at = self.devices[device].left_at;
         self.devices[device].expiries.push(Expiry { left_at, at: now });
         let is_due = self.devices[device].absence.take_expiry(SESSION_KEPT);
-        self.check(is_due, &format!("session: device {device} loses its session"));
+        let is_apart =
+            self.partition.is_some() || self.healed_at.is_some_and(|at| now < at + 1_000);
+        if !is_due && is_apart && self.devices[device].is_at_risk {
+            self.excuses.cover("apart", session);
+        } else {
+            self.check(is_due, &format!("session: device {device} loses its session"));
+        }
+        self.devices[device].is_at_risk = self.partition.is_some();
         self.devices[device].session = session;
         // The application's own join begins anew with each session.
         if self.open(device, STAFF).is_some() {
@@ -548,7 +565,7 @@ impl Record {
 /// Returns the rules that a finished run has broken.
 pub(super) fn broken(record: &mut Record) -> Vec<String> {
     let mut excuses = std::mem::take(&mut record.excuses);
-    excuses.list(&["twin", "expired", "reused"]);
+    excuses.list(&["twin", "expired", "apart", "reused"]);
     let of_nodes = record.messages.iter().filter(|message| message.publisher.starts_with('n'));
     let lost = of_nodes.filter(|message| !record.kept[&message.topic].contains(&message.text));
     let lost = lost.take(1).map(|message| format!("share: {} has lost its history", message.topic));

@@ -116,7 +116,11 @@ async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
     let health = record.lock().health;
     match health {
         Health::Works => {}
-        Health::Slow => sleep(Duration::from_millis(2_500)).await,
+        Health::Slow => {
+            let until = record.lock().now() + 2_500;
+            record.lock().slow_until = until;
+            sleep(Duration::from_millis(2_500)).await;
+        }
         Health::RefusesForNow => return Err(Refusal::temporary("the database is away")),
         Health::Panics => panic::resume_unwind(Box::new("the database is away")),
     }
