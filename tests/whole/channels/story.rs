@@ -300,7 +300,7 @@ impl Story {
         self.command(device, Command::Subscribe(TOPICS[0], 2));
         self.wait(1_000, 1_000);
         self.say("heals", format!("node {node} is back"));
-        self.record.lock().end_partition();
+        self.now(|| self.record.lock().end_partition());
         self.cluster.heal();
         self.wait(2_000, 2_000);
         self.bar(node, false);
