@@ -267,7 +267,7 @@ mutate 'what a push led to does not follow the push' core/pushes/turns.rs \
   's/if !core\.replica\.is_retired\(id\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
-  's/is_dead_for\(GIVE_UP_AFTER\) && !is_coming/is_dead_for(GIVE_UP_AFTER) \&\& (true || is_coming)/' \
+  's/is_given_up\) && !is_coming/is_given_up) \&\& (true || is_coming)/' \
   a_dead_nodes_operation_is_awaited_while_a_linked_peer_has_it
 mutate 'what is said behind what was given up is believed' replication/dependencies.rs \
   's/if doubt\.handled\.len\(\) < MAX_DOUBTED =>/if doubt.handled.len() > MAX_DOUBTED =>/' \

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::peers::Peers;
+use super::{peer::Peer, peers::Peers};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{Op, Position, Replica, wire::Encoded},
@@ -92,7 +92,12 @@ impl Dependencies {
         let is_coming = peers.live().any(|peer| peer.linked && peer.have.covers(after));
         // By then, every node that had the operation has forgotten it together with its origin.
         let is_forgotten = is_dead_for(dead_kept.max(GIVE_UP_AFTER));
-        let is_lost = is_dead_for(GIVE_UP_AFTER) && !is_coming;
+        // A new node would start the wait anew, and hold up every journal that has gone on meanwhile.
+        let has_gone_on = |(node, peer): (NodeId, &Peer)| {
+            node != id.origin && peer.linked && peer.have.covers(id)
+        };
+        let is_given_up = !peers.liveness.is_live(after.origin) && peers.iter().any(has_gone_on);
+        let is_lost = (is_dead_for(GIVE_UP_AFTER) || is_given_up) && !is_coming;
         !(replica.is_retired(after.origin) || is_forgotten || is_lost)
     }
 
@@ -241,6 +246,27 @@ mod tests {
         let waits =
             |now| dependencies.must_wait(id(2, 0), &op, &replica, &peers, Duration::MAX, now);
         assert_eq!([now, now + GIVE_UP_AFTER].map(waits), [true, false]);
+    }
+
+    #[test]
+    fn an_operation_does_not_wait_for_what_a_peer_has_given_up() {
+        let (dependencies, now) = (Dependencies::default(), start());
+        let replica = Replica::new(node(1), LogLimits::default());
+        let waits = |have: &[(u64, u64)], is_origin_live| {
+            let mut peers = Peers::new(node(1), TailLimits::default());
+            let have = have.iter().map(|&(origin, next)| (node(origin), Seq::new(next)));
+            peers.handle_live(node(4));
+            peers.handle_link_up(node(4), have.collect(), Vec::new(), now);
+            if is_origin_live {
+                peers.handle_live(node(3));
+            }
+            let op = Op::Follows { after: id(3, 0) };
+            dependencies.must_wait(id(2, 0), &op, &replica, &peers, Duration::MAX, now)
+        };
+        assert!(!waits(&[(2, 1)], false));
+        assert!(waits(&[], false));
+        assert!(waits(&[(2, 1), (3, 1)], false));
+        assert!(waits(&[(2, 1)], true));
     }
 
     #[test]
