@@ -6,6 +6,7 @@ import { Board, BOARD } from "./board.mjs";
 const SESSION_KEPT_MS = 120_000;
 const HEARTBEAT_MS = 25_000;
 export const KEY_KEPT_MS = 600_000;
+export const RENEWAL_MS = 60_000;
 const NEWS = "ask:0000000000000000.";
 const MAGIC_BYTES = 11;
 const PART_BYTES = 16384;
@@ -312,7 +313,7 @@ export class Cluster {
       if (!isKnown && !this.#sessions.has(session.id)) return "the client is gone";
       if (isKnown || session.link === null) continue;
       if (renewedBy === undefined) this.#tell(session, { topic, renew: true });
-      if ((renewedBy ??= this.#clock.now + 5000) <= this.#clock.now) return "401 Unauthorized";
+      if ((renewedBy ??= this.#clock.now + RENEWAL_MS) <= this.#clock.now) return "401 Unauthorized";
     }
   }
 

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { run, TIMEOUT, until, WebSocket } from "../support/clients.mjs";
 import { home, startNode } from "../support/processes.mjs";
 import { Clock, Dice } from "./clock.mjs";
-import { Cluster } from "./cluster.mjs";
+import { Cluster, RENEWAL_MS } from "./cluster.mjs";
 import { Line } from "./line.mjs";
 
 await run(200_000, async () => {
@@ -18,7 +18,7 @@ await run(200_000, async () => {
     WebSocket,
     fetch,
     revoke: () => fs.writeFileSync(join(home, "revoked"), ""),
-    wait: (condition) => until(condition, TIMEOUT, "a frame comes"),
+    wait: (condition) => until(condition, RENEWAL_MS + TIMEOUT, "a frame comes"),
   });
   const clock = new Clock();
   const cluster = Object.assign(new Cluster(clock, new Dice(1)), { banned: new Set(["page /project/secret"]) });
@@ -28,7 +28,7 @@ await run(200_000, async () => {
     ...new Line(clock, cluster).connect({ cookie: ignore, onAttempt: ignore, onStatus: ignore, onFrames: ignore }),
     revoke: () => clock.pass(5000),
     wait: async (condition) => {
-      for (let steps = 0; !condition(); steps += 1) await (assert.ok(steps < 1000, "the stand-in is silent"), clock.pass(10));
+      for (let steps = 0; !condition(); steps += 1) await (assert.ok(steps < RENEWAL_MS / 5, "the stand-in is silent"), clock.pass(10));
     },
   });
   assert.deepEqual(standIn, real);
@@ -92,7 +92,7 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   await third.ask({ subscribe: [{ topic: "/project/b" }] });
   third.push("00000000000000bb.1", "t/project/a\nlate");
   await third.next("answer");
-  await third.next("answer");
+  await third.next("answer"); // This client ignores the request to renew, so the refusal takes a minute.
 
   const polls = { user: "ana", "X-Atmosphere-Transport": "long-polling" };
   const [hello] = await request(polls);
