@@ -311,7 +311,10 @@ export interface StateView<Value> {
   readonly status: "loading" | "ready" | "refused" | "closed";
   /** Why the state was refused or closed, or why loading it fails for now. */
   readonly error: Error | null;
-  /** True if the state is the window of a list that may have older rows. */
+  /**
+   * True if the state is the window of a list to which `older` may add rows. It is false while the window has its limit
+   * of 5,000 rows, and from a refused page until the next connection.
+   */
   readonly hasOlder?: boolean;
 }
 
@@ -319,7 +322,10 @@ export interface StateView<Value> {
 export type Reducer<Value, Change> = (state: Value, change: Change, info: { pending: boolean }) => Value;
 
 export interface StateOptions<Value> {
-  /** How many rows of a list the first load brings, unless the page has it already, and the default of `older` and `shrink`. Defaults to 50. */
+  /**
+   * How many of the newest rows of a list this follower wants, and the default of `older` and `shrink`. Defaults to 50.
+   * Followers that share a copy all get the most rows that any of them wants. After deletions, older rows fill the window.
+   */
   rows?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
@@ -332,7 +338,7 @@ export interface SharedState<Value, Change> {
   readonly view: StateView<Value>;
   /** Short for `view.state`. */
   readonly state: Value | undefined;
-  /** Resolves once the state is first loaded, or `close` is called. Rejects if it is refused. */
+  /** Resolves once the state is first loaded with its `rows`, or `close` is called. Rejects if it is refused. */
   readonly ready: Promise<void>;
   /**
    * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer. While the
@@ -345,9 +351,9 @@ export interface SharedState<Value, Change> {
    * waits while the client is offline. Rejects if the page cannot be loaded, or if the window has its limit of 5,000 rows.
    */
   older(rows?: number): Promise<void>;
-  /** Keeps only so many of the newest rows of a list. */
+  /** Keeps only so many of the newest rows of a list, and those that its other followers want. */
   shrink(rows?: number): void;
-  /** Stops following the state. */
+  /** Stops following the state. Rows that only this follower wanted leave the window. */
   close(): void;
 }
 

@@ -58,7 +58,8 @@ export function usePresence(topic: string | null | undefined): Presence | null;
 /**
  * Loads a topic's state and follows it while the component is mounted, unless `topic` is null or undefined. `reduce`
  * returns a new state, and may be another function in each render. Hooks of one topic share one copy if their reducers
- * have the same code. The functions belong to the topic and the user of their render.
+ * have the same code. That copy has the most `rows` that any of them wants. The functions belong to the topic and the
+ * user of their render.
  */
 export function useSharedState<Value, Change = unknown>(
   topic: string | null | undefined,

@@ -129,7 +129,7 @@ export function useSharedState(topic, reduce, { rows } = {}) {
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
   const own = useMemo(() => ({ binding, reduce, rows }), [binding]);
-  useInsertionEffect(() => void (own.reduce = reduce));
+  useInsertionEffect(() => void Object.assign(own, { reduce, rows }));
   const [shown, setShown] = useState({ binding, view: LOADING });
   useEffect(() => {
     if (client === null || binding.topic === null) return undefined;
@@ -140,6 +140,8 @@ export function useSharedState(topic, reduce, { rows } = {}) {
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
   }, [client, binding, own, latest]);
+  // The prop `client` may be one of an earlier script.
+  useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
   return { ...(shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
 }
 

@@ -3,9 +3,13 @@
 //
 // The rule "state": what a page shows as confirmed is a window of the database at one version, without a hole. At rest,
 // that is the latest version. Only a list without epochs may show a mix, of versions that it has used twice.
+// At rest, the window has the rows that its follower wants, or the whole list. A full window offers no older rows.
 
 export const BOARD = "/board";
 export const ROWS = 3;
+export const WINDOW_ROWS = 5000;
+/** The pages of the seeded run shrink their windows to so many rows. */
+const FEWEST_ROWS = 2;
 const CHECK_EVERY_MS = 10_000;
 const EPOCH = 1000;
 
@@ -20,6 +24,7 @@ const textOf = (rows) => rows.map(({ n, text }) => `${n}=${text}`).join();
 export class Board {
   /** How often each text was stored. */
   stored = new Map();
+  loads = 0;
   #all = [{ version: 0, rows: [] }];
   /** The highest version that a node has seen since its last check. */
   #seen = 0;
@@ -47,6 +52,18 @@ export class Board {
     return { message: JSON.stringify({ version }) };
   }
 
+  /** Begins the list with so many rows. */
+  fill(count) {
+    this.#commit(count, Array.from({ length: count }, (_, at) => ({ n: at + 1, text: `first ${at + 1}` })));
+  }
+
+  /** Replaces row `n`, and publishes that at once. */
+  publishNow(text, n) {
+    const [version, change] = [this.#now.version + 1, { n, text }];
+    this.#commit(version, reduce(this.#now.rows, change, { pending: false }));
+    this.#publish({ version, change });
+  }
+
   edit(text) {
     this.change(this.#dice.pick([text, ""]), 1 + this.#dice.below(this.#now.version % EPOCH || 1));
   }
@@ -65,17 +82,21 @@ export class Board {
     const found = rows.filter(({ n }) => !(n < first || n > last));
     const state = found.slice(-limit).map((row) => ({ ...row, user }));
     this.#seen = Math.max(this.#seen, version);
+    this.loads += 1;
     return JSON.stringify(known === String(version) ? { version } : { version, state, cursor: "n", start: found.length > limit ? state[0].n : first });
   }
 
   /** Returns what is wrong with a view, if anything. */
-  check({ state, confirmed, version, status, hasOlder }, isAtRest) {
+  check({ state, confirmed, version, status, hasOlder }, isAtRest, wanted = FEWEST_ROWS) {
     if (status !== "ready") return isAtRest || state !== undefined ? `the board is ${status}` : null;
     if (version < this.#mixesFrom && new Set(state.map(({ text }) => text)).size < state.length) return `a row shows twice: ${textOf(state)}`;
-    const isWindow = (of) => of.version === version && textOf(confirmed) === textOf(of.rows.slice(hasOlder ? of.rows.length - confirmed.length : 0));
+    const isFull = confirmed.length >= WINDOW_ROWS;
+    if (isFull && hasOlder) return "a full window offers older rows";
+    const isWindow = (of) => of.version === version && textOf(confirmed) === textOf(of.rows.slice(hasOlder || isFull ? of.rows.length - confirmed.length : 0));
     if (!isAtRest) return version >= this.#mixesFrom || this.#all.some(isWindow) ? null : `version ${version} is ${textOf(confirmed)}`;
     const twice = [...this.stored].find(([text, times]) => text && times > 1);
     if (twice) return `${twice[0]} was stored twice`;
+    if (hasOlder && confirmed.length < wanted) return `the window ends with ${confirmed.length} of ${wanted} rows`;
     return isWindow(this.#now) && state === confirmed ? null : `the board ends with ${textOf(state)}, not ${textOf(this.#now.rows)}`;
   }
 

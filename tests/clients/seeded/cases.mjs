@@ -9,11 +9,13 @@ import { Browser, compile } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
 import { Line } from "./line.mjs";
+import { LIST_CASES } from "./list-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--script FOLDER]", 0);
 
 const CASES = {
+  ...LIST_CASES,
   async "a change that is written offline waits, also across a reload, and is stored once"(world) {
     const page = await world.open({ persist: "chat" });
     const list = page.client.follow(BOARD, reduce);

@@ -8,9 +8,10 @@ import { now } from "./common.js";
 
 // How long a change waits for answers. A load waits until they have come, and so does a change like one of the own.
 const OWN_ANSWER_MS = 1000;
-// How long the client waits for a missing change, for further resets, and at most after a failed load. Each client waits
-// up to twice that.
+// How long the client waits for a missing change, for further deletions, for further resets, and at most after a failed
+// load. Each client waits up to twice that.
 const HOLE_MS = 500;
+const REFILL_MS = 500;
 const RESET_MS = 50;
 const LONGEST_RELOAD_MS = 5000;
 // How many changes wait for a missing one. Beyond that, a load brings them.
@@ -27,6 +28,7 @@ export const WINDOW_ROWS = 5000;
  * @property {number | "none"} known The version for which the node may leave the state out.
  * @property {string} rows
  * @property {boolean} isPage True for an older page.
+ * @property {number} count How many rows an older page is to bring.
  * @property {number} version This and the following are the copy's when the load began.
  * @property {number} heard
  * @property {number} start
@@ -61,8 +63,10 @@ export class Copy {
   version = -1;
   confirmed = undefined;
   window = new RowWindow();
-  /** How many older rows are wanted. */
+  /** How many older rows are asked for. */
   wanted = 0;
+  /** True if the node has refused the last older page of this connection. */
+  isPagingRefused = false;
   failures = 0;
   /** @type {number | undefined} When the next load begins. */
   loadAt = 0;
@@ -75,8 +79,10 @@ export class Copy {
   #doubt = "reset";
   /** @type {Load | null} */
   #load = null;
-  /** @type {Loaded | null} An older page, until the copy has reached its version. */
+  /** @type {Loaded & { count: number } | null} An older page, until the copy has reached its version. */
   #page = null;
+  /** @type {number | undefined} When the rows that the window lacks are loaded. */
+  #fillAt = undefined;
   #lineage = new Lineage();
   /** @type {Map<number, any>} */
   #ahead = new Map();
@@ -87,11 +93,33 @@ export class Copy {
 
   /**
    * @param {(state: any, change: any) => any} apply If it throws, a load brings the change.
-   * @param {number} rows How many rows of a list the first load brings.
+   * @param {number} rows How many rows the window of a list has at least.
    */
   constructor(apply, rows) {
     this.#apply = apply;
     this.#rows = rows;
+  }
+
+  /** How many older rows the window can take. */
+  get room() {
+    return this.window.hasOlder ? WINDOW_ROWS - this.confirmed.length : 0;
+  }
+
+  /** How many rows the window lacks that a load can bring. */
+  get lacking() {
+    return this.window.hasOlder && !this.isPagingRefused ? Math.max(0, this.#rows - this.confirmed.length) : 0;
+  }
+
+  /** @param {number} rows Sets how many rows the window has at least. */
+  fillTo(rows) {
+    if (rows > this.#rows) this.#hurry();
+    this.#rows = rows;
+  }
+
+  /** @param {number} rows Asks for so many older rows. */
+  pageBack(rows) {
+    this.wanted = Math.max(this.wanted, rows);
+    this.#hurry();
   }
 
   /** @type {(change: any) => (version: number) => void} Shows an own change. Returns what takes its answer, which is -1 for none. */
@@ -137,6 +165,7 @@ export class Copy {
 
   /** A new connection has another node or credential, so a load that has failed may work now. */
   handleOpen() {
+    this.isPagingRefused = false;
     if (this.failures > 0) this.loadAt = now() + HOLE_MS * Math.random();
   }
 
@@ -144,8 +173,10 @@ export class Copy {
   beginLoad() {
     const { version, window: { start } } = this;
     const isPage = !this.#isStale;
-    const rows = isPage ? `,${start - 1},${this.wanted}` : `${this.window.hasOlder ? start : ""},,${version < 0 ? this.#rows : WINDOW_ROWS}`;
-    this.#load = { known: isPage || this.#doubt === "reset" ? "none" : version, rows, isPage, version, heard: this.#heard, start };
+    const count = Math.max(this.wanted, this.lacking);
+    const rows = isPage ? `,${start - 1},${count}` : `${this.window.hasOlder ? start : ""},,${version < 0 ? this.#rows : WINDOW_ROWS}`;
+    this.#load = { known: isPage || this.#doubt === "reset" ? "none" : version, rows, isPage, count, version, heard: this.#heard, start };
+    this.#fillAt = undefined;
     this.#doubt = "none";
     return this.#load;
   }
@@ -159,7 +190,7 @@ export class Copy {
       if (!load.isPage) this.#acceptState(loaded, load);
       else if (loaded.version < this.version || loaded.cursor !== this.window.cursor) this.#reset();
       else if (load.start === this.window.start) {
-        this.#page = loaded;
+        this.#page = { ...loaded, count: load.count };
         this.#heard = Math.max(this.#heard, loaded.version);
       }
     });
@@ -192,11 +223,25 @@ export class Copy {
       this.#applyAhead();
     }
     this.own = this.own.filter(({ version }) => version === undefined || (this.version < version && version <= this.#heard));
-    this.wanted = this.window.hasOlder ? Math.min(this.wanted, WINDOW_ROWS - this.confirmed.length) : 0;
-    const pause = this.#doubt === "reset" ? RESET_MS : this.#isStale ? HOLE_MS : 0;
-    const isDue = this.#load === null && (this.#isStale || this.wanted > 0);
-    this.loadAt = isDue ? this.loadAt ?? now() + pause * (1 + Math.random()) : undefined;
+    this.wanted = Math.min(this.wanted, this.room);
+    this.#planLoad();
     return arrivals[0]?.until ?? Infinity;
+  }
+
+  #planLoad() {
+    const after = (/** @type {number} */ ms) => now() + ms * (1 + Math.random());
+    // All followers of a list see a deletion at once, so each waits a while of its own.
+    this.#fillAt = this.lacking > 0 ? this.#fillAt ?? after(REFILL_MS) : undefined;
+    if (this.#load !== null) this.loadAt = undefined;
+    else if (this.#isStale) this.loadAt ??= after(this.#doubt === "reset" ? RESET_MS : HOLE_MS);
+    else if (this.wanted > 0) this.loadAt ??= now();
+    else this.loadAt = this.lacking > 0 ? this.loadAt ?? this.#fillAt : undefined;
+  }
+
+  /** Somebody waits for older rows, so their load waits for no further deletions. */
+  #hurry() {
+    this.#fillAt = now();
+    if (!this.#isStale && this.failures === 0) this.loadAt = undefined;
   }
 
   /** Changes wait for a state that they fit. They also wait for an older page, which must join the window at its own version. */
@@ -227,12 +272,10 @@ export class Copy {
     const hasGoneBack = loaded.version < load.version;
     if (hasGoneBack) this.#lineage = new Lineage();
     if ("state" in loaded && (load.known === "none" || hasGoneBack || loaded.version > this.version)) {
-      const had = Math.min(this.#rows, this.confirmed?.length ?? 0);
       this.confirmed = this.window.replace(this.confirmed, loaded, load.start);
       this.version = loaded.version;
       this.#page = null;
-      // The rows of the window may be gone.
-      if (this.window.hasOlder) this.wanted = Math.max(this.wanted, had - this.confirmed.length);
+      this.#fillAt = now();
     }
     if (this.#lineage.floor === Infinity) this.#lineage.floor = this.version;
     this.#applyAhead();
@@ -244,8 +287,10 @@ export class Copy {
   #applyAhead() {
     while (!this.#isHeld) {
       if (this.#page?.version === this.version) {
-        this.confirmed = this.window.prepend(this.confirmed, this.#page);
-        this.shrink(WINDOW_ROWS);
+        this.confirmed = this.window.trim(this.window.prepend(this.confirmed, this.#page), WINDOW_ROWS);
+        this.wanted = Math.max(0, this.wanted - this.#page.count);
+        this.isPagingRefused = false;
+        this.#page = null;
       }
       if (!this.#ahead.has(this.version + 1)) break;
       const change = this.#ahead.get(this.version + 1);
@@ -300,6 +345,63 @@ class RowWindow {
     this.cursor = cursor;
     if (cursor === undefined) return state;
     return this.trim(state.map((/** @type {any} */ row) => (isSameJson(row, old.get(row[cursor])) ? old.get(row[cursor]) : row)), WINDOW_ROWS);
+  }
+}
+
+/** The rows of a list that one follower wants. The window has those of all its followers. */
+export class RowClaim {
+  isPaging = false;
+  /** The size of a page, and how many rows the follower wants at first. */
+  #rows = 0;
+  /** How many of the newest rows it wants. */
+  #newest = 0;
+  /** The cursor to which it has paged back. A count would lose the rows that its user reads, as new ones come. */
+  #from = Infinity;
+
+  /** @param {number} rows */
+  constructor(rows) {
+    this.resize(rows);
+  }
+
+  get rows() {
+    return this.#rows;
+  }
+
+  /** Below so many rows, the window fills again. */
+  get least() {
+    return Math.min(this.#rows, this.#newest);
+  }
+
+  /** @param {number} rows */
+  resize(rows) {
+    this.#rows = rows;
+    this.#newest = rows;
+  }
+
+  /** @param {number} total How many rows the window will have. */
+  beginPage(total) {
+    this.isPaging = true;
+    this.#newest = Math.max(this.#newest, Math.min(this.#rows, total));
+  }
+
+  /** @param {number} start The window's. */
+  endPage(start) {
+    if (this.isPaging) this.#from = start;
+    this.isPaging = false;
+  }
+
+  /** @param {number} rows */
+  shrink(rows) {
+    this.isPaging = false;
+    this.#newest = rows;
+    this.#from = Infinity;
+  }
+
+  /** @type {(copy: Copy) => number} Returns how many of the newest rows must stay. */
+  keeps({ confirmed, window: { cursor } }) {
+    if (this.isPaging) return Infinity;
+    const paged = cursor === undefined ? [] : confirmed.filter((/** @type {any} */ row) => row[cursor] >= this.#from);
+    return Math.max(this.#newest, paged.length);
   }
 }
 

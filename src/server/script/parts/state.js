@@ -1,7 +1,7 @@
 // Shared state: connects a copy to its channel, its loads and those who follow it.
 
 import { now, parsed } from "./common.js";
-import { checkRows, Copy, WINDOW_ROWS } from "./copy.js";
+import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { refusal } from "./outbox.js";
 
@@ -11,7 +11,7 @@ const PAGE_ROWS = 50;
  * @typedef {import("../exosphere.js").StateView<any>} View
  * @typedef {{ status: "refused" | "closed", error: Error | null }} End
  * @typedef {(topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} Read
- * @typedef {{ reduce?: Function, show: (view: View) => void, fail: (error: any) => void }} Holder
+ * @typedef {{ reduce?: Function, claim: RowClaim, ready: Deferred, show: (view: View) => void, fail: (error: any) => void }} Holder
  */
 
 /** @type {View} */
@@ -34,19 +34,22 @@ export class States {
   }
 
   /**
-   * A hook passes `kind`, which stands for its reducer: that is another function in each render.
+   * A hook passes `kind`, which stands for its reducer: that is another function in each render. It calls `wantRows` when
+   * a render has other `rows`.
    * @param {string} topic
    * @param {Function | undefined} reduce
    * @param {import("../exosphere.js").StateOptions<any> & { kind?: unknown }} options
-   * @returns {import("../exosphere.js").SharedState<any, any>}
+   * @returns {import("../exosphere.js").SharedState<any, any> & { wantRows: (rows?: number) => void }}
    */
   follow(topic, reduce, options) {
     if (reduce && typeof reduce !== "function") throw new TypeError("`follow` needs a function that applies a change to the state");
     const { kind = reduce, rows = PAGE_ROWS } = options;
-    checkRows(rows);
+    const holder = this.#newHolder(reduce, new RowClaim(checkRows(rows)), options);
     const known = [...this.#all].find((state) => state.topic === topic && state.kind === kind && !state.hasEnded);
-    const followed = known ?? new FollowedState(this.#postman, { topic, kind, rows }, this.#read);
-    const { holder, ready } = this.#newHolder(reduce, options);
+    const followed = known ?? new FollowedState(this.#postman, { topic, kind }, this.#read);
+    const { claim, ready } = holder;
+    // `older` and `shrink` may be the handler of a click.
+    const rowsOf = (/** @type {unknown} */ count) => checkRows(typeof count === "number" ? count : claim.rows);
     const isOpen = () => followed.holders.has(holder);
     /** @type {View} */
     const closed = { ...UNLOADED, status: "closed" };
@@ -61,21 +64,19 @@ export class States {
         return isOpen() ? followed.view.state : undefined;
       },
       change: (change, how) => followed.change(change, how),
-      // Either may be the handler of a click.
-      older: (count) => followed.older(checkRows(typeof count === "number" ? count : rows)),
-      shrink: (count) => void (isOpen() && followed.shrink(checkRows(typeof count === "number" ? count : rows))),
+      older: (count) => (isOpen() ? followed.older(claim, rowsOf(count)) : Promise.resolve()),
+      shrink: (count) => void (isOpen() && followed.shrink(claim, rowsOf(count))),
+      wantRows: (count = PAGE_ROWS) => void (isOpen() && count !== claim.rows && followed.resize(claim, checkRows(count))),
       close: () => {
         ready.resolve();
-        if (followed.holders.delete(holder) && followed.holders.size === 0) {
-          this.#all.delete(followed);
-          followed.close();
-        }
+        if (isOpen()) followed.remove(holder);
+        if (followed.holders.size === 0) this.#all.delete(followed);
       },
     };
   }
 
-  /** @type {(reduce: Function | undefined, options: import("../exosphere.js").StateOptions<any>) => { holder: Holder, ready: Deferred }} */
-  #newHolder(reduce, options) {
+  /** @type {(reduce: Function | undefined, claim: RowClaim, options: import("../exosphere.js").StateOptions<any>) => Holder} */
+  #newHolder(reduce, claim, options) {
     const ready = new Deferred();
     const fail = (/** @type {any} */ error) => {
       try {
@@ -86,7 +87,7 @@ export class States {
       }
     };
     const show = (/** @type {View} */ view) => {
-      if (view.status !== "loading") (view.error && view.status !== "ready" ? ready.reject : ready.resolve)(view.error);
+      if (view.status === "refused" || view.status === "closed") (view.error ? ready.reject : ready.resolve)(view.error);
       if (view.status === "refused") fail(view.error);
       try {
         options.onChange?.(view);
@@ -94,7 +95,7 @@ export class States {
         fail(error);
       }
     };
-    return { holder: { reduce, show, fail }, ready };
+    return { reduce, claim, ready, show, fail };
   }
 }
 
@@ -113,17 +114,17 @@ class FollowedState {
   #copy;
   #postman;
   #channel;
-  #rows;
   #read;
   #stops;
 
   /**
    * @param {import("./postman.js").Postman} postman
-   * @param {{ topic: string, kind: unknown, rows: number }} what
+   * @param {{ topic: string, kind: unknown }} what
    * @param {Read} read
    */
-  constructor(postman, { topic, kind, rows }, read) {
-    [this.#postman, this.#rows, this.#read] = [postman, rows, read];
+  constructor(postman, { topic, kind }, read) {
+    this.#postman = postman;
+    this.#read = read;
     this.topic = topic;
     this.kind = kind;
     this.#copy = this.#newCopy();
@@ -151,7 +152,20 @@ class FollowedState {
   add(holder) {
     const { view } = this;
     this.holders.add(holder);
-    if (view !== UNLOADED) queueMicrotask(() => this.view === view && this.holders.has(holder) && holder.show(view));
+    this.#copy.fillTo(this.#leastRows);
+    if (view === UNLOADED) return;
+    queueMicrotask(() => {
+      if (this.view === view && this.holders.has(holder)) holder.show(view);
+      this.#advance();
+    });
+  }
+
+  /** @param {Holder} holder The last one closes the state. */
+  remove(holder) {
+    const kept = this.#keptRows;
+    this.holders.delete(holder);
+    if (this.holders.size === 0) this.#close();
+    else this.#fit(kept);
   }
 
   /** @type {(change: any, how?: { timeout?: number }) => Promise<any>} */
@@ -163,24 +177,49 @@ class FollowedState {
     return parsed(await answering);
   }
 
-  /** @type {(rows: number) => Promise<void>} */
-  older(rows) {
-    const { window, confirmed } = this.#copy;
-    if (window.hasOlder && confirmed.length >= WINDOW_ROWS) return refusal(new RangeError(`a window has at most ${WINDOW_ROWS} rows`));
-    if (!window.hasOlder) return Promise.resolve();
+  /** @type {(claim: RowClaim, rows: number) => Promise<void>} */
+  older(claim, rows) {
+    const { window, confirmed, room } = this.#copy;
+    if (window.hasOlder && room === 0) return refusal(new RangeError(`a window has at most ${WINDOW_ROWS} rows`));
+    if (window.cursor === undefined) return Promise.resolve();
     const { promise } = (this.#paging ??= new Deferred());
-    this.#copy.wanted = Math.max(this.#copy.wanted, rows);
+    claim.beginPage(confirmed.length + rows);
+    this.#copy.fillTo(this.#leastRows);
+    this.#copy.pageBack(rows);
     this.#advance();
     return promise;
   }
 
-  /** @param {number} rows */
-  shrink(rows) {
-    this.#copy.shrink(rows);
+  /** @type {(claim: RowClaim, rows: number) => void} */
+  shrink(claim, rows) {
+    claim.shrink(rows);
+    this.#fit(Infinity);
+  }
+
+  /** @type {(claim: RowClaim, rows: number) => void} */
+  resize(claim, rows) {
+    const kept = this.#keptRows;
+    claim.resize(rows);
+    this.#fit(kept);
+  }
+
+  /** @param {number} before Fits the window to its followers. Drops rows only if they want fewer than so many. */
+  #fit(before) {
+    const kept = this.#keptRows;
+    if (kept < before) this.#copy.shrink(kept);
+    this.#copy.fillTo(this.#leastRows);
     this.#advance();
   }
 
-  close() {
+  get #keptRows() {
+    return Math.max(1, ...[...this.holders].map(({ claim }) => claim.keeps(this.#copy)));
+  }
+
+  get #leastRows() {
+    return Math.max(1, ...[...this.holders].map(({ claim }) => claim.least));
+  }
+
+  #close() {
     for (const stop of this.#stops) stop();
     this.#channel.unsubscribe();
     this.#restart({ status: "closed", error: null });
@@ -195,7 +234,7 @@ class FollowedState {
         if (reduce) queueMicrotask(() => this.#fail(error));
         throw error;
       }
-    }, this.#rows);
+    }, this.#leastRows);
   }
 
   /** A new connection has another node or credential, so a load that was refused may work now. */
@@ -208,6 +247,7 @@ class FollowedState {
   /** @param {End | null} end Forgets the state. */
   #restart(end) {
     this.#end = end;
+    for (const { claim } of this.holders) claim.shrink(claim.rows);
     this.#copy = this.#newCopy();
     this.#adopted = new WeakSet();
     this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or belongs to another user now"));
@@ -249,6 +289,12 @@ class FollowedState {
     if (copy.wanted === 0) this.#endPaging();
     if (loadAt <= now() && copy.version >= 0) this.#load(copy);
     else this.#render(copy);
+    if (this.view.status === "ready" && !this.#isFilling) for (const { ready } of this.holders) ready.resolve();
+  }
+
+  /** True while the rows that a follower lacks can be expected soon. */
+  get #isFilling() {
+    return this.#copy.lacking > 0 && this.#copy.failures === 0 && this.#canLoad;
   }
 
   /** A load before the node has accepted the channel would miss what is published in between. */
@@ -257,7 +303,8 @@ class FollowedState {
   }
 
   /** @param {Copy} copy */
-  #render({ version, confirmed, own, made, failures, window: { hasOlder } }) {
+  #render({ version, confirmed, own, made, failures, room, isPagingRefused }) {
+    const hasOlder = room > 0 && !isPagingRefused;
     const revision = `${version} ${made} ${own.length} ${failures} ${hasOlder}`;
     if (version < 0 || (revision === this.#revision && confirmed === this.view.confirmed)) return;
     this.#revision = revision;
@@ -286,7 +333,7 @@ class FollowedState {
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
       const lasts = copy.handleFailure(error.waitMs ?? 0) || isRefused;
       if (lasts && load.isPage && (isRefused || this.#paging !== null)) {
-        Object.assign(copy, { wanted: 0, failures: 0 });
+        Object.assign(copy, { wanted: 0, failures: 0, isPagingRefused: isRefused });
         this.#endPaging(error);
       } else if (lasts && this.view.error === null) {
         this.#show({ ...this.view, error });
@@ -298,6 +345,7 @@ class FollowedState {
 
   /** @param {Error} [error] */
   #endPaging(error) {
+    for (const { claim } of this.holders) claim.endPage(this.#copy.window.start);
     if (error === undefined) this.#paging?.resolve();
     else this.#paging?.reject(error);
     this.#paging = null;
