@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use smallvec::SmallVec;
 use thiserror::Error;
 
+use super::tools::preload;
 use crate::id::{MessageId, NodeId, Seq};
 
 /// The made-up origin of the messages of retired nodes. Their numbers in it are their [times](super::Time).
@@ -101,6 +102,20 @@ impl Position {
     /// Removes the origins for which `keep` returns false.
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.0.retain(|(origin, _)| keep(*origin));
+    }
+
+    /// Removes all origins, and keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// [Preloads](preload) the entries.
+    #[inline]
+    pub(super) fn preload(&self) {
+        if let (Some(first), Some(last)) = (self.0.first(), self.0.last()) {
+            preload::touch(first.0);
+            preload::touch(last.1);
+        }
     }
 
     /// Records that a message was seen, and all earlier ones of its origin.

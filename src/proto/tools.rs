@@ -2,5 +2,6 @@
 
 pub(super) mod deadlines;
 pub(super) mod id_map;
+pub(super) mod preload;
 pub(super) mod shared_map;
 pub(super) mod work;

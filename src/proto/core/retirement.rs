@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::Core;
 use crate::{
     id::{NodeId, Seq},
-    proto::{Op, Position, Presence, TopicKey},
+    proto::{Op, Position, Presence, TopicKey, tools::preload},
 };
 
 /// How many dead nodes positions may name. Beyond that, the oldest are retired before `CoreLimits::dead_kept`.
@@ -48,18 +48,26 @@ impl Core {
         due.dedup();
         let is_urgent = surely > 0; // Positions must stay short.
         let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
-        if !is_urgent {
-            if !self.replica.topics_mut().summarize(&due, at_most) {
-                return; // The next call goes on.
-            }
-            self.postpone_hiding(&mut due);
+        if !is_urgent && !self.replica.topics_mut().summarize(&due, at_most) {
+            return; // The next call goes on.
         }
-        self.postpone_needed(&mut due, &elsewhere);
+        // A node of an earlier version knows no past, and would take it for unread.
+        let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
+        for batch in self.replica.topics().keys_in_memory_order().chunks(preload::BATCH) {
+            self.replica.topics().preload_positions(batch);
+            for &key in batch {
+                if !is_urgent {
+                    self.postpone_hiding(key, &mut due);
+                }
+                self.postpone_needed(key, &mut due, &elsewhere, has_old_peer);
+            }
+            if due.is_empty() {
+                return;
+            }
+        }
         let first = due.iter().filter(|node| !elsewhere.contains(node));
         let ends: Position = first.map(|&node| (node, self.replica.applied().get(node))).collect();
-        if !due.is_empty() {
-            self.retire(&due, now);
-        }
+        self.retire(&due, now);
         // Without any journal, this node would seem empty to the next one.
         let seems_empty = *self.replica.applied() == Position::new();
         if ends != Position::new() && (seems_empty || !self.peers.liveness.is_alone()) {
@@ -97,35 +105,38 @@ impl Core {
         self.peers.ignore_us()
     }
 
-    /// Removes the origins from `due` whose retirement would hide a message or a gap from a session.
-    fn postpone_hiding(&self, due: &mut Vec<NodeId>) {
+    /// Removes the origins from `due` whose retirement would hide a message or a gap from a session in a topic.
+    fn postpone_hiding(&self, key: TopicKey, due: &mut Vec<NodeId>) {
         let reads_elsewhere = |session| {
             let known = self.replica.session(session);
             known.is_some_and(|known| {
                 known.presence == Presence::Attached && known.claim.node != self.id
             })
         };
-        for (_, topic) in self.replica.topics().iter() {
+        let topic = self.replica.topics().get(key);
+        if topic.retirement_may_hide(due) {
             due.retain(|&node| !topic.retirement_would_hide(node, reads_elsewhere));
         }
     }
 
-    /// Removes the origins from `due` whose messages cannot move to the past yet.
-    fn postpone_needed(&mut self, due: &mut Vec<NodeId>, elsewhere: &[NodeId]) {
-        // A node of an earlier version knows no past, and would take it for unread.
-        let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
-        for key in self.replica.topics().keys() {
-            let log = &self.replica.topics().get(key).log;
-            let has_history = log.history.messages > 0;
-            let read = || match (has_old_peer, has_history) {
-                (true, _) => Some(Position::new()),
-                (false, true) => self.subscriptions.read_by_all(key, &self.replica),
-                (false, false) => self.subscriptions.had_by_all(key, &self.replica),
-            };
-            if !log.is_surely_read(due, read) && log.has_any_of(due) {
-                let needed = self.needed_origins(key, elsewhere, has_old_peer);
-                due.retain(|node| !needed.contains(node));
-            }
+    /// Removes the origins from `due` whose messages in a topic cannot move to the past yet.
+    fn postpone_needed(
+        &mut self,
+        key: TopicKey,
+        due: &mut Vec<NodeId>,
+        elsewhere: &[NodeId],
+        has_old_peer: bool,
+    ) {
+        let log = &self.replica.topics().get(key).log;
+        let has_history = log.history.messages > 0;
+        let read = || match (has_old_peer, has_history) {
+            (true, _) => Some(Position::new()),
+            (false, true) => self.subscriptions.read_by_all(key, &self.replica),
+            (false, false) => self.subscriptions.had_by_all(key, &self.replica),
+        };
+        if !log.is_surely_read(due, read) && log.has_any_of(due) {
+            let needed = self.needed_origins(key, elsewhere, has_old_peer);
+            due.retain(|node| !needed.contains(node));
         }
     }
 

@@ -94,6 +94,21 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         self.iter_from(chunk, at).take_while(move |(key, _)| range.contains(*key))
     }
 
+    /// Returns up to `at_most` of the first values. It may return fewer than there are.
+    #[inline]
+    pub(in crate::proto) fn first_values(&self, at_most: usize) -> impl Iterator<Item = &V> {
+        let entries = self.chunks.first().map_or(&[][..], |chunk| &chunk.entries);
+        entries.iter().take(at_most).map(|(_, value)| value)
+    }
+
+    /// [Preloads](super::preload) the way to the first values.
+    #[inline]
+    pub(in crate::proto) fn preload(&self) {
+        if let Some(chunk) = self.chunks.first() {
+            super::preload::touch(chunk.entries.len());
+        }
+    }
+
     pub(in crate::proto) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (chunk, at) = self.find(key);
         at.ok().map(|at| &mut self.entries_mut(chunk)[at].1)

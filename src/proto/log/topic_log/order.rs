@@ -55,7 +55,16 @@ impl Order {
     /// Forgets an origin of which no further message will come.
     pub(super) fn forget(&mut self, origin: NodeId) {
         self.ends.forget(origin);
-        self.summary = Summary::default(); // Its entries have other places now.
+        // Its entries have other places now. Freeing the summaries of all topics at once would take long.
+        self.summary.end = Seq::FIRST;
+        self.summary.position.clear();
+    }
+
+    /// [Preloads](crate::proto::tools::preload) the positions.
+    #[inline]
+    pub(super) fn preload(&self) {
+        self.ends.preload();
+        self.summary.position.preload();
     }
 
     /// Returns the origins that may have entries outside the past.

@@ -17,7 +17,10 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 use super::{TopicLog, order::Summary};
 use crate::{
     id::{MessageId, NodeId, Seq},
-    proto::{Entry, Position, log::last_dropped::LastDropped, position::PAST, replica::Origins},
+    proto::{
+        Entry, Position, log::last_dropped::LastDropped, position::PAST, replica::Origins,
+        tools::preload,
+    },
 };
 
 impl TopicLog {
@@ -91,6 +94,17 @@ impl TopicLog {
         self.order.origins().chain(lost).filter(move |&other| passes_any && other != origin)
     }
 
+    /// Returns whether the retirement of `origin` would forget lost messages, or let the past grow.
+    pub(in crate::proto) fn is_changed_by(&self, origin: NodeId) -> bool {
+        self.lost().get(origin) > Seq::FIRST || self.passed_by(origin).is_some()
+    }
+
+    /// Returns whether a position covers all lost messages, and names each origin with messages outside the past.
+    pub(in crate::proto) fn is_known_to(&self, position: &Position) -> bool {
+        position.includes(self.lost())
+            && self.order.origins().all(|origin| position.get(origin) > Seq::FIRST)
+    }
+
     /// Returns the times that the past of a history would pass at the retirement of `origin`, if there are any.
     fn passed_by(&self, origin: NodeId) -> Option<Range<Seq>> {
         if self.history.messages == 0 {
@@ -98,6 +112,24 @@ impl TopicLog {
         }
         let end = self.gone.last.end_of(origin).max(self.order.end_of(origin));
         Some(self.past_end()..end).filter(|passed| !passed.is_empty())
+    }
+
+    /// [Preloads](preload) the positions that a retirement looks at.
+    #[inline]
+    pub(in crate::proto) fn preload_positions(&self) {
+        self.order.preload();
+        self.gone.settled.preload();
+        preload::touch(self.gone.last.time());
+    }
+
+    /// [Preloads](preload) the entries that the retirement of `origins` looks at.
+    pub(in crate::proto) fn preload_entries(&self, origins: &[NodeId]) {
+        if origins.iter().any(|&origin| self.order.end_of(origin) > Seq::FIRST) {
+            for entry in self.iter().take(preload::PER_TOPIC) {
+                preload::touch(Arc::strong_count(entry));
+                preload::touch(entry.is_past);
+            }
+        }
     }
 
     /// Moves the messages of `origins` to the past, and forgets them otherwise. Returns the number in [`PAST`] that

@@ -6,9 +6,10 @@ use super::{TopicKey, TopicState, Topics};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        Position, Selection, Time,
+        Membership, Position, Selection, Time,
         log::{forgotten_topics::Gone, horizon::Horizon, last_dropped::LastDropped},
         position::PAST,
+        tools::preload,
     },
 };
 
@@ -93,16 +94,47 @@ impl Topics {
         true
     }
 
+    /// Returns the keys of all topics, in the order in which a pass over them is fastest.
+    pub(in crate::proto) fn keys_in_memory_order(&self) -> Vec<TopicKey> {
+        let mut keys = self.keys(); // The slots are large, so a pass over them takes longer.
+        keys.sort_unstable();
+        keys
+    }
+
+    /// [Preloads](preload) the positions of the logs and members of some topics.
+    pub(in crate::proto) fn preload_positions(&self, batch: &[TopicKey]) {
+        // Each loop follows few pointers, so that many of its rounds overlap.
+        for key in batch {
+            let topic = &self.slots[key.0];
+            topic.log.preload_positions();
+            topic.members.preload();
+        }
+        let mut members: Vec<&Arc<Membership>> = Vec::with_capacity(preload::BATCH * 2);
+        for key in batch {
+            members.extend(self.slots[key.0].members.first_values(preload::PER_TOPIC));
+        }
+        for member in members {
+            preload::touch(Arc::strong_count(member));
+            member.acknowledged.preload();
+        }
+    }
+
     /// Moves the messages of these origins to the past, and removes the origins from all positions.
     pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
         let mut retired = Retired { origins, reached: vec![Seq::FIRST; self.slots.capacity()] };
-        for (at, topic) in &mut self.slots {
-            let key = TopicKey(at);
-            retired.reached[at] = topic.log.retire(origins);
-            for member in topic.members.values_mut().map(Arc::make_mut) {
-                retired.update(key, &mut member.acknowledged);
-                if let Some(until) = &mut member.until {
-                    retired.update(key, until);
+        for batch in self.keys_in_memory_order().chunks(preload::BATCH) {
+            self.preload_positions(batch);
+            for key in batch {
+                self.slots[key.0].log.preload_entries(origins);
+            }
+            for &key in batch {
+                let topic = &mut self.slots[key.0];
+                retired.reached[key.0] = topic.log.retire(origins);
+                for member in topic.members.values_mut().map(Arc::make_mut) {
+                    retired.update(key, &mut member.acknowledged);
+                    if let Some(until) = &mut member.until {
+                        retired.update(key, until);
+                    }
                 }
             }
         }
@@ -161,6 +193,13 @@ impl Topics {
 }
 
 impl TopicState {
+    /// Returns false if the retirement of none of `origins` [would hide](Self::retirement_would_hide) anything. It
+    /// looks at each member once for all origins.
+    pub(in crate::proto) fn retirement_may_hide(&self, origins: &[NodeId]) -> bool {
+        origins.iter().any(|&origin| self.log.is_changed_by(origin))
+            && !self.members.values().all(|member| self.log.is_known_to(&member.acknowledged))
+    }
+
     /// Returns whether a session has yet to learn that it has lost messages of an origin, or to get earlier ones
     /// that the origin's retirement would hide.
     ///
