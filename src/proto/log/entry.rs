@@ -15,17 +15,18 @@ use crate::{
 
 /// One published message, shared by all its readers.
 #[derive(Clone, Debug)]
+#[repr(C)] // A retirement reads the first three fields of many entries, so they stay together.
 pub struct Entry {
     pub(in crate::proto) id: MessageId,
+    pub(in crate::proto) time: Time,
+    /// True if the message's origin is retired: see [`place`](Self::place).
+    pub(in crate::proto) is_past: bool,
+    pub(in crate::proto) cause: Option<Cause>, // Its alignment needs no padding here.
     pub(in crate::proto) topic: TopicName,
     pub(in crate::proto) to: Recipients,
     pub(in crate::proto) message: Message,
-    pub(in crate::proto) cause: Option<Cause>,
-    pub(in crate::proto) time: Time,
     /// How long other nodes had kept the message before it came here.
     pub(in crate::proto) age: Duration,
-    /// True if the message's origin is retired: see [`place`](Self::place).
-    pub(in crate::proto) is_past: bool,
     /// What an emptied duplicate had. A history shows that if it is the earlier of the two.
     pub(in crate::proto) original: Option<Box<(Recipients, Message)>>,
     /// The form that was encoded first, with its number. The readers of most messages need no other.

@@ -24,6 +24,7 @@ use crate::{
         TopicState,
         log::{fleeting::ClientQueue, topics::Retired},
         sessions::evidence::Evidence,
+        tools::preload,
     },
 };
 
@@ -210,6 +211,14 @@ impl Attachment {
     /// Returns the topics that wait for the gate.
     pub(in crate::proto) fn held(&self) -> impl Iterator<Item = TopicKey> {
         self.readers.iter().filter(|reader| reader.gate == Gate::Held).map(|reader| reader.topic)
+    }
+
+    /// [Preloads](preload) the positions of the readers.
+    #[inline]
+    pub(in crate::proto) fn preload(&self) {
+        for reader in self.readers.iter().take(preload::PER_ITEM) {
+            reader.log.given.preload();
+        }
     }
 
     /// Updates the positions of all readers after origins were retired.

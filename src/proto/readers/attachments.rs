@@ -18,7 +18,7 @@ use crate::{
     id::SessionId,
     proto::{
         Fleeting, LiveTopic, Loan, Parting, TopicKey, TopicLog, Topics, explain::flight::Flight,
-        log::topics::Retired, sessions::evidence::Evidence,
+        log::topics::Retired, sessions::evidence::Evidence, tools::preload,
     },
 };
 
@@ -167,8 +167,15 @@ impl Attachments {
 
     /// Updates the positions of all attachments after origins were retired.
     pub(crate) fn retire(&mut self, retired: &Retired<'_>) {
-        for (_, (_, attachment)) in &mut self.slots {
-            attachment.retire(retired);
+        let mut rest = self.slots.iter_mut().map(|(_, (_, attachment))| attachment).peekable();
+        while rest.peek().is_some() {
+            let batch: Vec<_> = rest.by_ref().take(preload::BATCH).collect();
+            for attachment in &batch {
+                attachment.preload();
+            }
+            for attachment in batch {
+                attachment.retire(retired);
+            }
         }
     }
 

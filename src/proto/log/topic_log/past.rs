@@ -125,7 +125,7 @@ impl TopicLog {
     /// [Preloads](preload) the entries that the retirement of `origins` looks at.
     pub(in crate::proto) fn preload_entries(&self, origins: &[NodeId]) {
         if origins.iter().any(|&origin| self.order.end_of(origin) > Seq::FIRST) {
-            for entry in self.iter().take(preload::PER_TOPIC) {
+            for entry in self.iter().take(preload::PER_ITEM) {
                 preload::touch(Arc::strong_count(entry));
                 preload::touch(entry.is_past);
             }

@@ -103,15 +103,21 @@ impl Topics {
 
     /// [Preloads](preload) the positions of the logs and members of some topics.
     pub(in crate::proto) fn preload_positions(&self, batch: &[TopicKey]) {
+        for key in batch {
+            self.slots[key.0].log.preload_positions();
+        }
+        self.preload_members(batch);
+    }
+
+    /// [Preloads](preload) the positions of the members of some topics.
+    fn preload_members(&self, batch: &[TopicKey]) {
         // Each loop follows few pointers, so that many of its rounds overlap.
         for key in batch {
-            let topic = &self.slots[key.0];
-            topic.log.preload_positions();
-            topic.members.preload();
+            self.slots[key.0].members.preload();
         }
         let mut members: Vec<&Arc<Membership>> = Vec::with_capacity(preload::BATCH * 2);
         for key in batch {
-            members.extend(self.slots[key.0].members.first_values(preload::PER_TOPIC));
+            members.extend(self.slots[key.0].members.first_values(preload::PER_ITEM));
         }
         for member in members {
             preload::touch(Arc::strong_count(member));
@@ -145,9 +151,12 @@ impl Topics {
     /// Notes that all sessions have the operations of a retired origin before `next`, because it is back.
     pub(in crate::proto) fn recall(&mut self, origin: NodeId, next: Seq) {
         // No topic needs a check: these operations are in the past, or gone.
-        for (_, topic) in &mut self.slots {
-            for member in topic.members.values_mut() {
-                Arc::make_mut(member).acknowledged.advance(origin, next);
+        for batch in self.keys_in_memory_order().chunks(preload::BATCH) {
+            self.preload_members(batch);
+            for key in batch {
+                for member in self.slots[key.0].members.values_mut() {
+                    Arc::make_mut(member).acknowledged.advance(origin, next);
+                }
             }
         }
     }
