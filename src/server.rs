@@ -44,6 +44,7 @@ pub(crate) use http::{
 pub(crate) use request::{
     allowed_origin::AllowedOrigin,
     client_version::ClientVersion,
+    cluster_id::ClusterId,
     cookies::Cookies,
     host::Hosts,
     negotiation::{Negotiation, NegotiationError, Purpose, TrackingId},

@@ -515,6 +515,7 @@ mod tests {
                 channels: true,
                 user: None,
                 closes: false,
+                bound: false,
                 cluster: None,
             }
             .encode(),

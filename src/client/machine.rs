@@ -420,7 +420,7 @@ impl Machine {
         loop {
             match self.poll_frame(now)? {
                 // The handler of an earlier version would take it for a message to the client's own path.
-                FromClient::Push { key, message }
+                FromClient::Push { key, message, .. }
                     if self.lacks_channels && Envelope::is_one(&message) =>
                 {
                     let error = SubscribeError::OldNode.to_string();

@@ -179,7 +179,7 @@ impl Outbox {
             self.check();
             if let Some((_, message)) = push {
                 let key = PushKey::Counted { epoch: self.epoch, number };
-                return Some(FromClient::Push { key, message });
+                return Some(FromClient::Push { key, message, was: None });
             }
         }
         None
@@ -288,7 +288,7 @@ mod tests {
         fn sent(&mut self) -> Vec<(u64, String)> {
             let mut sent = Vec::new();
             while let Some(said) = self.outbox.poll_transmit(self.now) {
-                let FromClient::Push { key, message } = said else { panic!("{said:?}") };
+                let FromClient::Push { key, message, .. } = said else { panic!("{said:?}") };
                 let PushKey::Counted { epoch, number } = key else { panic!("{key:?}") };
                 assert_eq!(epoch, self.outbox.epoch);
                 sent.push((number, message.as_text().unwrap().to_owned()));

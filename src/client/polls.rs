@@ -336,6 +336,7 @@ mod tests {
             channels: true,
             user: None,
             closes: false,
+            bound: false,
             cluster: None,
         };
         assert!(!polls.count(&hello.encode()), "it is the first series");
@@ -353,7 +354,9 @@ mod tests {
             let Post { pushes, series, .. } = polls.take(&mut unconfirmed).unwrap();
             posts.push((pushes.len(), series));
             let stored = pushes.into_iter().filter(|_| !is_lost);
-            let said = |key| FromNode::Acknowledged { key, level: Level::Local, nodes: 1 }.encode();
+            let said = |key| {
+                FromNode::Acknowledged { key, level: Level::Local, nodes: 1, had: false }.encode()
+            };
             polls.handle_posted(stored.map(said));
         }
         let series = Some("00000000000000ab.1".to_owned());

@@ -85,7 +85,9 @@ impl ClientQuestions {
     pub(super) fn answer(&mut self, id: &str, answer: Result<Message, String>) {
         let key = PushKey::answer(id, answer.is_err());
         let message = answer.unwrap_or_else(Message::text);
-        let bytes = FromClient::Push { key: key.clone(), message: message.clone() }.encode().len();
+        let bytes = FromClient::Push { key: key.clone(), message: message.clone(), was: None }
+            .encode()
+            .len();
         if bytes <= MAX_MESSAGE_BYTES {
             self.queue(key, message, None);
         } else {
@@ -213,7 +215,7 @@ impl ClientQuestions {
         if self.once.remove(key) {
             self.open.insert(key.clone(), true);
         }
-        Some(FromClient::Push { key: key.clone(), message: message.clone() })
+        Some(FromClient::Push { key: key.clone(), message: message.clone(), was: None })
     }
 
     fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &AnswerError) {
@@ -281,7 +283,7 @@ mod tests {
     fn an_answer_that_is_too_long_becomes_a_refusal() {
         let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("x".repeat(MAX_MESSAGE_BYTES).into()));
-        let Some(FromClient::Push { key, message }) = questions.poll_transmit(None) else {
+        let Some(FromClient::Push { key, message, .. }) = questions.poll_transmit(None) else {
             panic!("nothing is sent")
         };
         assert_eq!(key, PushKey::answer("1.2", true));

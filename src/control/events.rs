@@ -91,7 +91,7 @@ impl Events {
         tasks.spawn(span, async move { swept.sweep().await });
         let admission =
             Admission { hosts, gone_give_way: true, ..Admission::new(0, 1 << 20, MAX_FOLLOWERS) };
-        let reception = Reception { cookies: None, gives_cookies: false };
+        let reception = Reception::default();
         let server = Server::new(
             Arc::clone(&hub),
             routes,

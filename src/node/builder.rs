@@ -41,8 +41,8 @@ use crate::{
     hub::{Application, Gate, Hub, Named, connection::Transport},
     license::{License, PublicKey},
     proto,
-    proto::{Durability, FlightLimits, SlowConsumers},
-    server::{Admission, Cookies, Reception, Server, Slots},
+    proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
+    server::{Admission, ClusterId, Cookies, Reception, Server, Slots},
 };
 
 /// The longest name of a cluster, in bytes.
@@ -489,6 +489,7 @@ impl Builder {
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let reception = reception(&mesh, self.gives_cookies, &self.admission)?;
+        *hub.public_urls().write() = PublicUrls::of_cluster(reception.cluster_id.as_str().into());
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
         hub.start_probes(span.clone());
         let swept = Arc::clone(&hub);
@@ -563,7 +564,8 @@ fn reception(
     if gives_cookies && cookies.is_none() {
         return Err(StartError::NothingToSeal { what: "browser cookies" });
     }
-    Ok(Arc::new(Reception { cookies, gives_cookies }))
+    let cluster_id = ClusterId::new(mesh.cluster(), mesh.cookie_keys());
+    Ok(Arc::new(Reception { cookies, gives_cookies, cluster_id }))
 }
 
 fn log_started(node: &Node) {

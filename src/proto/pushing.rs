@@ -3,6 +3,7 @@
 pub(super) mod durability;
 pub(super) mod facts;
 pub(super) mod fence;
+pub(super) mod handled_keys;
 pub(super) mod inbox;
 pub(super) mod post;
 pub(super) mod posts;

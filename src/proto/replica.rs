@@ -54,7 +54,7 @@ use super::{
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
-    pushing::runner::Runner,
+    pushing::{handled_keys::HandledKeys, runner::Runner},
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName};
 use people::People;
@@ -74,6 +74,7 @@ struct Tombstone {
     topics: Box<[TopicName]>,
     /// Those of them that were channels.
     channels: Box<[TopicName]>,
+    handled: HandledKeys,
     since: Instant,
 }
 

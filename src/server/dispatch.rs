@@ -1,5 +1,6 @@
 //! Reads each request, and decides which transport, handler or error answers it.
 
+mod probes;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod without_connection;
@@ -25,13 +26,14 @@ use super::{
         negotiation::{is_probe, is_upgrade},
         preflight::answer_preflight,
         reception::Reception,
+        waiting::{Waiter, Waiting},
     },
     script,
     stream::Stream,
     websocket,
     websocket::{
         upgraded,
-        upgraded::{Attach, Converse, Probe},
+        upgraded::{Attach, Converse},
     },
 };
 use crate::{
@@ -45,13 +47,6 @@ use crate::{
 /// How long a client may take for the body of a request. Each piece that arrives adds some time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The path at which load balancers ask whether this node accepts clients, unless the application
-/// has a route there.
-const HEALTH: &str = "/healthz";
-
-/// The path at which a supervisor asks whether this node must be restarted, with the same exception.
-const LIVENESS: &str = "/livez";
-
 /// The response to a request. A refusal is an `Err`, so that `?` returns it.
 type Answer = Result<Response<Body>, Response<Body>>;
 
@@ -63,6 +58,7 @@ pub(crate) struct Server {
     admission: Admission,
     reception: Arc<Reception>,
     polls: Arc<Polls>,
+    waiting: Waiting,
     span: Span,
 }
 
@@ -85,7 +81,16 @@ impl Server {
             let upgrades = admission.offers(Transport::SocketIoWebSocket);
             admission.socket_io.start(upgrades, &hub, &application, &tasks, &span);
         }
-        Self { hub, application, tasks, admission, reception, polls, span }
+        Self {
+            hub,
+            application,
+            tasks,
+            admission,
+            reception,
+            polls,
+            waiting: Waiting::default(),
+            span,
+        }
     }
 
     /// Returns the rules for which clients may connect.
@@ -123,31 +128,6 @@ impl Server {
         }
     }
 
-    /// Answers the health checks of load balancers. Returns `None` for any other request.
-    ///
-    /// Some load balancers send `OPTIONS /` without a host. No application can have a route for
-    /// that here.
-    fn health(&self, parts: &Parts) -> Option<Response<Body>> {
-        let path = parts.uri.path();
-        let is_asked = match (&parts.method, path) {
-            (&Method::OPTIONS, "/" | "*") => true,
-            (&Method::GET | &Method::HEAD | &Method::OPTIONS, HEALTH | LIVENESS) => {
-                !self.application.has_route(path) && !self.application.is_bare(path)
-            }
-            _ => false,
-        };
-        let ok = || responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")));
-        is_asked.then(|| {
-            if path == LIVENESS && self.hub.tasks().failure().is_none() {
-                ok()
-            } else if let Some(why) = self.hub.why_unready(&self.tasks) {
-                responses::elsewhere(&why)
-            } else {
-                ok()
-            }
-        })
-    }
-
     /// Answers a request, and puts headers for the response into `added`.
     async fn try_answer<B>(
         self: &Arc<Self>,
@@ -168,6 +148,10 @@ impl Server {
             return Err(responses::elsewhere("this node is shutting down; try another node"));
         }
         self.admission.check(parts, self.hub.incidents())?;
+        // A page could not read the refusal of a preflight.
+        if parts.method != Method::OPTIONS && self.reception.cluster_id.is_misdirected(parts) {
+            return Err(responses::other_cluster());
+        }
         #[cfg(feature = "socketio")]
         if let Some(endpoint) = self.admission.socket_io.serving(parts) {
             return self.answer_socket_io(endpoint, parts, upgrade, body, added).await;
@@ -193,14 +177,20 @@ impl Server {
         if !self.admission.offers(Transport::WebSocket) && is_upgrade(&parts.headers) {
             return Err(responses::switched_off(Transport::WebSocket));
         }
+        let is_probe = is_probe(&parts.uri, &parts.headers);
+        if is_probe && parts.method == Method::GET && !is_upgrade(&parts.headers) {
+            return Ok(self.answer_probe(parts));
+        }
         if is_bare {
             let applicant = self.identify(parts, Some(&path), added).await?;
             return self.converse(&applicant, &path, upgrade).await;
         }
-        if is_probe(&parts.uri, &parts.headers) {
-            return self.answer_probe(parts, upgrade);
+        if is_probe && is_upgrade(&parts.headers) {
+            return self.answer_socket_probe(parts, upgrade);
         }
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
+        let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
+        let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
         let applicant = self.identify(parts, Some(&path), added).await?;
         negotiation.holder = applicant.holder().clone();
         negotiation.vantage = vantage_of(parts, &self.hub);
@@ -214,19 +204,10 @@ impl Server {
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
                 let pass = self.application.admit(&applicant, &path, Intent::Read).await?;
-                self.suspend(&negotiation, &pass).await
+                self.suspend(&negotiation, &pass, waiter).await
             }
             _ => self.take(&negotiation, &applicant, &path, body).await,
         }
-    }
-
-    /// Shows a client that WebSockets get through.
-    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
-    fn answer_probe(&self, parts: &Parts, upgrade: Option<OnUpgrade>) -> Answer {
-        let response = websocket::accept(parts)?;
-        let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        upgraded::upgrade(upgrade, Probe, &self.tasks, self.span.clone(), self.span.clone());
-        Ok(response)
     }
 
     /// Finds out who makes a request, and puts the application's headers for the response into `added`.
@@ -275,7 +256,12 @@ impl Server {
     }
 
     /// Answers a client that waits for messages.
-    async fn suspend(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
+    async fn suspend(
+        &self,
+        negotiation: &Negotiation,
+        pass: &Pass,
+        waiter: Option<Waiter<'_>>,
+    ) -> Answer {
         let transport = negotiation.connection().transport;
         if !self.admission.offers(transport) {
             return Err(responses::switched_off(transport));
@@ -285,7 +271,7 @@ impl Server {
                 self.stream(negotiation, pass).await
             }
             Purpose::Connect(Transport::Jsonp | Transport::LongPolling) | Purpose::Polling => {
-                self.poll(negotiation, pass).await
+                self.poll(negotiation, pass, waiter).await
             }
             Purpose::Connect(Transport::WebSocket) => Err(responses::not_a_websocket()),
             _ => Ok(responses::done()),
@@ -381,17 +367,15 @@ impl Server {
         Ok(response)
     }
 
-    async fn poll(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
+    async fn poll(
+        &self,
+        negotiation: &Negotiation,
+        pass: &Pass,
+        waiter: Option<Waiter<'_>>,
+    ) -> Answer {
         let path = pass.topic();
         let parts = pass.applicant().head();
-        // The session may have ended, with messages that its client is yet to fetch.
-        let asked = negotiation.asked.session().filter(|&session| {
-            self.hub.look(|core| {
-                let known = core.replica().session_or_closed(session);
-                known.is_some_and(|known| known.holder.admits(&negotiation.holder))
-            })
-        });
-        let found = asked.and_then(|session| self.polls.find(session, path));
+        let found = self.poller_of(negotiation, path);
         if let Some(poller) = &found {
             poller.feed().renew(&*self.application, pass);
         }
@@ -429,6 +413,7 @@ impl Server {
                 (poller, Begun { is_back, ..begun })
             }
         };
+        drop(waiter); // From here on, the poll waits only for messages.
         let greeting = Greeting::of_poll(negotiation, is_back);
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
@@ -446,6 +431,18 @@ impl Server {
         responses::name_session(&mut response, session);
         self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
+    }
+
+    /// Returns what has answered the earlier polls of the client's session.
+    fn poller_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<Arc<Poller>> {
+        // The session may have ended, with messages that its client is yet to fetch.
+        let asked = negotiation.asked.session().filter(|&session| {
+            self.hub.look(|core| {
+                let known = core.replica().session_or_closed(session);
+                known.is_some_and(|known| known.holder.admits(&negotiation.holder))
+            })
+        });
+        self.polls.find(asked?, path)
     }
 
     /// Answers a plain poll, and adds the position that its client has reached with the answer.

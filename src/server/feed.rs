@@ -143,6 +143,20 @@ impl Feed {
         self.hub.look(|core| core.given(self.key(), topic).and_then(token_of))
     }
 
+    /// Returns whether the client's session `earlier` has accepted a push that is new to this one.
+    pub(super) fn had_push(&self, earlier: SessionId, key: &PushKey) -> bool {
+        let now = clock::now();
+        self.hub.look(|core| core.replica().had_push(self.session(), earlier, key, now))
+    }
+
+    /// Returns whether the session is bound to a browser's cookie.
+    pub(super) fn is_bound(&self) -> bool {
+        self.hub.look(|core| {
+            let session = core.replica().session(self.session());
+            session.is_some_and(|session| session.holder.browser.is_some())
+        })
+    }
+
     /// Closes the session for good.
     pub(crate) fn close(&self) {
         self.hub.with(|core, now| core.close_from(self.key(), now));

@@ -3,6 +3,7 @@
 pub(super) mod allowed_origin;
 pub(super) mod callback;
 pub(super) mod client_version;
+pub(super) mod cluster_id;
 pub(super) mod content;
 pub(super) mod cookies;
 pub(super) mod history_terms;
@@ -17,3 +18,4 @@ pub(super) mod received;
 pub(super) mod reception;
 pub(super) mod resume_point;
 pub(super) mod viewed;
+pub(super) mod waiting;

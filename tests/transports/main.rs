@@ -23,12 +23,14 @@ mod polls;
 mod posts;
 #[cfg(feature = "client")]
 mod presence;
+mod probes;
 mod proxies;
 #[cfg(feature = "client")]
 mod questions;
 #[cfg(feature = "client")]
 mod refusals;
 mod requests;
+mod resent;
 #[cfg(feature = "client")]
 mod round_robin;
 #[cfg(feature = "client")]

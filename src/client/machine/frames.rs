@@ -106,7 +106,7 @@ impl Machine {
                 let connection = self.connection;
                 self.inbox.handle_mark(ReceivedMark { connection, number, position });
             }
-            FromNode::Acknowledged { key, level, nodes } => {
+            FromNode::Acknowledged { key, level, nodes, .. } => {
                 self.questions.handle_acknowledged(&key);
                 self.wait_clock.handle_arrived(now);
                 let now = self.wait_clock.read(now);

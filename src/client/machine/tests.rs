@@ -61,6 +61,7 @@ impl World {
             channels: true,
             user: None,
             closes: false,
+            bound: false,
             cluster: None,
         });
         dial
@@ -97,7 +98,7 @@ impl World {
     /// Returns the pushes that the machine sends: their epochs, numbers and texts.
     fn pushes(&mut self) -> Vec<(u64, u64, String)> {
         let push = |said| match said {
-            FromClient::Push { key: PushKey::Counted { epoch, number }, message } => {
+            FromClient::Push { key: PushKey::Counted { epoch, number }, message, .. } => {
                 Some((epoch, number, message.as_text().unwrap().to_owned()))
             }
             _ => None,
@@ -132,6 +133,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
         channels: true,
         user: None,
         closes: false,
+        bound: false,
         cluster: None,
     });
     world.hear_message(1);
@@ -188,7 +190,7 @@ fn unacknowledged_pushes_go_to_the_next_node_in_order() {
     let numbers: Vec<_> = pushes.iter().map(|(_, number, _)| *number).collect();
     assert_eq!(numbers, [1, 2, 3]);
     let key = PushKey::Counted { epoch: pushes[0].0, number: 1 };
-    world.hear(&FromNode::Acknowledged { key, level: Level::Local, nodes: 1 });
+    world.hear(&FromNode::Acknowledged { key, level: Level::Local, nodes: 1, had: false });
     assert!(matches!(world.machine.outbox.poll_settled(), Some((1, Ok(_)))));
     world.lose();
     world.machine.push("d".into());
@@ -206,7 +208,7 @@ fn a_new_session_gets_unacknowledged_pushes_under_their_old_keys() {
     world.machine.push("b".into());
     let pushes = world.pushes();
     let key = PushKey::Counted { epoch: pushes[0].0, number: 1 };
-    world.hear(&FromNode::Acknowledged { key, level: Level::Local, nodes: 1 });
+    world.hear(&FromNode::Acknowledged { key, level: Level::Local, nodes: 1, had: false });
     world.lose();
     world.connect(2, 1, false);
     let again = world.pushes();
@@ -315,6 +317,7 @@ fn a_connection_can_continue_on_another_node() {
             channels: true,
             user: None,
             closes: false,
+            bound: false,
             cluster: None,
         });
         world.hear_message(1);
@@ -334,6 +337,7 @@ fn a_connection_can_continue_on_another_node() {
         channels: true,
         user: None,
         closes: false,
+        bound: false,
         cluster: None,
     });
     let pushes = world.pushes();
@@ -426,6 +430,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
             channels: true,
             user: None,
             closes: false,
+            bound: false,
             cluster: None,
         });
     };
@@ -461,6 +466,7 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
         channels: true,
         user: None,
         closes: false,
+        bound: false,
         cluster: None,
     });
     assert!(!world.machine.is_connected(), "its headers may be older");

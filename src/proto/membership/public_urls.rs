@@ -18,6 +18,7 @@ const MAX_PAGE_PORTS: usize = 128;
 pub(crate) struct PublicUrls {
     /// The number of nodes, or 0 before the first roster.
     size: usize,
+    cluster_id: Option<String>,
     /// The URLs of the active nodes. This node's are last.
     urls: Vec<String>,
     own_ports: BTreeSet<u16>,
@@ -40,6 +41,10 @@ impl Vantage {
 }
 
 impl PublicUrls {
+    pub(crate) fn of_cluster(id: String) -> Self {
+        Self { cluster_id: Some(id), ..Self::default() }
+    }
+
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
         let members = roster.members();
         let Some(at) = members.iter().position(|member| member.this) else { return };
@@ -89,8 +94,11 @@ impl PublicUrls {
                 Some(url.replace("/127.0.0.1:", "/localhost:").replace("[::1]", "localhost"))
             }
         });
-        (self.size > 0)
-            .then(|| ClusterView { size: self.size, urls: urls.take(MAX_URLS).collect() })
+        (self.size > 0).then(|| ClusterView {
+            size: self.size,
+            urls: urls.take(MAX_URLS).collect(),
+            id: self.cluster_id.clone(),
+        })
     }
 
     /// Returns whether a node on this machine has served a page of this origin. That node may be dead.

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     facts::PushFacts,
+    handled_keys::HandledKeys,
     runner::{Runner, Running},
 };
 use crate::{
@@ -250,6 +251,17 @@ impl Inbox {
             named: named.clone().map(|(_, name)| Arc::clone(name)).collect(),
             ages: named.filter_map(|(since, _)| Some(age(*since)?.as_secs() as u16)).collect(),
         }
+    }
+
+    /// Returns what is remembered after the session's end.
+    pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
+        let runs = self.runs.iter().map(|(&epoch, run)| {
+            let first = run.missing.last().map_or(1, |missing| missing + 1);
+            (epoch, first..run.next)
+        });
+        let named = self.named.iter().map(|(_, name)| name);
+        let open: Vec<_> = self.open.iter().map(|push| &push.key).collect();
+        HandledKeys::new(runs, named, &open)
     }
 
     /// Merges what another node remembers. `told_at` returns whether that node knew an operation,

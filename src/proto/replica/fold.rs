@@ -159,13 +159,22 @@ impl Replica {
         let known = self.sessions.get(&id);
         let session = known.map(|known| known.session.clone());
         let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
+        let handled = known.map(|known| known.inbox.handled_keys()).unwrap_or_default();
         let topics: Box<[_]> = self.further_topics(id).into();
         let channels = self.channels_of(id).into();
         self.remove_session(id, Some(closed.owner), closed.reason);
         self.early.retain(|&(early, _)| early != id);
         self.early_ops.retain(|(early, ..)| *early != id);
         if let Entry::Vacant(none) = self.tombstones.entry(id) {
-            none.insert(Tombstone { closed, session, attributes, topics, channels, since: now });
+            none.insert(Tombstone {
+                closed,
+                session,
+                attributes,
+                topics,
+                channels,
+                handled,
+                since: now,
+            });
             self.tombstone_order.push_back((now, id));
         }
     }

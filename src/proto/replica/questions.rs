@@ -1,5 +1,7 @@
 //! What the core asks the replica about messages, memberships and pushes.
 
+use std::time::Instant;
+
 use super::Replica;
 use crate::{
     id::{Epoch, MessageId, PushKey, SessionId, TopicName},
@@ -14,6 +16,26 @@ impl Replica {
 
     pub(in crate::proto) fn set_polled(&mut self, is_polled: bool) {
         self.is_polled = is_polled;
+    }
+
+    /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user and path.
+    /// That one may be closed.
+    pub(crate) fn had_push(
+        &self,
+        session: SessionId,
+        earlier: SessionId,
+        key: &PushKey,
+        now: Instant,
+    ) -> bool {
+        let has = |id| match self.inbox(id) {
+            Some(inbox) => inbox.has(key, now),
+            None => self.tombstones.get(&id).is_some_and(|closed| closed.handled.has(key)),
+        };
+        let sender = |id| {
+            let record = self.session_or_closed(id)?;
+            Some((&record.path, &record.holder.principal))
+        };
+        sender(session) == sender(earlier) && has(earlier) && !has(session)
     }
 
     /// Returns the topic and the recipients of a message that is still kept. Newer messages are found sooner.

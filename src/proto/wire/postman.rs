@@ -12,20 +12,22 @@
 //! |---|---|---|
 //! | client | `{"id": KEY, "message": TEXT or any JSON}` | a push: a message for the handler |
 //! | client | `{"id": KEY, "binary": BASE64}` | the same, as bytes |
+//! | client | the same with `"was": UUID` | a push that was first sent in this earlier session |
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
-//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"` | always the first |
+//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "message": TEXT}` | a message |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "binary": BASE64}` | the same, as bytes |
 //! | node | `{"fleeting": NAME, "message": TEXT, "sender": optional PERSON}`, or `binary` | a fleeting message of this topic |
 //! | node | `{"mark": NUMBER, "position": optional TOKEN}` | to confirm once the application has all before |
 //! | node | `{"gap": NAME, "from": TOKEN, "to": TOKEN}` | messages between these positions were dropped |
 //! | node | `{"ack": KEY, "level": LEVEL, "nodes": NUMBER}` | the push is stored: do not send it again |
+//! | node | the same with `"had": true` | the session in `was` has accepted it. No answer follows |
 //! | node | `{"close": CODE, "reason": TEXT}` | the last object, where there is no close frame |
 //! | node | `{"presence": NAME, "count": NUMBER, "people": optional [PERSON]}` | who is in the topic now |
 //! | node | `{"presence": NAME, "error": TEXT}` | the client may not see who is in the topic |
-//! | node | `{"cluster": {"size": NUMBER, "urls": [URL]}}` | the nodes have changed. The hello has the same field |
+//! | node | `{"cluster": {"size": NUMBER, "urls": [URL], "id": TEXT}}` | the nodes have changed. The hello has the same field |
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
 //!
@@ -60,7 +62,10 @@
 //! `"closes": true`. So it can tell a node's close from that of a proxy.
 //!
 //! An upgrade with `X-Exosphere-Postman: probe` is accepted without the gate and without a session, and closed at once.
-//! It shows whether WebSockets get through. Earlier versions answer with 501.
+//! It shows whether WebSockets get through. Without an upgrade, the node answers with a [`ProbeAnswer`]. Earlier versions
+//! answer with 501.
+//!
+//! `bound` is true if only requests with the same cookie of a browser can resume the session.
 //!
 //! A client asks to see who is present with `X-Exosphere-Presence: 1`, or with a list of principals as JSON in ASCII, at
 //! most 100. Then only those of the list are shown and counted. Earlier versions take a list for `1`,
@@ -85,11 +90,14 @@ use thiserror::Error;
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
-    proto::Level,
+    proto::{Level, StoredPush},
 };
 
 /// The header or query parameter with which a client asks for Postman.
 pub(crate) const HEADER: &str = "X-Exosphere-Postman";
+
+/// The header or query parameter with which a client names the cluster that it expects.
+pub(crate) const CLUSTER_ID: &str = "X-Exosphere-Cluster-Id";
 
 /// The version of the protocol that this crate speaks.
 pub(crate) const VERSION: u8 = 1;
@@ -97,8 +105,8 @@ pub(crate) const VERSION: u8 = 1;
 /// A frame from a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum FromClient {
-    /// A message for the handler.
-    Push { key: PushKey, message: Message },
+    /// A message for the handler. `was` is the earlier session in which the client has first sent it.
+    Push { key: PushKey, message: Message, was: Option<SessionId> },
     /// A message for the handler that is not stored. Nodes of earlier versions take it for a push.
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
@@ -126,6 +134,8 @@ pub(crate) enum FromNode {
         user: Option<String>,
         /// True if the node sends [`Closed`](Self::Closed) on this WebSocket.
         closes: bool,
+        /// True if the session is bound to a browser's cookie.
+        bound: bool,
         /// The nodes, if the client has asked for them.
         cluster: Option<ClusterView>,
     },
@@ -150,8 +160,8 @@ pub(crate) enum FromNode {
     Gap { topic: TopicName, from: String, to: String },
     /// Who is in a topic now, or why the client may not see that.
     Presence { topic: TopicName, present: Result<Present, String> },
-    /// The push is stored: the client need not send it again.
-    Acknowledged { key: PushKey, level: Level, nodes: usize },
+    /// The push is stored: the client need not send it again. `had` is true if an earlier session has accepted it.
+    Acknowledged { key: PushKey, level: Level, nodes: usize, had: bool },
     /// The push is refused for good.
     Refused { key: PushKey, error: String },
     /// The last frame, on transports that have no close frame.
@@ -165,6 +175,18 @@ pub(crate) struct ClusterView {
     pub(crate) size: usize,
     /// Where this client can reach some of them.
     pub(crate) urls: Vec<String>,
+    /// Names the cluster. Earlier versions send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<String>,
+}
+
+/// The body with which a ready node answers a probe.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct ProbeAnswer {
+    /// The id of its cluster.
+    pub(crate) cluster: String,
+    /// True if requests to connect have been waiting in the node for a while.
+    pub(crate) busy: bool,
 }
 
 /// The push or the key that has led to a message.
@@ -231,10 +253,12 @@ impl FromClient {
             binary: Option<Text<'a>>,
             confirm: Option<u64>,
             had: Option<String>,
+            was: Option<String>,
             #[serde(default)]
             fleeting: bool,
         }
-        let Fields { id, message, binary, confirm, had, fleeting } = serde_json::from_str(text)?;
+        let Fields { id, message, binary, confirm, had, was, fleeting } =
+            serde_json::from_str(text)?;
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
             (Some(key), None, Some(Text(binary)), None) => {
@@ -244,7 +268,10 @@ impl FromClient {
             (None, None, None, Some(number)) => return Ok(Self::Confirm(number)),
             _ => return Err(InvalidFrame::Incomplete),
         };
-        Ok(if fleeting { Self::Fleeting { key, message } } else { Self::Push { key, message } })
+        if fleeting {
+            return Ok(Self::Fleeting { key, message });
+        }
+        Ok(Self::Push { key, message, was: parse(was).ok() })
     }
 
     /// Returns the frame as JSON text.
@@ -257,7 +284,10 @@ impl Serialize for FromClient {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut out = Object(serializer.serialize_map(None)?);
         match self {
-            Self::Push { key, message } => out.field("id", key)?.body(message)?,
+            Self::Push { key, message, was } => {
+                let was = was.map(|session| session.to_string());
+                out.field("id", key)?.body(message)?.optional("was", &was)?
+            }
             Self::Fleeting { key, message } => {
                 out.field("id", key)?.body(message)?.field("fleeting", true)?
             }
@@ -282,6 +312,7 @@ impl Serialize for FromNode {
                 channels,
                 user,
                 closes,
+                bound,
                 cluster,
             } => out
                 .field("hello", VERSION)?
@@ -294,6 +325,7 @@ impl Serialize for FromNode {
                 .field("channels", channels)?
                 .optional("user", user)?
                 .optional("closes", &closes.then_some(true))?
+                .optional("bound", &bound.then_some(true))?
                 .optional("cluster", cluster)?,
             Self::Cluster(view) => out.field("cluster", view)?,
             Self::Message { id, topic, cause, message, ask } => out
@@ -324,9 +356,11 @@ impl Serialize for FromNode {
             Self::Presence { topic, present: Err(error) } => {
                 out.field("presence", topic)?.field("error", error)?
             }
-            Self::Acknowledged { key, level, nodes } => {
-                out.field("ack", key)?.field("level", level)?.field("nodes", nodes)?
-            }
+            Self::Acknowledged { key, level, nodes, had } => out
+                .field("ack", key)?
+                .field("level", level)?
+                .field("nodes", nodes)?
+                .optional("had", &had.then_some(true))?,
             Self::Refused { key, error } => out.field("refused", key)?.field("error", error)?,
             Self::Closed { code, reason } => out.field("close", code)?.field("reason", reason)?,
         };
@@ -377,6 +411,8 @@ struct NodeFields {
     user: Option<String>,
     #[serde(default)]
     closes: bool,
+    #[serde(default)]
+    bound: bool,
     cluster: Option<ClusterView>,
     sender: Option<Shown>,
     answer: Option<PushKey>,
@@ -401,6 +437,8 @@ struct NodeFields {
     ack: Option<PushKey>,
     level: Option<Level>,
     nodes: Option<usize>,
+    #[serde(default)]
+    had: bool,
     refused: Option<PushKey>,
     error: Option<String>,
     close: Option<u16>,
@@ -408,6 +446,17 @@ struct NodeFields {
 }
 
 impl FromNode {
+    /// Returns the acknowledgement of a push that this session has stored.
+    pub(crate) fn stored(push: StoredPush) -> Self {
+        let StoredPush { key, level, nodes, .. } = push;
+        Self::Acknowledged { key, level, nodes, had: false }
+    }
+
+    /// Returns the acknowledgement of a push that an earlier session has accepted. The node vouches only for its own copy.
+    pub(crate) const fn had(key: PushKey) -> Self {
+        Self::Acknowledged { key, level: Level::Local, nodes: 1, had: true }
+    }
+
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
         to_text(self)
@@ -427,6 +476,7 @@ impl FromNode {
                 channels: fields.channels,
                 user: fields.user,
                 closes: fields.closes,
+                bound: fields.bound,
                 cluster: fields.cluster,
             }
         } else if let Some(view) = fields.cluster {
@@ -460,6 +510,7 @@ impl FromNode {
                 key,
                 level: required(fields.level)?,
                 nodes: required(fields.nodes)?,
+                had: fields.had,
             }
         } else if let Some(key) = fields.refused {
             Self::Refused { key, error: fields.error.unwrap_or_default() }

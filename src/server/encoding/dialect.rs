@@ -59,8 +59,8 @@ pub(in crate::server) struct Dialect {
 pub(in crate::server) enum Decoded {
     /// A message for the handler.
     Message(Message),
-    /// A message for the handler, with the client's key for it.
-    Push(PushKey, Message),
+    /// A message for the handler, with the client's key for it, and the earlier session in which it was first sent.
+    Push(PushKey, Message, Option<SessionId>),
     /// A message for the handler, which is dropped if the handler is busy.
     Fleeting(Message),
     /// The client's application has received everything before this mark.
@@ -138,6 +138,7 @@ impl Dialect {
             channels: true,
             user: feed.hub().gate().key_of(holder.principal.as_ref()),
             closes: self.announces_close,
+            bound: holder.browser.is_some() && feed.is_bound(),
             cluster: vantage.and_then(|vantage| feed.hub().show_cluster(feed.key(), vantage)),
         };
         Some(self.frame(&hello))
@@ -197,8 +198,12 @@ impl Dialect {
 
     /// Returns the confirmation that a message from the client is stored.
     pub(in crate::server) fn acknowledged(&self, acknowledgement: StoredPush) -> Bytes {
-        let StoredPush { key, level, nodes, .. } = acknowledgement;
-        self.frame(&FromNode::Acknowledged { key, level, nodes })
+        self.frame(&FromNode::stored(acknowledgement))
+    }
+
+    /// Returns the confirmation that an earlier session of the client has accepted a message.
+    pub(in crate::server) fn had(&self, key: PushKey) -> Bytes {
+        self.frame(&FromNode::had(key))
     }
 
     /// Returns the notice that a message from the client is refused for good.
@@ -258,7 +263,7 @@ impl Dialect {
         match message.as_text() {
             Some(Framing::PADDING | LEGACY_ACK) if self.protocol => Ok(Decoded::Heartbeat),
             Some(text) if self.postman.is_some() => match FromClient::decode(text) {
-                Ok(FromClient::Push { key, message }) => Ok(Decoded::Push(key, message)),
+                Ok(FromClient::Push { key, message, was }) => Ok(Decoded::Push(key, message, was)),
                 Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
                 Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
                 Ok(FromClient::Had(id)) => Ok(Decoded::Had(id)),

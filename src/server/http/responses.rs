@@ -134,6 +134,12 @@ pub(crate) fn unknown_host(host: &str) -> Response<Body> {
     error(StatusCode::FORBIDDEN, &sentence)
 }
 
+/// Returns the error for a client that expects another cluster at this address.
+pub(crate) fn other_cluster() -> Response<Body> {
+    let sentence = "this node belongs to another cluster than the one that has named its address";
+    error(StatusCode::MISDIRECTED_REQUEST, sentence)
+}
+
 /// Returns the error that sends a client to another node, because this one accepts no clients any
 /// more.
 pub(crate) fn elsewhere(why: &str) -> Response<Body> {

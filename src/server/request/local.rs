@@ -41,9 +41,13 @@ pub(in crate::server) fn vantage_of(request: &Parts, hub: &Hub) -> Option<Vantag
     Some(host.map_or(Vantage::Remote, |host| hub.public_urls().read().vantage(host)))
 }
 
+pub(in crate::server) fn has_passed_proxy(request: &Parts) -> bool {
+    FORWARDED.iter().any(|name| request.headers.contains_key(*name))
+}
+
 /// Returns the host and port that a request names, unless it has passed a proxy.
 fn direct_host(request: &Parts) -> Option<&str> {
-    if FORWARDED.iter().any(|name| request.headers.contains_key(*name)) {
+    if has_passed_proxy(request) {
         return None;
     }
     match request.headers.get(header::HOST) {

@@ -143,6 +143,11 @@ impl Negotiation {
         self.purpose == Purpose::Connect(transport)
     }
 
+    /// Returns true if the client asks for a connection, and not for more of one that it has.
+    pub(crate) fn is_connecting(&self) -> bool {
+        matches!(self.purpose, Purpose::Connect(_)) && self.series.is_none()
+    }
+
     /// Returns true if the client waits for its first handshake, which carries its id.
     pub(crate) fn wants_first_handshake(&self) -> bool {
         self.protocol && self.asked == TrackingId::New && self.purpose != Purpose::Close
@@ -208,10 +213,10 @@ impl Negotiation {
     }
 }
 
-/// Returns true if a client only wants to know whether WebSockets get through.
+/// Returns true if a client only wants to know whether the node is ready, or whether WebSockets get through.
 pub(crate) fn is_probe(uri: &Uri, headers: &HeaderMap) -> bool {
     let version = Parameters::new(uri, headers).get(name::POSTMAN, 8);
-    version.is_some_and(|text| text == "probe") && is_upgrade(headers)
+    version.is_some_and(|text| text == "probe")
 }
 
 /// Returns true if this is an `EventSource`, which need not name its transport.

@@ -9,12 +9,13 @@ use http_body::Body as _;
 use thiserror::Error;
 
 use crate::{
+    base::clock,
     hub::{Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause},
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto,
     proto::{
-        Mark, Post, StoredPush,
+        Mark, Post,
         wire::{
             channels::Envelope,
             postman::{FromClient, FromNode, InvalidFrame},
@@ -166,12 +167,18 @@ pub(in crate::server) async fn answer_posts(
 ) -> Result<Response<Body>, Response<Body>> {
     let session = session.ok_or_else(responses::no_session)?;
     // The body is read only now, so that a post without a valid session costs little.
-    let post = match negotiation.purpose {
-        Purpose::Close => Ok((Post::done(session), Vec::new())),
-        _ => read(session, negotiation.series, body),
+    let had = |earlier, key: &PushKey| {
+        let now = clock::now();
+        hub.look(|core| core.replica().had_push(session, earlier, key, now))
     };
-    let (mut post, fleeting) =
-        post.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
+    let frames = match negotiation.purpose {
+        Purpose::Close => {
+            Ok(Frames { post: Post::done(session), fleeting: Vec::new(), had: Vec::new() })
+        }
+        _ => read(session, negotiation.series, body, had),
+    };
+    let Frames { mut post, fleeting, had } =
+        frames.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
     let has_writes = post.pushes.iter().any(|(key, message)| is_write(key, message));
     let is_written = has_writes || !fleeting.is_empty();
     let intent = if is_written { Intent::Connect } else { Intent::Read };
@@ -189,9 +196,16 @@ pub(in crate::server) async fn answer_posts(
             let _ = mailbox.try_post(Call::Message(message)); // Dropped if it is refused, or the handler is busy.
         }
     }
-    let is_empty = is_written && post.pushes.is_empty() && post.confirmed.is_none();
-    let lines = if is_empty { Vec::new() } else { store(hub, &pass, post, body.len()).await? };
-    let lines: String = lines.into_iter().chain(refused).map(|line| line.encode() + "\n").collect();
+    let is_empty =
+        (is_written || !had.is_empty()) && post.pushes.is_empty() && post.confirmed.is_none();
+    let mut lines = if is_empty { Vec::new() } else { store(hub, &pass, post, body.len()).await? };
+    lines.extend(refused);
+    for (place, key) in had {
+        if place <= lines.len() {
+            lines.insert(place, FromNode::had(key));
+        }
+    }
+    let lines: String = lines.into_iter().map(|line| line.encode() + "\n").collect();
     Ok(responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from(lines))))
 }
 
@@ -223,24 +237,38 @@ async fn store(
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
     let timeout = if is_own { STORED_TIMEOUT } else { if_forwarded };
     match tokio::time::timeout(timeout, hub.post(pass, post)).await {
-        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(line).collect()),
+        Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
         Ok(_) | Err(_) => Err(responses::post_again()),
     }
 }
 
-/// Reads the frames of a post. Returns fleeting messages apart from the rest.
+/// The frames of a post, by what becomes of them.
+struct Frames {
+    post: Post,
+    fleeting: Vec<Message>,
+    /// The pushes that an earlier session has accepted, with their places among all pushes of the post.
+    had: Vec<(usize, PushKey)>,
+}
+
+/// Reads the frames of a post. `is_had` returns whether an earlier session has accepted a push.
 fn read(
     session: SessionId,
     series: Option<Series>,
     body: &Bytes,
-) -> Result<(Post, Vec<Message>), InvalidFrame> {
+    is_had: impl Fn(SessionId, &PushKey) -> bool,
+) -> Result<Frames, InvalidFrame> {
     let text = str::from_utf8(body).map_err(|_| InvalidFrame::Incomplete)?;
     let mut confirmed = None;
     let mut pushes = Vec::new();
     let mut fleeting = Vec::new();
+    let mut had = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         match FromClient::decode(line)? {
-            FromClient::Push { key, message } => pushes.push((key, message)),
+            FromClient::Push { .. } if pushes.len() + had.len() == Post::MAX_PUSHES => {}
+            FromClient::Push { key, was: Some(was), .. } if is_had(was, &key) => {
+                had.push((pushes.len() + had.len(), key));
+            }
+            FromClient::Push { key, message, .. } => pushes.push((key, message)),
             FromClient::Fleeting { message, .. } => fleeting.push(message),
             FromClient::Had(_) => {} // Only WebSockets are patient.
             FromClient::Confirm(number) => {
@@ -249,12 +277,7 @@ fn read(
             }
         }
     }
-    Ok((Post::new(session, confirmed, pushes), fleeting))
-}
-
-fn line(stored: StoredPush) -> FromNode {
-    let StoredPush { key, level, nodes, .. } = stored;
-    FromNode::Acknowledged { key, level, nodes }
+    Ok(Frames { post: Post::new(session, confirmed, pushes), fleeting, had })
 }
 
 impl From<&ReceiveError> for Response<Body> {

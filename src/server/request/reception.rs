@@ -10,15 +10,18 @@ use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{Applicant, Incident, Incidents, connection::Transport},
     proto::Holder,
-    server::{Body, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, http::responses},
+    server::{
+        Body, ClusterId, Cookies, Hosts, Origin, Pool, Room, Slot, Subprotocols, http::responses,
+    },
 };
 
-/// Reads and gives the cookies of browsers.
+/// Reads and gives the cookies of browsers, and knows the id of the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Reception {
     pub(crate) cookies: Option<Cookies>,
     /// True if browsers are given cookies.
     pub(crate) gives_cookies: bool,
+    pub(crate) cluster_id: ClusterId,
 }
 
 impl Reception {

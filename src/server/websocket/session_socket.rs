@@ -336,7 +336,10 @@ impl SessionProtocol {
             Decoded::Confirmed(mark) => self.acknowledge(mark),
             Decoded::Had(id) if self.last == Some(id) => self.acknowledge_all(),
             Decoded::Had(_) => {}
-            Decoded::Push(key, message) => self.push(socket, key, message),
+            Decoded::Push(key, _, Some(was)) if self.feed.had_push(was, &key) => {
+                socket.push(self.dialect.had(key));
+            }
+            Decoded::Push(key, message, _) => self.push(socket, key, message),
         }
         Ok(())
     }

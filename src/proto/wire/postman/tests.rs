@@ -7,9 +7,9 @@ fn client_frames_survive_encoding_and_decoding() {
     let key: PushKey = "00000000000000ab.7".parse().unwrap();
     let text = Message::text("a|X \u{1f600}\n\"");
     for said in [
-        FromClient::Push { key: key.clone(), message: text },
-        FromClient::Push { key, message: Message::binary(vec![0, 255]) },
-        FromClient::Push { key: "any".parse().unwrap(), message: Message::text("") },
+        FromClient::Push { key: key.clone(), message: text, was: Some(SessionId::from_bits(7)) },
+        FromClient::Push { key, message: Message::binary(vec![0, 255]), was: None },
+        FromClient::Push { key: "any".parse().unwrap(), message: Message::text(""), was: None },
         FromClient::Fleeting { key: "any".parse().unwrap(), message: Message::text("x") },
         FromClient::Confirm(7),
         FromClient::Had("0000000000000009-17".parse().unwrap()),
@@ -67,6 +67,7 @@ fn node_frames_survive_encoding_and_decoding() {
             channels: false,
             user: None,
             closes: false,
+            bound: true,
             cluster: None,
         },
         FromNode::Hello {
@@ -79,6 +80,7 @@ fn node_frames_survive_encoding_and_decoding() {
             channels: true,
             user: None,
             closes: false,
+            bound: true,
             cluster: None,
         },
         FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },
@@ -103,9 +105,14 @@ fn node_frames_survive_encoding_and_decoding() {
         FromNode::Presence { topic: topic(), present: Ok(Present { count: 9, people: None }) },
         FromNode::Presence { topic: topic(), present: Ok(Present { count: 2, people: people() }) },
         FromNode::Presence { topic: topic(), present: Err("no".into()) },
-        FromNode::Acknowledged { key: key.clone(), level: Level::Replicated, nodes: 2 },
+        FromNode::Acknowledged { key: key.clone(), level: Level::Replicated, nodes: 2, had: false },
+        FromNode::had(key.clone()),
         FromNode::Refused { key, error: "no".into() },
-        FromNode::Cluster(ClusterView { size: 2, urls: vec!["https://a.example".into()] }),
+        FromNode::Cluster(ClusterView {
+            size: 2,
+            urls: vec!["https://a.example".into()],
+            id: Some("a.b".into()),
+        }),
         FromNode::Closed { code: 1001, reason: "bye".into() },
     ] {
         assert_eq!(FromNode::decode(&said.encode()).unwrap(), Some(said));

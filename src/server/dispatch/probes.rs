@@ -1,0 +1,79 @@
+//! Answers those who ask how the node is, without a call of the application: balancers, supervisors and clients.
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Response, Version, request::Parts};
+use hyper::upgrade::OnUpgrade;
+
+use super::{Answer, Server};
+use crate::{
+    base::clock,
+    proto::wire::postman::ProbeAnswer,
+    server::{
+        Body,
+        http::responses,
+        request::local::has_passed_proxy,
+        websocket::{self, upgraded, upgraded::Probe},
+    },
+};
+
+/// The path at which load balancers ask whether this node accepts clients, unless the application
+/// has a route there.
+const HEALTH: &str = "/healthz";
+
+/// The path at which a supervisor asks whether this node must be restarted, with the same exception.
+const LIVENESS: &str = "/livez";
+
+impl Server {
+    /// Answers the health checks of load balancers. Returns `None` for any other request.
+    ///
+    /// Some load balancers send `OPTIONS /` without a host. No application can have a route for
+    /// that here.
+    pub(super) fn health(&self, parts: &Parts) -> Option<Response<Body>> {
+        let path = parts.uri.path();
+        let is_asked = match (&parts.method, path) {
+            (&Method::OPTIONS, "/" | "*") => true,
+            (&Method::GET | &Method::HEAD | &Method::OPTIONS, HEALTH | LIVENESS) => {
+                !self.application.has_route(path) && !self.application.is_bare(path)
+            }
+            _ => false,
+        };
+        let ok = || responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")));
+        is_asked.then(|| {
+            if path == LIVENESS && self.hub.tasks().failure().is_none() {
+                ok()
+            } else if let Some(why) = self.hub.why_unready(&self.tasks) {
+                responses::elsewhere(&why)
+            } else {
+                ok()
+            }
+        })
+    }
+
+    /// Tells a client whether this node is ready, and of which cluster it is.
+    pub(super) fn answer_probe(&self, parts: &Parts) -> Response<Body> {
+        let mut response = match self.hub.why_unready(&self.tasks) {
+            Some(why) => responses::elsewhere(&why),
+            None => {
+                let cluster = self.reception.cluster_id.as_str().to_owned();
+                let answer = ProbeAnswer { cluster, busy: self.waiting.is_busy(clock::now()) };
+                let json = serde_json::to_vec(&answer).expect("a text and a flag are valid JSON");
+                let kind = HeaderValue::from_static("application/json");
+                responses::text(kind, Body::from(Bytes::from(json)))
+            }
+        };
+        // Each client would otherwise hold an idle connection to each node that it has probed.
+        if parts.version < Version::HTTP_2 && !has_passed_proxy(parts) {
+            responses::end_connection(&mut response);
+        }
+        response
+    }
+
+    /// Shows a client that WebSockets get through.
+    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
+    pub(super) fn answer_socket_probe(&self, parts: &Parts, upgrade: Option<OnUpgrade>) -> Answer {
+        let response = websocket::accept(parts)?;
+        let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
+        upgraded::upgrade(upgrade, Probe, &self.tasks, self.span.clone(), self.span.clone());
+        Ok(response)
+    }
+}
