@@ -46,6 +46,14 @@ async fn a_page_outlives_its_nodes_on_the_embedded_database_in_time() {
     drive_board("twice", &[]).await;
 }
 
+/// Goal: a page gets past a node that hangs within 15 s, and outlives a restart of its only node. Each card that was
+/// added meanwhile is stored once.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_page_outlives_a_hang_and_a_restart_on_the_embedded_database_in_time() {
+    drive_board("outages", &[]).await;
+}
+
 /// Goal: each move is stored once, and four pages end with the database's board.
 ///
 /// Method: each of `ROUNDS` rounds has 100 moves, and kills one of three nodes behind nginx. In the last round and

@@ -6,6 +6,23 @@ import { Board } from "./Board";
 import { Avatar, Entry } from "./parts";
 
 type User = { name: string; refresh: string };
+/** `validUntil` is 0 if the page does not know it. */
+type Token = { text: string; validUntil: number };
+
+/** A node that hangs accepts a request and never answers, so each one has a time limit. */
+const REQUEST_LIMIT_MS = 8000;
+/** The limit of a request for a token, if the page has a valid one anyway. */
+const SPARED_LIMIT_MS = 500;
+
+/** Returns the answer of the node that served the page, or null if there is none in time. */
+async function post(path: string, body: string, limitMs = REQUEST_LIMIT_MS) {
+  try {
+    const response = await fetch(path, { method: "POST", body, signal: AbortSignal.timeout(limitMs) });
+    return { ok: response.ok, status: response.status, text: await response.text() };
+  } catch {
+    return null;
+  }
+}
 
 export function App() {
   // Each tab has its own user, so that one browser can show two people.
@@ -20,15 +37,17 @@ export function App() {
 }
 
 function SignedIn({ user, onSignOut }: { user: User; onSignOut: () => void }) {
-  const tokenRef = useRef("");
+  const tokenRef = useRef<Token | null>(null);
 
   /** The client calls this for each connection, and before its token expires. */
   async function parameters() {
-    const response = await fetch("/api/token", { method: "POST", body: user.refresh }).catch(() => null);
-    if (response?.status === 401) onSignOut();
-    if (response?.ok) tokenRef.current = await response.text();
+    const validUntil = tokenRef.current?.validUntil ?? 0;
+    const answer = await post("/api/token", user.refresh, Date.now() < validUntil ? SPARED_LIMIT_MS : REQUEST_LIMIT_MS);
+    if (answer?.status === 401) onSignOut();
+    // A new token lasts at least as long as the one before.
+    if (answer?.ok) tokenRef.current = { text: answer.text, validUntil };
     if (!tokenRef.current) throw new Error("/api/token gives no access token");
-    return { token: tokenRef.current };
+    return { token: tokenRef.current.text };
   }
 
   return (
@@ -40,7 +59,7 @@ function SignedIn({ user, onSignOut }: { user: User; onSignOut: () => void }) {
 }
 
 /** Keeps a fresh token at hand, because `/api/token` dies with the node that served the page. Behind a load balancer, omit this. */
-function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObject<string> }) {
+function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObject<Token | null> }) {
   const client = useClient();
   const connection = useConnection();
   useEffect(() => {
@@ -48,7 +67,7 @@ function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObjec
     async function renew() {
       if (!isWanted) return;
       const spare = await client?.ask<{ token: string; seconds: number }>(refresh).catch(() => null);
-      if (spare) tokenRef.current = spare.token;
+      if (spare) tokenRef.current = { text: spare.token, validUntil: Date.now() + spare.seconds * 1000 };
       setTimeout(renew, spare ? (spare.seconds * 1000) / 4 : 5000);
     }
     void renew();
@@ -61,13 +80,9 @@ function SignIn({ onUser }: { onUser: (user: User) => void }) {
   const [problem, setProblem] = useState("");
 
   async function signIn(name: string) {
-    try {
-      const response = await fetch("/api/sign-in", { method: "POST", body: name });
-      if (response.ok) onUser({ name, refresh: await response.text() });
-      else setProblem(await response.text());
-    } catch {
-      setProblem("The server does not answer.");
-    }
+    const answer = await post("/api/sign-in", name);
+    if (answer?.ok) onUser({ name, refresh: answer.text });
+    else setProblem(answer?.text ?? "The server does not answer.");
   }
 
   return (

@@ -6,11 +6,11 @@ import net from "node:net";
 import { join } from "node:path";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { listen, readArguments, run, sleep, TIMEOUT } from "../../support/clients.mjs";
-import { outliveNodes } from "../../support/failover.mjs";
+import { outliveHang, outliveNodes, outliveRestart } from "../../support/failover.mjs";
 import { eventually, gateway, home, nginx, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
-const usage = "pages/examples/board.mjs embedded|twice|kills PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR] [--chromium /usr/bin/chromium]";
+const usage = "pages/examples/board.mjs embedded|twice|outages|kills PROGRAM [--database URL] [--rounds 2] [--shots DIR] [--page DIR] [--chromium /usr/bin/chromium]";
 const { alone: [scene, program], named } = readArguments(usage, 2);
 const execute = promisify(execFile);
 const errors = [];
@@ -19,7 +19,7 @@ let browser;
 await run(1_500_000, async () => {
   browser = await launch(named);
   try {
-    const result = await { embedded, twice, kills }[scene]();
+    const result = await { embedded, twice, outages, kills }[scene]();
     assert.deepEqual(errors, []);
     return result;
   } finally {
@@ -92,6 +92,24 @@ async function twice() {
     await node.kill();
   }
   return { movedMs: moves };
+}
+
+async function outages() {
+  const exampleWith = (file) => ({
+    start: (port = 0) => startNode(program, ["--http", `127.0.0.1:${port}`, "--page", named.page, "--file", join(home, file)]),
+    open: (url) => signIn(url, "ana"),
+    write: (page, text) => enter(page, "New card", text),
+  });
+  const pastHangMs = await outliveHang(exampleWith("hang.redb"));
+  const { page, node } = await outliveRestart(exampleWith("restart.redb"));
+  await page.waitForSelector('.app[data-version="4"]');
+  assert.deepEqual(await page.locator(".notices p").allTextContents(), []);
+
+  await page.getByText("Sign out").click();
+  node.signal("SIGSTOP");
+  await enter(page, "Another name", "bob");
+  await page.getByText("The server does not answer.").waitFor();
+  return { pastHangMs };
 }
 
 async function newTokens(url) {
