@@ -105,10 +105,16 @@ fn join_parts() -> String {
     include_str!("script/wrapper.js").replace("// The parts go here.", body.trim())
 }
 
-/// The modules of the script. `api.js` is last, because it reads a constant of another part while it loads.
+/// The modules of the script. `storage.js` and `api.js` come after the parts that they use while they load.
 const PARTS: &[&str] = &[
     include_str!("script/parts/client.js"),
+    include_str!("script/parts/client/phase.js"),
+    include_str!("script/parts/client/pulse.js"),
+    include_str!("script/parts/client/recognition.js"),
     include_str!("script/parts/dialing.js"),
+    include_str!("script/parts/dialing/nodes.js"),
+    include_str!("script/parts/dialing/ladder.js"),
+    include_str!("script/parts/dialing/race.js"),
     include_str!("script/parts/address.js"),
     include_str!("script/parts/transports.js"),
     include_str!("script/parts/turns.js"),
@@ -123,6 +129,9 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/errors.js"),
     include_str!("script/parts/outbox.js"),
     include_str!("script/parts/inbox.js"),
+    include_str!("script/parts/storage/database.js"),
+    include_str!("script/parts/storage/store.js"),
+    include_str!("script/parts/storage/locks.js"),
     include_str!("script/parts/storage.js"),
     include_str!("script/parts/common.js"),
     include_str!("script/parts/plug.js"),

@@ -29,7 +29,7 @@ export default [
     languageOptions: { ecmaVersion: 2022, globals: globals.browser },
     plugins: { baseline },
     rules: {
-      "baseline/functions": ["error", { oldest: OLDEST, optional: ["locks", "subscribe", "unsubscribe"] }],
+      "baseline/functions": ["error", { oldest: OLDEST, optional: ["grow", "locks", "subscribe", "unsubscribe"] }],
       "no-restricted-syntax": [
         "error",
         { selector: "StaticBlock", message: "Safari 16.4 is the first that has static blocks" },

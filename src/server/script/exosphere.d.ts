@@ -213,8 +213,12 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
 export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends PostmanOptions<In, Out, Fleeting> {
   /**
    * A name under which the browser keeps the session and the pushes that are not acknowledged (in
-   * localStorage and IndexedDB), so that the page continues its session when it is loaded again. Each tab
-   * has its own. What one user has stored is never sent for another. By default nothing is kept.
+   * localStorage and IndexedDB), so that the page continues its session when it is loaded again. A new tab
+   * beside an open one starts fresh. Any open page of the same user sends the pushes that a closed one has left. What
+   * one user has stored is never sent for another. By default nothing is kept.
+   *
+   * If the Back button restores a page whose session another page has continued, the page gets a new session and `onGap`.
+   * Its pushes that the other page has taken over are rejected here, and sent there.
    *
    * After a reload, the client waits up to 3 s for the page to subscribe to each saved channel again. A message for a
    * channel that is still waiting holds up all later messages.
@@ -234,7 +238,8 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
   transports?: Transport[];
   /**
    * Whether the client goes to the other nodes of the cluster when its own URLs fail. Nodes name their public URLs, and
-   * the client keeps its path and its parameters. It leaves a node that does not recognize its user. Defaults to true.
+   * the client keeps its path and its parameters. It leaves a node that does not recognize its user, and joins no other
+   * cluster. With false, it also ignores where a draining node sends it. Defaults to true.
    */
   discover?: boolean;
   /**
@@ -426,7 +431,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * works in every state, unless `close` was called. For the same user the session continues, and no message is lost.
    * For another one, see `onUser`. Resolves when the client is connected, or has failed to connect.
    *
-   * Pass `forget` after a sign-out: it drops the user's pushes, session and storage at once, also without a connection.
+   * Pass `forget` after a sign-out: it drops the user's pushes, session and all tabs' storage at once, also without a connection.
    *
    * Pushes made after this call wait for the connection. If only a later `renew` connects, no node has said whose they
    * were. They are sent if the user is the same before and after, and the node takes the `parameters` of that
@@ -443,6 +448,8 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
   readonly state: State;
   /** The transport of the current connection, or of the current attempt. */
   readonly transport: Transport;
+  /** The URL of the current connection, or of the last one. Before the first, it is that of the current attempt. */
+  readonly url: string;
   /** The session's id. Keep it secret: with it, the same user can take the session over. */
   readonly session: string | null;
   /** The id of the current node, or of the last one. */

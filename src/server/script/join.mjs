@@ -2,7 +2,12 @@
 
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 
-const PARTS = ["client", "dialing", "address", "transports", "turns", "postman", "owner", "channels", "channel", "listener", "state", "copy", "http", "errors", "outbox", "inbox", "storage", "common", "plug", "api"];
+const PARTS = [
+  "client", "client/phase", "client/pulse", "client/recognition", "dialing", "dialing/nodes", "dialing/ladder",
+  "dialing/race", "address", "transports", "turns", "postman", "owner", "channels", "channel", "listener",
+  "state", "copy", "http", "errors", "outbox", "inbox", "storage/database", "storage/store", "storage/locks",
+  "storage", "common", "plug", "api",
+];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");
 const parts = PARTS.map((name) => read(`parts/${name}.js`)).join("\n");

@@ -31,6 +31,16 @@ export function withQuery(url, parameters) {
   return `${url.split("?")[0]}?${[...kept, ...added].join("&")}`;
 }
 
+/** @type {(url: string) => string} Returns the topic of a client's path. */
+export function topicOf(url) {
+  const { path } = partsOf(url);
+  try {
+    return decodeURIComponent(path);
+  } catch {
+    return path;
+  }
+}
+
 /** @type {(url: string) => string} Returns the host without its port. */
 export function hostNameOf(url) {
   return partsOf(url).host.replace(/:\d+$/, "");

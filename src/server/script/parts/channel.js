@@ -96,6 +96,11 @@ export class Channel {
     return this.listeners.some(({ phase }) => phase !== "open");
   }
 
+  /** True if a listener waits for the session to join the topic. It would miss what a push leads to. */
+  get isJoining() {
+    return this.#member === null && this.isDue;
+  }
+
   /** @type {(topic: string) => boolean} Returns whether a frame of this topic is the channel's, and not the path's. */
   has(topic) {
     return this.#asked !== null && this.#isAbout({ topic }) && !(this.isLeaving && this.#said.joined);

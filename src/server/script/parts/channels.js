@@ -102,6 +102,16 @@ export class Channels {
     return lasts ? Object.assign(handle, { bookmark: () => listener.bookmark() }) : handle;
   }
 
+  /** @type {(name: string | undefined) => boolean} */
+  isJoining(name) {
+    return this.#all.get(name)?.isJoining ?? false;
+  }
+
+  /** @returns {Promise<unknown>} Asks the node for nothing, to see whether it answers. */
+  test() {
+    return this.#postman.questions.ask(seal('r{"subscribe":[],"unsubscribe":[]}'), REQUEST_LIMIT_MS, { shown: SILENT, overtakes: true });
+  }
+
   /** Tells the node what has changed, soon. */
   sync() {
     if (this.#isBusy) return;

@@ -6,32 +6,31 @@
 //       |           waiting <-------------+      any --- close ---> closed
 //       +--- renew --- ended
 //
-// `renew` leads from `waiting`, `dialing` and `open` to `asking`. Each phase owns its timers and its connection.
+// `renew` leads from `waiting`, `dialing` and `open` to `asking`, and so does a node that wins a race. A page that may have
+// lost its slot goes back to `restoring`.
 
-import { isCrossOrigin, partsOf, toHttpUrl, withQuery } from "./address.js";
+import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
+import { Phase } from "./client/phase.js";
+import { HEARTBEAT_S, LOOK_EVERY_MS, Pulse, TEST_AFTER_MS } from "./client/pulse.js";
+import { Recognition } from "./client/recognition.js";
 import { Limit, listen, now, sleep, within } from "./common.js";
 import { Dialing } from "./dialing.js";
+import { Race } from "./dialing/race.js";
 import { ConnectionError, Outage, TimeoutError } from "./errors.js";
-import { ANSWER_MS, closedWith, readPage, readState, request, unreachable } from "./http.js";
+import { ANSWER_MS, closedWith, readPage, readState, request, sendFarewell, unreachable } from "./http.js";
 import { Postman, VERSION, viewed } from "./postman.js";
 import { States } from "./state.js";
 import { Slot } from "./storage.js";
-import { TRANSPORTS } from "./transports.js";
+import { chooseTransports, TRANSPORTS } from "./transports.js";
 
 // The first limits of `parameters`, of the browser's storage, and of an attempt. A node gives a guard 10 s.
 const ASK_LIMIT_MS = 10_000;
 const STORAGE_LIMIT_MS = 10_000;
 const CONNECT_LIMIT_MS = 15_000;
-// The heartbeat interval that the client requests, and how long a node may be silent.
-const HEARTBEAT_S = 25;
-const SILENCE_LIMIT_MS = 65_000;
-const LOOK_EVERY_MS = 5000;
 // How much later a credential must expire than the one that it replaces.
 const LATER_MS = 1000;
 // How long a request that the client has given up may still arrive, and take the session from the next one.
 const STRAGGLER_MS = 30_000;
-// How long nodes keep a session by default.
-const SESSION_KEPT_MS = 120_000;
 // How many rounds of attempts may fail before `onError` hears of it: about 5 s if the state has told the page already.
 const QUIET_ROUNDS = { connecting: 1, reconnecting: 5, offline: Infinity };
 
@@ -43,33 +42,21 @@ const SUPERSEDED = 4409;
 // What `on` accepts.
 const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "move", "user", "nodes"];
 
-/**
- * @typedef {object} Phase
- * @property {"restoring" | "asking" | "dialing" | "open" | "waiting" | "ended" | "closed"} name
- * @property {any[]} timers
- * @property {number} since
- * @property {import("./transports.js").Wire} [wire]
- * @property {(more: object, parameters?: object) => string} [address] Returns the URL of a request of this connection.
- * @property {string | null} [viewed] Whose presence the connection has asked for.
- * @property {RequestCredentials} [credentials]
- * @property {string} [stray] A session that the node has begun, and that the client does not want.
- */
-
 export class Client {
   /** @type {States | undefined} */
   #states;
   #options;
   #postman;
   #dialing;
-  /** @type {Phase} */
-  #phase = { name: "ended", timers: [], since: 0 };
+  #race;
+  #pulse;
+  #recognition;
+  #phase = new Phase("ended");
   /** @type {import("../exosphere.js").State} What the application was last told. */
   #state = "connecting";
-  #limits = { ask: new Limit(ASK_LIMIT_MS), connect: new Limit(CONNECT_LIMIT_MS), post: new Limit(ANSWER_MS), silence: new Limit(SILENCE_LIMIT_MS) };
-  /** When the node last sent data: by the monotonic clock, and by the wall clock, which runs during system sleep. */
-  #heard = 0;
-  #heardAt = 0;
-  #lostAt = 0;
+  #limits = { ask: new Limit(ASK_LIMIT_MS), connect: new Limit(CONNECT_LIMIT_MS), post: new Limit(ANSWER_MS) };
+  /** @type {Phase | null} The last phase with a connection. */
+  #opened = null;
   /** When the client last gave up a connection that was not known to be broken. */
   #gaveUp = -Infinity;
   /** The expiry of the last credential that was renewed. */
@@ -91,23 +78,28 @@ export class Client {
   constructor(urls, options, postman = new Postman(options)) {
     const all = [urls].flat().map(toHttpUrl);
     if (all.length === 0) throw new TypeError("there is no URL to connect to");
-    const known = /** @type {import("../exosphere.js").Transport[]} */ (Object.keys(TRANSPORTS));
-    const asked = options.transports ?? known;
-    const unknown = asked.find((name) => !known.includes(name));
-    if (unknown !== undefined) throw new TypeError(`there is no transport "${unknown}", only ${known.join(", ")}`);
-    const transports = asked.filter((name) => TRANSPORTS[name].isThere());
-    if (transports.length === 0) throw new TypeError("there is no transport to connect by");
     this.#options = options;
-    this.#dialing = new Dialing(all, transports);
+    this.#dialing = new Dialing(all, chooseTransports(options.transports), options.discover !== false);
+    this.#race = new Race(this.#dialing, (url, blamesTransport) => this.#overtake(url, blamesTransport));
+    this.#recognition = new Recognition(this.#dialing, postman.owner, this.#outage);
+    this.#pulse = new Pulse({
+      test: () => (postman.lacksChannels || this.#phase.wire.isOftenSilent ? undefined : postman.channels.test()),
+      idleMs: () => postman.outbox.idleMs(true),
+      beat: () => this.#phase.wire.beat?.(),
+      onSilent: () => this.#giveUp({ why: "the node is silent", isLate: true }),
+    });
     this.#postman = postman;
     postman.wire = {
-      send: (text, key) => this.#phase.wire?.send(text, key) ?? false,
+      send: (text, key) => {
+        if (typeof key === "string") this.#pulse.doubt(TEST_AFTER_MS);
+        return this.#phase.wire?.send(text, key) ?? false;
+      },
       onHello: (hello, expired) => this.#open(hello, expired),
       onClose: (code, reason) => this.#lose(closedWith(code, reason)),
       admits: (hello) => this.#admits(hello),
       postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, limit: this.#limits.post }),
-      onCluster: (origins) => options.discover !== false && this.#dialing.learn(origins),
-      onDoubt: (since) => this.#heard < since && this.#checkSilence(SILENCE_LIMIT_MS),
+      onCluster: (cluster) => this.#dialing.nodes.learn(this.#dialing.url, cluster),
+      onDoubt: (since) => this.#pulse.handleLatePush(since),
       onStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();
@@ -161,8 +153,10 @@ export class Client {
     const renewed = new Promise((resolve) => this.#renewals.push(resolve));
     this.#confirm();
     if (forget) wire?.close(1000);
-    this.#dialing.reset();
-    this.#dialing.forgetWaits();
+    // A new cookie may not reach a learned node.
+    this.#dialing.reset(null);
+    this.#dialing.nodes.forgetWaits();
+    this.#race.stop();
     this.#postman.renew(forget);
     // A callback may have closed the client.
     if (this.#phase.name === "ended") this.#start();
@@ -187,7 +181,11 @@ export class Client {
   }
 
   get transport() {
-    return this.#dialing.transport;
+    return this.#dialing.ladder.transport;
+  }
+
+  get url() {
+    return this.#dialing.last?.url ?? this.#dialing.url;
   }
 
   get session() {
@@ -226,52 +224,70 @@ export class Client {
    */
   #enter(name, kept = {}) {
     const { timers, wire } = this.#phase;
-    if (this.#phase.name === "open") this.#lostAt = this.#heard;
+    if (this.#phase.name === "open") this.#recognition.handleLoss();
+    this.#pulse.stop();
     timers.forEach(clearTimeout);
     if (wire !== kept.wire) {
       this.#confirm();
       wire?.close();
       this.#postman.lost();
     }
-    return (this.#phase = { ...kept, name, timers: [], since: now() });
+    return (this.#phase = new Phase(name, kept));
   }
 
-  /** @type {(ms: number, act: () => void) => void} Calls `act` in `ms`, if the phase lasts that long. */
-  #after(ms, act) {
-    const { timers } = this.#phase;
-    // `setTimeout` fires at once for a longer delay.
-    const timer = setTimeout(() => (timers.splice(timers.indexOf(timer), 1), act()), Math.min(ms, 2 ** 31 - 1));
-    timers.push(timer);
-  }
-
-  async #start() {
-    const phase = this.#enter("restoring");
-    const { persist } = this.#options;
+  #start() {
     this.#unlisten = listen(globalThis, {
       online: () => this.#online(),
-      offline: () => this.#state === "reconnecting" && this.#tell("offline"),
-      pageshow: () => this.#hurry(),
-      // Without `persist`, no later page load could resume the session.
-      pagehide: ({ persisted }) => (this.#confirm(), !persisted && this.#slot === null && this.#phase.wire?.close(1000)),
-      visibilitychange: () => (this.#confirm(), this.#hurry()),
+      // A node on the same machine can still be reached.
+      offline: () => (this.#state === "reconnecting" ? this.#tell("offline") : this.#pulse.doubt(0)),
+      pageshow: ({ persisted }) => (persisted && this.#slot !== null ? this.#restore() : this.#wake()),
+      pagehide: ({ persisted }) => this.#leave(persisted),
+      visibilitychange: () => (this.#confirm(), globalThis.document?.hidden || this.#wake()),
     });
     this.#outage.end();
+    const phase = this.#enter("restoring");
     this.#tell("connecting");
+    if (this.#phase === phase) this.#restore();
+  }
+
+  /** Takes a slot in the browser's storage, in place of the one that the page may have had. Then connects. */
+  async #restore() {
+    const phase = this.#enter("restoring");
+    const { persist } = this.#options;
+    this.#race.stop();
+    if (this.#slot !== null) this.#postman.detach();
+    this.#slot?.leave();
+    this.#slot = null;
     if (persist !== undefined) {
       const taking = Slot.take(persist);
       const slot = await within(taking, STORAGE_LIMIT_MS, "the browser's storage").catch((error) => this.#postman.fail(error));
-      if (slot && this.#phase === phase) this.#postman.restore((this.#slot = slot));
-      else taking.then((late) => late?.leave(), () => {});
+      if (slot && this.#phase === phase) {
+        this.#slot = slot;
+        slot.store.onTakenOver = () => this.#slot === slot && this.#restore();
+        this.#postman.restore(slot, topicOf(this.url));
+      } else taking.then((late) => late?.leave(), () => {});
     }
     if (this.#phase === phase) this.#ask();
   }
 
+  /** @param {boolean} mayReturn Handles a page that the user leaves. */
+  #leave(mayReturn) {
+    this.#confirm();
+    this.#postman.save();
+    // The next page of this tab continues the slot.
+    if (mayReturn) this.#slot?.leave();
+    // Without `persist`, no later page load could resume the session. Some browsers have closed the connection by now.
+    if (mayReturn || this.#slot !== null || this.#phase.wire?.close(1000) || this.#opened === null || this.session === null) return;
+    sendFarewell(this.#opened.address({ "X-Atmosphere-Transport": "close" }), this.#opened.credentials);
+  }
+
   async #ask() {
+    if (this.#slot?.store.isTakenOver) return this.#restore();
     const phase = this.#enter("asking");
     const parameters = this.#options.parameters === undefined ? {} : await this.#parameters(phase);
-    if (this.#phase !== phase) return;
-    if (parameters === null) this.#lose({ isShared: true, isClients: true, why: "the function `parameters` has failed" });
-    else this.#dial(parameters);
+    if (this.#phase !== phase) return undefined;
+    if (parameters === null) return this.#lose({ isShared: true, isClients: true, why: "the function `parameters` has failed" });
+    return this.#dial(parameters);
   }
 
   /** @type {(phase: Phase) => Promise<object | null>} Asks the application for the parameters of a connection. */
@@ -288,7 +304,7 @@ export class Client {
 
   /** @param {object} parameters */
   #dial(parameters) {
-    const { url, transport, isNextDoor, hasOneTransport } = this.#dialing;
+    const { url, nodes, ladder: { transport, hasOneTransport, better }, isNextDoor } = this.#dialing;
     const { credentials = isNextDoor ? "include" : undefined } = this.#options;
     const postman = this.#postman;
     postman.owner.writer.parameters = { ...parameters };
@@ -298,6 +314,7 @@ export class Client {
       "X-Exosphere-Postman": VERSION,
       "X-Atmosphere-tracking-id": phase.stray ?? postman.session ?? "0",
       "X-Exosphere-Cluster": partsOf(url).host,
+      "X-Exosphere-Cluster-Id": nodes.clusterAt(url),
       "X-Heartbeat-Server": HEARTBEAT_S,
       "X-Exosphere-Position": postman.position,
       "X-Exosphere-Presence": wanted,
@@ -305,16 +322,17 @@ export class Client {
     });
     const phase = this.#enter("dialing", { address, credentials, viewed: wanted });
     const { connect } = this.#limits;
-    const { ms } = connect;
-    this.#after(ms, () => {
-      if (this.#dialing.better.length === 0) connect.grow();
+    this.#race.accompany(url);
+    this.#phase.after(connect.ms, () => {
+      if (better.length === 0) connect.grow();
       const why = `${partsOf(url).path} gives no answer by ${transport}`;
       this.#outage.report(new TimeoutError(`${why}; trying again`));
       this.#giveUp({ isLate: true, why });
     });
     try {
       phase.wire = TRANSPORTS[transport].open(address, {
-        heard: () => this.#hear(),
+        heard: () => this.#pulse.handleData(),
+        posted: () => this.#pulse.handlePosted(),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
         refused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),
@@ -341,36 +359,39 @@ export class Client {
     if (this.#postman.inbox.isFull && wire === this.#phase.wire) this.#giveUp({ code: 1013 });
   }
 
-  /** @type {(hello: any) => boolean} Leaves a learned node that does not know the client, as its cookies may not go there. */
-  #admits({ session, resumed, user }) {
-    const { url, isUnproven, sharesCookies } = this.#dialing;
-    const { owner, session: own } = this.#postman;
-    const mayBeBound = !sharesCookies && isCrossOrigin(url) && own !== null && user === owner.key && now() - this.#lostAt < SESSION_KEPT_MS;
-    if (!isUnproven || resumed || (owner.expects(user, sharesCookies) && !mayBeBound)) return true;
-    this.#phase.stray = session;
+  /** @type {(hello: any) => boolean} */
+  #admits(hello) {
+    if (this.#recognition.admits(hello)) return true;
+    this.#phase.stray = hello.session;
     this.#phase.wire.close(1000);
-    this.#lose({ why: `${partsOf(url).host} does not recognize the client` });
+    this.#lose({ why: `${partsOf(this.#dialing.url).host} does not recognize the client` });
     return false;
   }
 
   /**
    * Handles a hello. A connection by requests gets another one from each node that takes it over.
-   * @param {{ series?: string, expires?: number, closes?: boolean }} hello
+   * @param {{ series?: string, expires?: number, closes?: boolean, cluster?: { id?: string } }} hello
    * @param {boolean} expired
    * @returns {() => void} Tells the application.
    */
   #open(hello, expired) {
     this.#phase.wire.join(hello);
-    if (this.#phase.name === "dialing") {
-      this.#enter("open", this.#phase);
+    const isNew = this.#phase.name === "dialing";
+    if (isNew) {
+      if (now() - this.#phase.since < CONNECT_LIMIT_MS) this.#limits.connect.reset();
+      this.#opened = this.#enter("open", this.#phase);
       this.#outage.end();
       this.#dialing.succeed();
-      this.#watchSilence();
+      this.#race.succeed();
+      this.#pulse.start();
+      this.#slot?.search();
       this.#planRenewal(hello.expires);
-      if (this.#dialing.better.length > 0) this.#planClimb();
+      if (this.#dialing.ladder.better.length > 0) this.#planClimb();
     }
     const phase = this.#phase;
     return () => {
+      // A node of an earlier version may send a long message in one piece, behind a prompt answer.
+      if (isNew && hello.cluster?.id !== undefined) this.#pulse.measure();
       if (expired) this.#postman.tell("onState", "expired");
       if (this.#phase === phase) this.#tell("connected");
       if (this.#phase === phase) this.#settleRenewals();
@@ -383,7 +404,7 @@ export class Client {
     const expires = now() + left;
     // If renewing did not extend the expiry, further renewals would only reconnect in a loop.
     if (left === undefined || expires < this.#renewed + LATER_MS) return;
-    this.#after(left * (0.8 + Math.random() / 10), () => {
+    this.#phase.after(left * (0.8 + Math.random() / 10), () => {
       this.#renewed = expires;
       this.#replace();
     });
@@ -391,11 +412,11 @@ export class Client {
 
   #planClimb() {
     const phase = this.#phase;
-    const dialing = this.#dialing;
-    this.#after(dialing.untilClimb, async () => {
-      dialing.beginClimb();
-      for (const transport of dialing.better) {
-        const isWorth = await (TRANSPORTS[transport].probe?.(phase.address) ?? dialing.isWorthTrying(transport));
+    const { ladder } = this.#dialing;
+    this.#phase.after(ladder.untilClimb, async () => {
+      ladder.beginClimb();
+      for (const transport of ladder.better) {
+        const isWorth = await (TRANSPORTS[transport].probe?.(phase.address) ?? ladder.isWorthTrying(transport));
         // A new connection would begin a long transfer again.
         if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > LOOK_EVERY_MS) await this.#replace(transport);
         if (this.#phase !== phase) return;
@@ -423,7 +444,7 @@ export class Client {
     const phase = this.#phase;
     const parameters = await this.#parameters(phase);
     if (this.#phase !== phase || parameters === null) return;
-    if (transport !== undefined) this.#dialing.climbTo(transport);
+    if (transport !== undefined) this.#dialing.ladder.climbTo(transport);
     this.#gaveUp = now();
     this.#dial(parameters);
   }
@@ -432,6 +453,16 @@ export class Client {
   #reconnect() {
     if (this.#phase.wire !== undefined) this.#gaveUp = now();
     this.#ask();
+  }
+
+  /**
+   * Goes to the winner of a race, without waiting for the current attempt or pause.
+   * @param {string} url
+   * @param {boolean} blamesTransport
+   */
+  #overtake(url, blamesTransport) {
+    this.#dialing.goTo(url, blamesTransport);
+    if (this.#phase.name !== "asking") this.#reconnect();
   }
 
   /** @param {import("./transports.js").Loss} loss */
@@ -463,7 +494,9 @@ export class Client {
     if (isUnproven) this.#outage.elsewhere = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
     if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
+    if (status === 401 && isUnproven) this.#recognition.handleUnauthorized();
     const phase = this.#wait(name === "open" ? dialing.lose(loss, now() - since) : dialing.fail(loss));
+    this.#race.fail(dialing.hasTriedAll);
     if (isSuperseded) postman.forgetSession();
     if (isSuperseded) postman.tell("onState", "superseded");
     // An open connection may only have an old credential.
@@ -485,20 +518,22 @@ export class Client {
   /** @type {(ms: number) => Phase} */
   #wait(ms) {
     const phase = this.#enter("waiting");
-    this.#after(ms, () => (this.#postman.inbox.isFull ? this.#wait(100) : this.#ask()));
+    this.#phase.after(ms, () => (this.#postman.inbox.isFull ? this.#wait(100) : this.#ask()));
     return phase;
   }
 
-  /** Connects at once if the client is waiting to do so, unless a node has asked it to wait. */
-  #hurry() {
+  /** Tests the connection. Connects at once if the client is waiting to do so, unless a node has asked it to wait. */
+  #wake() {
+    this.#pulse.test();
     if (this.#phase.name === "waiting") this.#wait(this.#dialing.delay(0));
   }
 
   /** The browser is online again, perhaps in another network, where the old connection is dead. */
   #online() {
     const { name } = this.#phase;
-    this.#dialing.reset();
-    if (name === "waiting") this.#hurry();
+    this.#dialing.reset(this.#dialing.last?.url ?? null);
+    this.#race.stop();
+    if (name === "waiting") this.#wake();
     else if (name !== "restoring") this.#reconnect();
     if (name === "open") this.#outage.note(new ConnectionError("the network has changed"), 0);
     if (this.#state === "offline" || name === "open") this.#tell("reconnecting");
@@ -507,36 +542,6 @@ export class Client {
   /** Only a WebSocket leaves messages unconfirmed for long. */
   #confirm() {
     if (this.#phase.wire?.beat !== undefined) this.#postman.confirmNow();
-  }
-
-  #hear() {
-    this.#heard = now();
-    this.#heardAt = Date.now();
-  }
-
-  #watchSilence() {
-    const left = Math.ceil(this.#heard + this.#limits.silence.ms - now());
-    this.#after(left > 0 ? Math.min(left, LOOK_EVERY_MS) : LOOK_EVERY_MS, () => {
-      this.#watchSilence();
-      this.#checkSilence(0);
-    });
-  }
-
-  /**
-   * Gives up a connection that is silent for too long. A node of an earlier version sends a long message in one part,
-   * so the next connection gets more time.
-   * @param {number} sooner By how much the limit is shorter, because a push waits for its acknowledgement.
-   */
-  #checkSilence(sooner) {
-    const { name, wire } = this.#phase;
-    const limit = this.#limits.silence;
-    // After system sleep, the connection may be dead without any close event.
-    const silence = Math.max(now() - this.#heard, Date.now() - this.#heardAt);
-    if (name !== "open") return;
-    if (silence >= limit.ms - sooner) {
-      limit.grow();
-      this.#giveUp({ why: "the node is silent", isLate: true });
-    } else if (silence > HEARTBEAT_S * 1500) wire.beat?.();
   }
 
   /** @type {import("./http.js").Get} Waits for a connection first. */
@@ -553,7 +558,7 @@ export class Client {
     // A node's limit is for reads, but that of a proxy is for connections too.
     if (!isNodes) this.#dialing.obey(answer.waitMs, status);
     // With 410, the browser has the cookie of another user. A read that always fails must not keep the client busy.
-    if ((answer.endsConnection || status === 410) && now() - this.#redialed > LOOK_EVERY_MS && !(isLate && this.#heard > asked)) {
+    if ((answer.endsConnection || status === 410) && now() - this.#redialed > LOOK_EVERY_MS && !(isLate && this.#pulse.hasHeardSince(asked))) {
       this.#redialed = now();
       if (isLate || origin !== undefined) this.#giveUp(answer);
       else this.#reconnect();
@@ -572,6 +577,7 @@ export class Client {
     const phase = this.#enter(name);
     const slot = this.#slot;
     this.#slot = null;
+    this.#race.stop();
     this.#unlisten();
     this.#settleRenewals();
     this.#outage.error = why;

@@ -34,6 +34,11 @@ export class Limit {
     this.#extra = Math.min(LONGEST_EXTRA_MS, (this.ms - this.#ms) * 2 || FIRST_EXTRA_MS);
     this.#until = now() + GROWN_FOR_MS + this.#extra;
   }
+
+  /** Notes that the limit was not hit because of a slow line. */
+  reset() {
+    this.#extra = 0;
+  }
 }
 
 /**
@@ -98,7 +103,7 @@ function toBase64(bytes) {
   return btoa(text);
 }
 
-export function fromBase64(text) {
+function fromBase64(text) {
   return Uint8Array.from(atob(text), (letter) => letter.charCodeAt(0));
 }
 

@@ -1,115 +1,65 @@
 // Chooses the node and the transport of the next attempt, and how long to wait before it.
 
-import { destinationOf, hostNameOf, isCrossOrigin, isLoopback, originOf } from "./address.js";
-import { now } from "./common.js";
+import { isCrossOrigin, isLoopback } from "./address.js";
+import { Ladder, STABLE_MS } from "./dialing/ladder.js";
+import { Nodes } from "./dialing/nodes.js";
 
 const FIRST_DELAY_MS = 100;
-const LONGEST_DELAY_MS = 5000;
-// A connection that breaks sooner than this counts against its transport, which is left after so many in a row.
-const STABLE_MS = 3000;
-const STRIKES = 5;
-// How long a client with a worse transport waits before it tries the better ones.
-const FIRST_CLIMB_MS = 1000;
-const LONGEST_CLIMB_MS = 300_000;
-// How many other nodes a client remembers.
-const LEARNED_LIMIT = 16;
+const LONGEST_DELAY_MS = 4000;
 
 /**
- * A round tries each URL by the best transport, then by the next one, and so on. A failure that all of them share says
- * nothing about one, so the next round begins with the best again. The application's URLs come before those that nodes
- * have named.
+ * A round tries each URL by the best transport, then by the next one, and so on. It begins with the favorite: the node
+ * of the last connection, the target of a drain, or the winner of a `Race`. Then come the application's URLs.
+ *
+ * Other learned nodes get one attempt in the first round, while their addresses are fresh. Later they must win a race.
  */
 export class Dialing {
-  /** The application's URLs, and those that nodes have named. One that fails goes to the end of its list. */
-  #own;
-  /** @type {string[]} */
-  #learned = [];
-  /** True if the application's only URL is that of a node, and not of a balancer. */
-  #isDirect = false;
-  #url;
-  #transports;
-  /** The URL and the transport of the last connection. */
-  #last = { url: "", by: 0 };
-  #by = 0;
-  /** The transport with which a connection begins. Better ones hang or are cut, so trying them first takes long. */
-  #first = 0;
+  nodes;
+  ladder;
+  /** The URL of the current attempt or connection. */
+  url;
+  /** @type {{ url: string, transport: import("../exosphere.js").Transport } | null} The last connection. */
+  last = null;
+  /** True if a whole round has failed, and the next one has not begun. */
+  hasTriedAll = false;
+  /** @type {string | null} */
+  #favorite = null;
   /** The URLs that this transport has failed for, and whether an answer has said that no transport would help. */
   #tried = new Set();
   #isShared = false;
+  #roams = true;
+  /** True if the last attempt has failed for the client's credential. Other nodes do not help against that. */
+  #isUnwelcome = false;
   #rounds = 0;
-  /** How many connections in a row were short, and how many of them count against the best transport. */
+  /** How many connections in a row were short. */
   #shorts = 0;
-  #strikes = 0;
-  #climbMs = FIRST_CLIMB_MS;
-  #climbedAt = -Infinity;
-  /** @type {Map<string, number>} When each URL may be tried again, by its `Retry-After`. */
-  #notBefore = new Map();
 
   /**
    * @param {string[]} urls
    * @param {import("../exosphere.js").Transport[]} transports
+   * @param {boolean} discovers
    */
-  constructor(urls, transports) {
-    this.#own = urls;
-    this.#url = urls[0];
-    this.#transports = transports;
-  }
-
-  get url() {
-    return this.#url;
-  }
-
-  get transport() {
-    return this.#transports[this.#by];
-  }
-
-  get hasOneTransport() {
-    return this.#transports.length === 1;
-  }
-
-  /** The transports that are better than the current one, the best first. */
-  get better() {
-    return this.#transports.slice(0, this.#by);
-  }
-
-  /** True if a whole round has failed, and the next one has not begun. */
-  get hasTriedAll() {
-    return this.#rounds > 0 && this.#by === 0 && this.#tried.size === 0;
+  constructor(urls, transports, discovers) {
+    this.nodes = new Nodes(urls, discovers);
+    this.ladder = new Ladder(transports);
+    this.url = urls[0];
   }
 
   /** True if a node has named the URL, and the client's credential may not reach it. Then its refusal says nothing. */
   get isUnproven() {
-    return this.#isLearned && this.#url !== this.#last.url;
-  }
-
-  /** True if a browser has the same cookies for the URL as for one of the application's. */
-  get sharesCookies() {
-    return this.#own.some((url) => hostNameOf(url) === hostNameOf(this.#url));
+    return !this.nodes.isOwn(this.url) && this.url !== this.last?.url;
   }
 
   /** True for a further node on the machine of the page's own node. */
   get isNextDoor() {
-    return this.#isLearned && isLoopback(this.#url) && this.sharesCookies && !this.#own.some(isCrossOrigin);
-  }
-
-  get #isLearned() {
-    return !this.#own.includes(this.#url);
-  }
-
-  /** @param {string[]} origins The public URLs of the nodes. They replace those that were learned before. */
-  learn(origins) {
-    const urls = origins.map((origin) => this.#at(origin)).filter((url) => url !== null && !this.#own.includes(url) && (isLoopback(this.#url) || !isLoopback(url)));
-    this.#isDirect = this.#own.length === 1 && origins.some((origin) => this.#at(origin) === this.#own[0]);
-    // The clients of a dead node spread over the others.
-    urls.push(...urls.splice(0, Math.random() * urls.length));
-    this.#learned = urls.slice(0, LEARNED_LIMIT);
-    this.succeed();
+    const { nodes, url } = this;
+    return !nodes.isOwn(url) && isLoopback(url) && nodes.sharesCookies(url) && !nodes.own.some(isCrossOrigin);
   }
 
   /** Notes that a node has accepted the client. */
   succeed() {
-    this.#last = { url: this.#url, by: this.#by };
-    if (this.#isLearned) this.#prefer(this.#url);
+    this.last = { url: this.url, transport: this.ladder.transport };
+    this.#beginAnew(this.url);
   }
 
   /**
@@ -118,22 +68,24 @@ export class Dialing {
    * @returns {number}
    */
   fail({ isLate, isShared, isClients, status, waitMs, origin }) {
-    const { isUnproven } = this;
-    // Other nodes do not help against a bad credential. And many that hang must not keep the client from its own.
-    const mayRoam = !(isClients && !isUnproven) && !(isLate && this.#isLearned);
-    const waitsToRoam = mayRoam && this.#learned.length > 0 && this.#by < this.#last.by;
+    const { nodes, url, isUnproven } = this;
     this.obey(waitMs, status);
-    this.#isShared ||= !isUnproven && !waitsToRoam && (isShared || waitMs > 0);
-    this.#tried.add(this.#url);
-    this.#putLast();
-    this.#prefer(this.#at(origin));
-    const next = [...this.#own, ...(mayRoam && !waitsToRoam ? this.#learned : [])].find((url) => !this.#tried.has(url) && this.#waitOf(url) === 0);
-    this.#url = next ?? this.#own[0];
-    if (next !== undefined) return this.delay(FIRST_DELAY_MS / 2);
-    const isOver = this.#isShared || this.#by + 1 === this.#transports.length;
-    this.#begin(isOver ? 0 : this.#by + 1);
-    if (isOver || isLate || status === 501) this.#first = this.#by;
-    return this.delay(isOver ? FIRST_DELAY_MS * 2 ** ++this.#rounds : 0);
+    this.#isUnwelcome = Boolean(isClients) && !isUnproven;
+    // After a timeout, a race has probed the learned nodes in vain.
+    if (isLate || this.#isUnwelcome) this.#roams = false;
+    this.#isShared ||= !isUnproven && (isShared || waitMs > 0);
+    this.#favorite = nodes.at(url, origin) ?? this.#favorite;
+    this.#tried.add(url);
+    nodes.putLast(url);
+    this.hasTriedAll = false;
+    if (this.#candidates.some((other) => nodes.waitOf(other) === 0)) return this.delay(FIRST_DELAY_MS / 2);
+    this.hasTriedAll = this.#isShared || !this.ladder.descend(isLate || status === 501);
+    this.#beginPass();
+    if (!this.hasTriedAll) return this.delay(0);
+    this.ladder.startOver();
+    this.#favorite = null;
+    this.#roams = false;
+    return this.delay(FIRST_DELAY_MS * 2 ** ++this.#rounds);
   }
 
   /**
@@ -142,116 +94,88 @@ export class Dialing {
    * @param {number} lastedMs
    * @returns {number}
    */
-  lose({ code, status, waitMs, origin, isLate }, lastedMs) {
+  lose({ code, status, waitMs, origin }, lastedMs) {
     const isBroken = code === undefined;
     this.obey(waitMs, status);
-    this.#rounds = 0;
+    this.ladder.lose(isBroken, lastedMs);
     this.#shorts = lastedMs < STABLE_MS ? this.#shorts + 1 : 0;
-    if (this.#shorts > 0 && isBroken) this.#strike();
-    else if (this.#shorts === 0 && this.#by === 0) this.#trustBest();
-    this.#begin(this.#first);
-    if (code === 1001 || isLate) this.#putLast();
-    const isOwnSilent = isLate && this.#isDirect && !this.#isLearned;
-    this.#url = this.#at(origin) ?? (isOwnSilent ? this.#learned[0] : null) ?? this.#own[0];
+    if (code === 1001) {
+      this.#favorite = this.nodes.at(this.url, origin);
+      this.nodes.putLast(this.url);
+    }
     const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);
     return this.delay(isBroken ? Math.min(1000, delay) : delay);
   }
 
-  /** Begins with the application's URL and the best transport again, because the network or the credential is another one. */
-  reset() {
-    this.#url = this.#own[0];
-    this.#begin((this.#first = this.#rounds = 0));
-    this.#trustBest();
-  }
-
-  /** Forgets each `Retry-After`, because it was meant for another credential. */
-  forgetWaits() {
-    this.#notBefore.clear();
+  /**
+   * Makes the winner of a race the next URL.
+   * @param {string} url
+   * @param {boolean} blamesTransport
+   */
+  goTo(url, blamesTransport) {
+    if (url !== this.url) this.nodes.putLast(this.url);
+    if (blamesTransport && this.ladder.descend(true)) this.#beginPass();
+    this.#tried.delete(url);
+    this.url = this.#favorite = url;
   }
 
   /**
-   * Returns how long to wait for about `ms`, and until a URL may be tried. Goes on to that URL.
+   * Begins with the best transport again, because the network or the credential is another one.
+   * @param {string | null} favorite
+   */
+  reset(favorite) {
+    this.ladder.reset();
+    this.#beginAnew(favorite);
+    this.url = favorite ?? this.nodes.own[0];
+  }
+
+  /**
+   * Chooses the next URL. Returns how long to wait for about `ms`, and until that URL may be tried.
    * @param {number} ms
    * @returns {number}
    */
   delay(ms) {
-    for (const url of [...this.#own, ...this.#learned]) if (this.#waitOf(url) < this.#waitOf(this.#url)) this.#url = url;
-    this.#prefer(this.#url);
-    return this.#waitOf(this.#url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
-  }
-
-  /** How long to wait before the better transports are tried. A new connection does not put that off. */
-  get untilClimb() {
-    return Math.max(FIRST_CLIMB_MS, this.#climbedAt + this.#climbMs - now());
-  }
-
-  /** Notes that the better transports are tried now. Each time, the next wait is longer. */
-  beginClimb() {
-    this.#climbedAt = now();
-    this.#climbMs = Math.min(LONGEST_CLIMB_MS, this.#climbMs * 4);
-  }
-
-  /**
-   * Returns whether a transport is worth giving up a connection that works, without a proof that it gets through.
-   * @param {import("../exosphere.js").Transport} transport
-   * @returns {boolean}
-   */
-  isWorthTrying(transport) {
-    return this.#transports.indexOf(transport) >= this.#first || this.#climbMs === LONGEST_CLIMB_MS;
-  }
-
-  /** @param {import("../exosphere.js").Transport} transport */
-  climbTo(transport) {
-    this.#begin((this.#first = this.#transports.indexOf(transport)));
-  }
-
-  #strike() {
-    if (this.#by === 0) {
-      if (++this.#strikes >= STRIKES && this.#transports.length > 1) this.#first = 1;
-    } else if (this.#strikes >= STRIKES) {
-      // The next transport breaks as well, so the network is to blame.
-      this.#first = 0;
-      this.#strikes = -2 * STRIKES;
-    }
-  }
-
-  #trustBest() {
-    this.#strikes = 0;
-    this.#climbMs = FIRST_CLIMB_MS;
-  }
-
-  /** @param {number} by */
-  #begin(by) {
-    this.#by = by;
-    this.#tried.clear();
-    this.#isShared = false;
-  }
-
-  /** @type {(origin: string | undefined) => string | null} Returns the client's URL at a node, if it may go there. */
-  #at(origin) {
-    const url = destinationOf(this.#url, origin);
-    return url && (this.#own.find((own) => originOf(own) === originOf(url)) ?? url);
-  }
-
-  /** @param {string | null} url Becomes the first of its list. */
-  #prefer(url) {
-    if (this.#own.includes(url)) this.#own = [...new Set([url, ...this.#own])];
-    else if (url !== null) this.#learned = [...new Set([url, ...this.#learned])].slice(0, LEARNED_LIMIT);
-  }
-
-  #putLast() {
-    const list = this.#isLearned ? this.#learned : this.#own;
-    list.push(...list.splice(list.indexOf(this.#url), 1));
-  }
-
-  /** @type {(url: string) => number} */
-  #waitOf(url) {
-    return Math.max(0, (this.#notBefore.get(url) ?? 0) - now());
+    const { nodes } = this;
+    this.url = this.#candidates.reduce((best, url) => (nodes.waitOf(url) < nodes.waitOf(best) ? url : best));
+    return nodes.waitOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
   }
 
   /** @type {(waitMs?: number, status?: number) => void} Leaves the current URL alone for so long. A rate limit is no reason to roam. */
   obey(waitMs, status) {
-    const until = now() + waitMs;
-    for (const url of [this.#url, ...(status === 429 && !this.isUnproven ? this.#learned : [])]) if (waitMs > 0) this.#notBefore.set(url, until);
+    const isLimited = status === 429 && !this.isUnproven;
+    this.nodes.leaveAlone([this.url, ...(isLimited ? this.nodes.learned : [])], waitMs);
+  }
+
+  /**
+   * Returns the URLs to probe. Between two rounds, the application's need none: each round tries them.
+   * @param {boolean} isDialing
+   * @returns {string[]}
+   */
+  racers(isDialing) {
+    const { nodes } = this;
+    const urls = [...(isDialing ? [this.url, ...nodes.own] : []), ...(this.#isUnwelcome ? [] : nodes.learned)];
+    return [...new Set(urls)].filter((url) => nodes.waitOf(url) === 0);
+  }
+
+  /** The URLs that are left for this transport, in their order. */
+  get #candidates() {
+    const { nodes } = this;
+    const roams = this.#roams && this.ladder.transport === this.last?.transport;
+    const urls = [this.#favorite, ...nodes.own, ...(roams ? nodes.learned : [])];
+    return urls.filter((url) => url !== null && !this.#tried.has(url));
+  }
+
+  /** @param {string | null} favorite */
+  #beginAnew(favorite) {
+    this.#favorite = favorite;
+    this.#rounds = 0;
+    this.#roams = true;
+    this.#isUnwelcome = this.hasTriedAll = false;
+    this.#beginPass();
+  }
+
+  #beginPass() {
+    this.#tried.clear();
+    this.#isShared = false;
   }
 }

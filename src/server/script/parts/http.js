@@ -56,6 +56,12 @@ export async function request(url, { limit, onPiece, signal, ...init }) {
   }
 }
 
+/** @type {(url: string, credentials: RequestCredentials | undefined) => void} Posts nothing, also from a page that the user leaves. */
+export function sendFarewell(url, credentials) {
+  // Not all browsers complete a `fetch` of such a page.
+  if (!globalThis.navigator?.sendBeacon?.(url)) request(url, { method: "POST", keepalive: true, credentials });
+}
+
 /** @type {(url: string) => string} A browser does not tell a page which of the two it is. */
 export function unreachable(url) {
   return `${partsOf(url).host} cannot be reached${isCrossOrigin(url) ? ", or does not allow the page's origin (see Builder::allow_origin)" : ""}`;

@@ -1,8 +1,9 @@
 // Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
-import { bodyOf, fromBase64, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
+import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
 import { Refusal, TimeoutError } from "./errors.js";
 import { Owner } from "./owner.js";
+import { byTime } from "./storage/store.js";
 
 // How many pushes are sent before the first is acknowledged. A node accepts twice as many.
 const WINDOW = 32;
@@ -21,7 +22,7 @@ export const SILENT = Symbol("silent");
 /**
  * @typedef {object} How
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
- * @property {{ topic: string, text: string }} [change] The change of a shared state. It fails with a session that may have handled it.
+ * @property {{ topic: string, text: string }} [change] The change of a shared state.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./owner.js").Writer} [writer]
  * @property {Gate} [gate]
@@ -30,6 +31,14 @@ export const SILENT = Symbol("silent");
  * @typedef {object} Gate Holds a push, and so all later ones, until the node has decided on the push's listener.
  * @property {import("./channel.js").Channel} channel
  * @property {import("./listener.js").Listener} listener
+ *
+ * @typedef {object} OutboxHooks
+ * @property {import("./common.js").Progress} progress
+ * @property {() => string | null} session Returns the session, if the client is connected.
+ * @property {(topic: string | undefined) => boolean} isJoining
+ * @property {(text: string, key: string) => boolean} send
+ * @property {(since: number) => void} doubt
+ * @property {(name: string, push: any) => void} tell
  */
 
 /** The pushes that are not acknowledged, in the order in which the application has made them. */
@@ -46,11 +55,13 @@ export class Outbox {
   #timer = null;
   #closed = null;
   #uploadedAt = -Infinity;
+  /** When the last push was written. It never goes back, even if the wall clock does. */
+  #time = 0;
 
   /**
    * @param {{ ackInterval?: number }} options
    * @param {Owner} owner
-   * @param {{ progress: import("./common.js").Progress, send: (text: string, key: string) => boolean, doubt: (since: number) => void, tell: (name: string, push: any) => void }} hooks
+   * @param {OutboxHooks} hooks
    */
   constructor({ ackInterval = ACK_INTERVAL_MS }, owner, hooks) {
     this.#interval = ackInterval;
@@ -98,43 +109,48 @@ export class Outbox {
     }
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
     if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Error("the message is longer than a node accepts"));
-    const push = newPush(name, shown, "", writer);
-    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject, change, gate, name, textOf }));
+    this.#time = Math.max(this.#time, Date.now());
+    const push = { ...newPush(name, shown, "", writer), time: this.#time, topic: gate?.channel.name, change, gate, overtakes, name, textOf };
+    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
     if (overtakes) this.#held.unshift(push);
     else this.#held.push(push);
-    gate?.channel.flush();
-    this.transmit(this.#connection);
-    if (this.#held.includes(push)) this.#number(push, this.#epochs.held);
+    // Only a listener that the node has decided on lets the push pass now.
+    if (gate !== undefined && !["new", "behind"].includes(gate.listener.phase)) gate.channel.flush();
+    this.transmit();
+    if (this.#held.includes(push)) this.#keep(this.#number(push, this.#epochs.held));
     return acknowledged;
   }
 
   /** @param {(push: any) => boolean} isMeant Opens the gates of these pushes. */
   pass(isMeant) {
     for (const push of this.#held.filter(isMeant)) push.gate = undefined;
-    this.transmit(this.#connection);
+    this.transmit();
   }
 
   /** Sends what was not yet sent on this connection, up to the window's size and the first gate. */
-  transmit(connection) {
+  transmit(connection = this.#connection) {
     this.#connection = connection;
+    const changed = new Set();
     while (this.#held.length > 0 && this.#held[0].gate === undefined) {
-      const push = this.#held.shift();
+      const push = this.#number(this.#held.shift(), this.#epochs.open);
       this.pushes.push(push);
-      this.#number(push, this.#epochs.open);
+      changed.add(push);
     }
+    const session = this.#hooks.session();
     let ahead = 0;
-    let isHeldUp = false;
-    for (const push of this.pushes.slice(0, WINDOW)) {
+    let isHeldUp = session === null;
+    for (const push of this.#window) {
       ahead += push.text.length * MS_PER_CHARACTER;
       push.due ??= now() + this.#interval + ahead;
       isHeldUp ||= push.writer.isDoubted;
-      if (!isHeldUp && push.connection !== connection && this.#hooks.send(push.text, push.key)) {
-        Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
-        if (push.change !== undefined && !push.wasSent) this.#keep(Object.assign(push, { wasSent: true }));
-      }
+      if (isHeldUp || push.connection === connection) continue;
+      if (push.sentIn !== session) changed.add(Object.assign(push, { was: push.sentIn, sentIn: session }));
+      if (!this.#send(push)) continue;
+      Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
     }
+    for (const push of changed) this.#keep(push);
     this.#setTimer();
   }
 
@@ -146,6 +162,7 @@ export class Outbox {
   /** @type {(isMeant: (push: any) => boolean, error: Error) => void} */
   reject(isMeant, error) {
     for (const push of this.#take(isMeant)) this.#fail(push, error);
+    this.transmit();
   }
 
   /**
@@ -184,16 +201,49 @@ export class Outbox {
     for (const push of this.#take(({ key }) => key === refused)) this.#fail(push, new Refusal(error));
   }
 
-  restore(pushes, store) {
+  /** Stops storing, while the page takes a slot again. */
+  detach() {
+    this.#store = null;
+  }
+
+  /**
+   * Goes on with a store. Returns those of its pushes that are new to this page.
+   * @param {import("./storage/store.js").SavedPush[]} saved
+   * @param {import("./storage/store.js").Store} store
+   * @param {Error} [why] Why the pushes are rejected that this page has stored, and that are not there any more.
+   * @returns {any[]}
+   */
+  restore(saved, store, why) {
+    const found = new Map(saved.map((push) => [push.key, push]));
+    const gone = why === undefined ? [] : this.#take(({ key, order }) => order !== undefined && !found.has(key));
     this.#store = store;
-    const restored = pushes.map(({ key, text, order, user, change, wasSent }) => {
-      const { message, binary } = JSON.parse(text);
-      const said = binary === undefined ? message : fromBase64(binary);
-      return { ...newPush(key, change?.text ?? said, text, Owner.stored(user)), order, user, change, wasSent };
-    });
-    for (const push of [...this.pushes, ...this.#held]) this.#keep(push);
-    this.pushes.unshift(...restored);
+    for (const push of [...this.pushes, ...this.#held]) {
+      const { order, sentIn = push.sentIn, was = push.was } = found.get(push.key) ?? {};
+      this.#keep(Object.assign(push, { order, sentIn, was }));
+    }
+    const restored = this.adopt(saved);
+    for (const push of gone) this.#fail(push, why);
     return restored;
+  }
+
+  /** @type {(saved: import("./storage/store.js").SavedPush[]) => any[]} Queues pushes of other pages. Returns those that are new. */
+  adopt(saved) {
+    const known = new Map([...this.pushes, ...this.#held].map((push) => [push.key, push]));
+    const adopted = [];
+    for (const { key, text, order, user, topic, change, time, sentIn, was } of saved) {
+      // A page that was closed while it moved a push has left two of it.
+      if (known.has(key)) {
+        if (known.get(key).order !== order) this.#store.drop([order]);
+        continue;
+      }
+      const said = change?.text ?? readMessage(JSON.parse(text));
+      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was };
+      known.set(key, push);
+      adopted.push(push);
+      this.#time = Math.max(this.#time, time);
+    }
+    this.pushes = [...adopted, ...this.pushes].sort(byTime);
+    return adopted;
   }
 
   close(why) {
@@ -207,19 +257,32 @@ export class Outbox {
     this.#closed = null;
   }
 
-  /** @type {(push: any, epoch: { name: string, number: number }) => void} Gives a push its key, and stores it. */
+  /** The pushes that may be under way. In a new session, one to a channel waits until the node has taken that again. */
+  get #window() {
+    const first = this.pushes.slice(0, WINDOW);
+    const held = first.findIndex((push) => push.connection !== this.#connection && this.#hooks.isJoining(push.topic));
+    return held < 0 ? first : this.pushes.filter(({ overtakes }, at) => at < held || overtakes).slice(0, WINDOW);
+  }
+
+  /** @type {(push: any) => boolean} A node does not accept a push again that the session `was` has. */
+  #send({ key, text, was }) {
+    const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was)}}`;
+    return this.#hooks.send(frame === text || isTooLong(frame) ? text : frame, key);
+  }
+
+  /** @type {(push: any, epoch: { name: string, number: number }) => any} Gives a push its key, and returns the push. */
   #number(push, epoch) {
     push.key = push.name ?? `${epoch.name}.${++epoch.number}`;
     push.text = push.textOf(push.key);
-    this.#keep(push);
+    return push;
   }
 
-  /** Stores a push or a change for the next page load, but no other question, and no answer. */
+  /** Stores a push or a change for the next page, but no other question, and no answer. */
   #keep(push) {
-    const { key, text, change, wasSent } = push;
+    const { key, text, topic, change, time, sentIn, was } = push;
     if (isNamed(key) && change === undefined) return;
     push.user = this.#owner.keyOf(push.writer);
-    push.order = this.#store?.keep({ key, text, user: push.user, change, wasSent }, push.order);
+    if (this.#store !== null) push.order = this.#store.keep({ key, text, user: push.user, topic, change, time, sentIn, was }, push.order);
   }
 
   #take(has) {
@@ -228,7 +291,7 @@ export class Outbox {
     this.pushes = this.pushes.filter((push) => !taken.has(push));
     this.#held = this.#held.filter((push) => !taken.has(push));
     this.#store?.drop([...taken].map(({ order }) => order).filter((order) => order !== undefined));
-    this.transmit(this.#connection);
+    this.transmit();
     return [...taken];
   }
 
@@ -245,27 +308,28 @@ export class Outbox {
 
   #setTimer() {
     clearTimeout(this.#timer);
-    const due = Math.min(...this.pushes.slice(0, WINDOW).map((push) => push.due));
-    if (due !== Infinity) this.#timer = setTimeout(() => this.#tick(), due - now());
+    const due = Math.min(...this.#window.map((push) => push.due));
+    if (due !== Infinity) this.#timer = setTimeout(() => this.#tick(), Math.max(0, due - now()));
   }
 
   /** Sends the pushes again that were not acknowledged in time. */
   #tick() {
     const { at } = this.#hooks.progress;
-    for (const push of this.pushes.slice(0, WINDOW)) {
+    const waiting = this.#window.filter(({ due }) => due !== null);
+    for (const push of waiting) {
       // Its acknowledgement is behind a transfer, so only the silence since then counts.
       if (push.due < at + this.#interval) Object.assign(push, { due: at + this.#interval, sent: at + 1 });
     }
-    const late = this.pushes.slice(0, WINDOW).filter((push) => push.due <= now());
+    const late = waiting.filter((push) => push.due <= now());
     const sent = late.filter((push) => push.connection === this.#connection).map((push) => push.sent);
     for (const push of late) {
       push.attempts += 1;
       const interval = Math.min(LONGEST_ACK_INTERVAL_MS, this.#interval * 2 ** Math.min(push.attempts, 16));
       push.due = now() + push.ahead + interval * (0.75 + Math.random() / 2);
       this.#report(push, {});
-      if (push.connection === this.#connection && this.#hooks.send(push.text, push.key)) push.sent = now();
+      if (push.connection === this.#connection && this.#send(push)) push.sent = now();
     }
-    this.transmit(this.#connection);
+    this.transmit();
     if (sent.length > 0) this.#hooks.doubt(Math.min(...sent));
   }
 }
@@ -305,9 +369,11 @@ export class Questions {
     return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
   }
 
-  /** @type {(push: any) => Promise<any>} Waits for the answer to a change of an earlier page load. */
+  /** @type {(push: any) => Promise<any>} Waits for the answer to a change of another page. */
   resume(push) {
-    const { key, change, writer } = push;
+    const { key, writer } = push;
+    // The state may contain a change that was sent. Then the page would show it twice.
+    const change = push.sentIn === undefined ? push.change : undefined;
     return this.#await(key, { change, writer, ms: ANSWER_LIMIT_MS, isPatient: true }, () => new Promise((resolve, reject) => Object.assign(push, { resolve, reject })));
   }
 
@@ -327,9 +393,9 @@ export class Questions {
     this.#settle(answer, error === undefined ? null : new Refusal(error, { temporary }), readMessage(frame));
   }
 
-  /** @type {(error: Error, isMeant?: (question: any) => boolean) => void} Rejects open questions. */
+  /** @type {(error: Error, isMeant?: (question: any, key: string) => boolean) => void} Rejects open questions. */
   fail(error, isMeant = () => true) {
-    for (const [key, question] of this.#open) if (isMeant(question)) this.#settle(key, error);
+    for (const [key, question] of this.#open) if (isMeant(question, key)) this.#settle(key, error);
   }
 
   /**

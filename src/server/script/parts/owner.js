@@ -118,6 +118,16 @@ export class Owner {
   }
 }
 
+/**
+ * Returns false if a stored push is known to be another user's.
+ * @param {string | undefined} stored
+ * @param {string | undefined} key
+ * @returns {boolean}
+ */
+export function mayBeOf(stored, key) {
+  return [key, NOBODY, undefined].includes(stored);
+}
+
 /** @type {(writer: Writer, known: Writer["parameters"]) => boolean} Returns false if a writer had other parameters, such as another token. */
 function fits({ parameters }, known) {
   return JSON.stringify(parameters ?? known) === JSON.stringify(known);

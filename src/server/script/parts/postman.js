@@ -16,13 +16,15 @@ const ASK_AGAIN_MS = 1000;
 const MARK_AFTER = 1 << 14;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
+const SESSION_ENDED = "the session ended before an answer came";
+const TAKEN_OVER = "another page has taken the push over, and sends it";
 
 /**
  * @typedef {object} Connection What the protocol needs of a client.
  * @property {(text: string, key?: string | null) => boolean} send Returns whether there is a connection.
  * @property {(hello: any) => boolean} [admits] Returns false if it has given the connection up.
  * @property {(parameters: object) => Promise<import("./http.js").Answer>} [postAs] Posts nothing to the session.
- * @property {(urls: string[]) => void} [onCluster]
+ * @property {(cluster: { urls: string[], id?: string }) => void} [onCluster]
  * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
  * @property {(code: number, reason: string) => void} [onClose]
  * @property {(since: number) => void} [onDoubt] A push that was sent then is not acknowledged.
@@ -58,8 +60,10 @@ export class Postman {
   /** The callbacks that were added later, by the name of their option. */
   #listeners = new Map();
   #options;
-  /** @type {import("./storage.js").Store | null} */
+  /** @type {import("./storage/store.js").Store | null} */
   #store = null;
+  /** @type {string | null | undefined} What the page has last saved, while it takes a slot again. */
+  #lastSaved = undefined;
   /** The news that were handled. A new connection repeats those that were not confirmed. */
   #news = new Seen();
   /** True if the page has forgotten its user before the store was open. */
@@ -74,6 +78,8 @@ export class Postman {
     this.watched = options.watch;
     this.outbox = new Outbox(options, this.owner, {
       progress: this.progress,
+      session: () => (this.isOpen ? this.session : null),
+      isJoining: (topic) => this.isOpen && this.channels.isJoining(topic),
       send: (text, key) => this.isOpen && this.wire.send(text, key),
       doubt: (since) => this.isOpen && this.wire.onDoubt?.(since),
       tell: (name, push) => push.message !== SILENT && this.tell(name, push),
@@ -183,7 +189,7 @@ export class Postman {
       for (const listener of this.channels.of(frame.fleeting).listeners) listener.flit(frame);
     } else if (frame.mark !== undefined) this.inbox.put({ ...frame, connection: this.connection, session: this.session });
     else if (frame.presence !== undefined) this.#see(frame);
-    else if (frame.ack !== undefined) this.outbox.acknowledge(frame);
+    else if (frame.ack !== undefined) this.#acknowledge(frame);
     else if (frame.refused !== undefined) this.outbox.refuse(frame);
     else if (frame.answer?.startsWith(NEWS)) {
       if (this.#news.isFirst({ cause: frame.answer, id: randomEpoch() })) this.channels.handleNews(JSON.parse(frame.message));
@@ -229,15 +235,16 @@ export class Postman {
     this.inbox.pause();
     this.outbox.reopen();
     // A page that loads before the next hello cannot presume who its user is.
-    this.#store?.setUser(undefined);
+    this.#store?.shelf.setUser(undefined);
     if (forgets) {
       this.owner.forget();
       this.user = null;
       this.#isStoreVoid = this.#store === null;
       this.#reset();
       this.forgetSession();
-      this.#store?.clear();
       this.#disown(() => false);
+      this.#store?.clearAll();
+      this.save();
       this.channels.handleNewSession();
     } else {
       this.owner.renew();
@@ -252,36 +259,85 @@ export class Postman {
     const store = this.#store;
     this.lost();
     this.#store = null;
+    this.#lastSaved = undefined;
     this.inbox.clear();
     this.forgetSession();
     this.outbox.close(why);
-    store?.clear();
+    store?.removePosition();
     this.questions.fail(why);
     this.channels.close(why);
   }
 
-  /** @param {import("./storage.js").Slot} slot Has what the page before has stored, and gets all changes from now on. */
-  restore({ store, state, pushes }) {
-    store.onError = (error) => this.fail(error);
-    if (this.#isStoreVoid) {
-      store.clear();
-      store.setUser(undefined);
-    } else if (state !== undefined) {
-      const { session, node, position } = state;
-      Object.assign(this, { session, node, position });
-      this.channels.restore(state);
-    }
-    if (!this.#isStoreVoid) this.owner.restore(state?.user, store.user);
+  /**
+   * Goes on with what earlier pages have stored. The slot gets all changes from now on.
+   * @param {import("./storage.js").Slot} slot
+   * @param {string} topic That of the client's path.
+   */
+  restore(slot, topic) {
+    const { store } = slot;
+    const { state, shelf } = store;
+    const isVoid = this.#isStoreVoid;
+    const isFirst = this.#lastSaved === undefined;
+    const isTakenOver = !isVoid && !isFirst && this.#lastSaved !== store.found;
+    this.#isStoreVoid = false;
     this.#store = store;
-    for (const push of this.outbox.restore(this.#isStoreVoid ? [] : pushes, store)) {
-      // The answer to one that was sent may have come already.
-      if (push.change !== undefined && !push.wasSent) this.questions.resume(push).catch((error) => this.fail(error));
+    shelf.onError = (error) => this.fail(error);
+    if (isVoid) {
+      store.clearAll();
+      shelf.setUser(undefined);
+    } else if (isFirst) {
+      const { session = null, node = null, position = null, user } = state ?? {};
+      Object.assign(this, { session, node, position });
+      if (state?.done !== undefined) this.channels.restore(state);
+      this.owner.restore(user, shelf.user);
     }
+    // Another page has confirmed messages of the session. The channels go on from their own positions.
+    if (isTakenOver) this.session = null;
+    this.save();
+    slot.watch(() => this.owner.key, (pushes) => this.#awaitAnswers(this.outbox.adopt(pushes)));
+    this.#awaitAnswers(this.outbox.restore(isVoid ? [] : slot.pushes, store, isTakenOver ? new ConnectionError(TAKEN_OVER) : undefined));
+    if (!isTakenOver) return;
+    const { own } = this.channels;
+    const position = this.position ?? "";
+    this.inbox.put({ channel: own, run: own.run, frame: { gap: topic, from: position, to: state?.position ?? position } });
+  }
+
+  /** Stops storing, because another page may have the slot now. */
+  detach() {
+    this.#lastSaved = this.#store.written;
+    this.#store = null;
+    this.outbox.detach();
   }
 
   save() {
     const { session, node, position } = this;
     this.#store?.save({ session, node, position, user: this.owner.key, ...this.channels.saved() });
+  }
+
+  /** @param {any[]} pushes Sends what other pages have left, and reports the changes that fail. */
+  #awaitAnswers(pushes) {
+    for (const push of pushes) {
+      if (push.change === undefined) continue;
+      // The page that has sent it may have had the answer.
+      const isDoubtful = push.sentIn !== undefined;
+      this.questions.resume(push).catch((error) => (isDoubtful && (error instanceof TimeoutError || error.message === SESSION_ENDED)) || this.fail(error));
+    }
+    if (!this.isOpen) return;
+    const { key } = this.owner;
+    const unnamed = pushes.filter(({ user }) => key !== undefined && user !== key).map(({ writer }) => writer);
+    this.#disown((writer) => !unnamed.includes(writer));
+    this.outbox.transmit();
+    this.#tellOpen();
+  }
+
+  /** @param {any} frame With `had`, an earlier session has accepted the push, and has got the answer too. */
+  #acknowledge(frame) {
+    this.outbox.acknowledge(frame);
+    if (frame.had) this.questions.fail(new Error(SESSION_ENDED), (_, key) => key === frame.ack);
+  }
+
+  #tellOpen() {
+    for (const callback of this.#listeners.get("onOpen") ?? []) callback();
   }
 
   /** @param {any} hello */
@@ -303,13 +359,11 @@ export class Postman {
       this.channels.path.seen.beginAgain();
     }
     if (hasChanged) this.#reset();
-    if (user !== undefined) this.#store?.setUser(user);
+    if (user !== undefined) this.#store?.shelf.setUser(user);
     this.#disown(owns);
     if (isOther) this.tell("onUser", user);
     if (!resumed) {
-      const why = new Error("the session ended before an answer came");
-      this.questions.fail(why, ({ isStored }) => isStored);
-      this.outbox.reject(({ change, wasSent }) => change !== undefined && wasSent, why);
+      this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
       this.channels.handleNewSession();
     }
     if (hasChanged) this.channels.revive();
@@ -332,7 +386,7 @@ export class Postman {
     else if (expired) this.tell("onState", "expired");
     if (from !== null && from !== node && !hasChanged) this.tell("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();
-    for (const callback of this.#listeners.get("onOpen") ?? []) callback();
+    this.#tellOpen();
   }
 
   /** @param {number} connection Asks whose the parameters of doubted writers are. Only the session's user may post to it. */
@@ -347,11 +401,11 @@ export class Postman {
     }
   }
 
-  /** @param {{ size?: number, urls?: string[] }} cluster A node of an earlier version says neither. */
-  #count({ size = null, urls }) {
+  /** @param {{ size?: number, urls?: string[], id?: string }} cluster A node of an earlier version says less. */
+  #count({ size = null, urls, id }) {
     const before = this.nodes;
     this.nodes = size;
-    if (urls !== undefined) this.wire.onCluster?.(urls);
+    if (urls !== undefined) this.wire.onCluster?.({ urls, id });
     if (size !== before && size !== null) this.tell("onNodes", size);
   }
 

@@ -1,239 +1,169 @@
-// Persists the session and unacknowledged pushes across a page reload.
+// Decides what a page continues, and what it sends for pages that are closed.
+//
+// Each open page has a slot in the browser's storage, and holds its lock.
+//
+// - A position belongs to a tab. A reload continues it. A new tab starts fresh, unless no other page is open: then it
+//   continues the page that was used last.
+// - A push belongs to its user. Any page of that user adopts what it finds in a slot whose lock is free.
 
-import { randomEpoch } from "./common.js";
+import { listen, randomEpoch } from "./common.js";
+import { mayBeOf } from "./owner.js";
+import { Database } from "./storage/database.js";
+import { lock } from "./storage/locks.js";
+import { byTime, Shelf, Store } from "./storage/store.js";
 
 // How long a reloaded page waits for the previous page load to release its lock.
 const RELOAD_TIMEOUT_MS = 1000;
-const ELECTION_MS = 150;
-const SLOTS = 16;
+// How often a page looks at other slots while those have pushes. One must be free twice, as its tab may be reloading.
+const SEARCH_EVERY_MS = 1500;
+// How many positions of closed pages are kept, for tabs that the user opens again.
+const CLOSED_LIMIT = 16;
 
-/** The storage slot of one tab, among the tabs that use the same `persist` name. */
+/** @typedef {import("./storage/store.js").SavedPush} SavedPush */
+
+/** The slot of this page. */
 export class Slot {
-  #release;
-
-  /** @type {any} What the page before has stored. */
-  state = undefined;
+  /** @type {Promise<unknown>} A page may replace its client at once, and the second one must find the slot of the first. */
+  static #taking = Promise.resolve();
+  static #database = new Database();
+  /** @type {Store} */
+  store;
+  /** @type {SavedPush[]} What earlier pages have left. */
   pushes = [];
+  #shelf;
+  #release = () => {};
+  #unlisten = () => {};
+  #timer = undefined;
+  /** @type {Set<string>} The other slots that were free at the last look. */
+  #free = new Set();
+  /** @type {{ user: () => string | undefined, adopt: (pushes: SavedPush[]) => void } | null} */
+  #page = null;
 
-  constructor(name, index, release) {
-    this.store = new Store(name, `${name} ${index}`);
-    this.#release = release;
+  /** @param {string} name */
+  constructor(name) {
+    this.#shelf = new Shelf(name, Slot.#database);
   }
 
-  /** @type {(name: string) => Promise<Slot | null>} Takes a slot, and reads it. */
+  /** @type {(name: string) => Promise<Slot | null>} Takes a slot, and reads it. Null if the browser has no locks. */
   static async take(name) {
     if (globalThis.localStorage === undefined) throw new TypeError("`persist` is for pages: there is no localStorage here");
-    const slot = await Slot.#lock(name);
-    try {
-      return slot && Object.assign(slot, await slot.store.load());
-    } catch (error) {
-      slot.leave();
-      throw error;
-    }
+    const slot = new Slot(name);
+    const opening = Slot.#taking.then(() => slot.#open());
+    Slot.#taking = opening.catch(() => slot.leave());
+    return (await opening) ? slot : null;
   }
 
-  /** Locks the slot that this tab had before the reload, or else the first free one. */
-  static async #lock(name) {
-    const hint = `exosphere.slot.${name}`;
-    const had = recall(hint);
-    // A duplicated tab remembers the original tab's slot, but cannot lock it.
-    const release = had === null ? null : await lock(`exosphere ${name} ${had}`, RELOAD_TIMEOUT_MS);
-    if (release !== null) return new Slot(name, had, release);
-    for (let index = 0; index < SLOTS; index++) {
-      const taken = await lock(`exosphere ${name} ${index}`, 0);
-      if (taken === null) continue;
-      remember(hint, String(index));
-      return new Slot(name, index, taken);
-    }
-    return null;
+  /**
+   * Adopts the pushes of pages that close from now on.
+   * @param {() => string | undefined} user Returns the key of this page's user.
+   * @param {(pushes: SavedPush[]) => void} adopt
+   */
+  watch(user, adopt) {
+    const isPush = (/** @type {StorageEvent} */ { key }) => key?.startsWith(`exosphere.push.${this.#shelf.name} `);
+    this.#page = { user, adopt };
+    this.#unlisten = listen(globalThis, { storage: (/** @type {StorageEvent} */ event) => isPush(event) && this.search(), visibilitychange: () => this.search() });
+    this.search();
+  }
+
+  /** Looks for the pushes of closed pages soon. */
+  search() {
+    if (this.#page === null) return;
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined;
+      // Writes report a storage that fails.
+      this.#searchNow().catch(() => {});
+    }, SEARCH_EVERY_MS);
   }
 
   leave() {
+    this.#page = null;
+    clearTimeout(this.#timer);
+    this.#unlisten();
     this.#release();
   }
-}
 
-/** Takes a lock among this origin's tabs. Resolves to a release function, or to null if another tab holds it. */
-function lock(name, timeoutMs) {
-  if (globalThis.navigator?.locks !== undefined) return webLock(name, timeoutMs);
-  if (globalThis.BroadcastChannel !== undefined) return election(name);
-  return Promise.resolve(null);
-}
-
-function webLock(name, timeoutMs) {
-  return new Promise((resolve) => {
-    const hold = (taken) => {
-      if (taken === null) return resolve(null);
-      return new Promise((release) => resolve(release));
-    };
-    const ending = new AbortController();
-    // Aborting has no effect once the lock is held.
-    if (timeoutMs > 0) setTimeout(() => ending.abort(), timeoutMs);
-    const how = timeoutMs > 0 ? { signal: ending.signal } : { ifAvailable: true };
-    navigator.locks.request(name, how, hold).catch(() => resolve(null));
-  });
-}
-
-/**
- * Replaces Web Locks where there are none. The tab that has the lock objects to other claims. Of two
- * claims at the same time, the lower one wins.
- */
-function election(name) {
-  return new Promise((resolve) => {
-    const channel = new BroadcastChannel(name);
-    const claim = randomEpoch();
-    let state = "asking";
-    channel.onmessage = ({ data }) => {
-      if (data.claim !== undefined && (state === "taken" || claim < data.claim)) {
-        channel.postMessage({ refused: data.claim });
-      } else if (data.refused === claim || (data.claim < claim && state === "asking")) {
-        state = "refused";
-      }
-    };
-    channel.postMessage({ claim });
-    setTimeout(() => {
-      if (state === "asking") {
-        state = "taken";
-        resolve(() => channel.close());
-      } else {
-        channel.close();
-        resolve(null);
-      }
-    }, ELECTION_MS);
-  });
-}
-
-/**
- * What one tab stores: its pushes in IndexedDB, and its position in localStorage. A write to localStorage
- * is complete when the call returns. IndexedDB may lose what a page writes just before the user leaves it.
- * So localStorage has each push as well, until IndexedDB has confirmed it.
- */
-export class Store {
-  /** @type {(error: any) => void} */
-  onError = () => {};
-  #slot;
-  #database = null;
-  #order = 0;
-  #userName;
-
-  constructor(name, slot) {
-    this.#userName = `exosphere.user.${name}`;
-    this.#slot = slot;
+  /** @returns {Promise<boolean>} */
+  async #open() {
+    const shelf = this.#shelf;
+    const hint = `exosphere.slot.${shelf.name}`;
+    const had = recall(hint);
+    // A duplicated tab remembers the original tab's slot, but cannot lock it.
+    const isReload = had !== null && (await this.#occupy(had, RELOAD_TIMEOUT_MS));
+    const isAlone = !isReload && (await this.#tidy());
+    const continues = isReload || (isAlone && shelf.withPosition().includes(shelf.latest) && (await this.#occupy(shelf.latest, RELOAD_TIMEOUT_MS)));
+    if (!continues && !(await this.#occupy(randomEpoch(), 0))) return false;
+    const { store } = this;
+    remember(hint, store.id);
+    store.sign(store.state ?? {});
+    this.pushes = await store.load();
+    // The only page also takes the pushes of other users, so that it reports and removes them.
+    const isTaken = (/** @type {SavedPush} */ push) => isAlone || mayBeOf(push.user, store.state?.user ?? shelf.user);
+    const others = (await shelf.withPushes()).filter((id) => id !== store.id);
+    await Promise.all(others.map((id) => this.#withFree(id, () => this.#adopt(id, isTaken, (pushes) => this.pushes.push(...pushes)))));
+    this.pushes.sort(byTime);
+    return true;
   }
 
-  /** The key of the user whom a node has last named to any tab. */
-  get user() {
-    return localStorage.getItem(this.#userName) ?? undefined;
+  /** @type {(id: string, timeoutMs: number) => Promise<boolean>} Makes a slot this page's, if it is free. */
+  async #occupy(id, timeoutMs) {
+    const release = await lock(`exosphere ${this.#shelf.name} ${id}`, timeoutMs);
+    if (release === null) return false;
+    this.#release = release;
+    this.store = new Store(this.#shelf, id);
+    return true;
   }
 
-  /** @param {string | undefined} key */
-  setUser(key) {
-    if (key === undefined) localStorage.removeItem(this.#userName);
-    else this.#set(this.#userName, key);
+  /** @returns {Promise<boolean>} Removes the oldest positions of closed pages. Returns whether no other page is open. */
+  async #tidy() {
+    const stores = this.#shelf.withPosition().map((id) => new Store(this.#shelf, id));
+    const areFree = await Promise.all(stores.map(({ id }) => this.#withFree(id, () => {})));
+    const closed = stores.filter((_, at) => areFree[at]).sort((one, other) => (other.state.savedAt ?? 0) - (one.state.savedAt ?? 0));
+    for (const store of closed.slice(CLOSED_LIMIT)) store.removePosition();
+    return closed.length === stores.length;
   }
 
-  async load() {
-    const opening = indexedDB.open("exosphere", 1);
-    opening.onupgradeneeded = () => opening.result.createObjectStore("pushes");
-    this.#database = await resultOf(opening);
-    const pushes = this.#database.transaction("pushes").objectStore("pushes");
-    const [keys, values] = await Promise.all([
-      resultOf(pushes.getAllKeys(this.#range())),
-      resultOf(pushes.getAll(this.#range())),
-    ]);
-    const found = new Map(values.map((push, index) => [keys[index][1], push]));
-    for (const name of this.#unconfirmed()) {
-      const [order, push] = [Number(name.slice(this.#pushName("").length)), JSON.parse(localStorage.getItem(name))];
-      found.set(order, push);
-      this.#put(order, push);
+  async #searchNow() {
+    const wereFree = this.#free;
+    const isTaken = (/** @type {SavedPush} */ push) => this.#page !== null && mayBeOf(push.user, this.#page.user());
+    this.#free = new Set();
+    for (const id of await this.#shelf.withPushes()) {
+      if (id === this.store.id) continue;
+      const isFree = await this.#withFree(id, () => wereFree.has(id) && this.#adopt(id, isTaken, (pushes) => this.#page.adopt(pushes)));
+      if (isFree) this.#free.add(id);
+      if (!isFree || !wereFree.has(id)) this.search();
     }
-    const orders = [...found.keys()].sort((a, b) => a - b);
-    this.#order = (orders.at(-1) ?? 0) + 1;
-    const state = JSON.parse(localStorage.getItem(this.#name)) ?? undefined;
-    return { state, pushes: orders.map((order) => ({ ...found.get(order), order })) };
   }
 
-  save(state) {
-    this.#set(this.#name, JSON.stringify(state));
-  }
-
-  /** Stores a push in its old place, or else after the others. Returns its sequence number. */
-  keep(push, order = this.#order++) {
-    this.#put(order, push);
-    return order;
-  }
-
-  drop(orders) {
-    if (orders.length === 0) return;
-    for (const order of orders) localStorage.removeItem(this.#pushName(order));
-    this.#write((pushes) => orders.forEach((order) => pushes.delete([this.#slot, order])));
-  }
-
-  clear() {
-    localStorage.removeItem(this.#name);
-    for (const name of this.#unconfirmed()) localStorage.removeItem(name);
-    this.#write((pushes) => pushes.delete(this.#range()));
-  }
-
-  /** @type {(name: string, text: string) => void} */
-  #set(name, text) {
+  /** @type {(id: string, work: () => unknown) => Promise<boolean>} Holds the lock of another slot during `work`. Returns false if its page is open. */
+  async #withFree(id, work) {
+    const release = await lock(`exosphere ${this.#shelf.name} ${id}`, 0);
+    if (release === null) return false;
     try {
-      localStorage.setItem(name, text);
-    } catch (error) {
-      this.onError(error);
+      await work();
+      return true;
+    } finally {
+      release();
     }
   }
 
-  #range() {
-    return IDBKeyRange.bound([this.#slot, 0], [this.#slot, Infinity]);
-  }
-
-  get #name() {
-    return `exosphere.at.${this.#slot}`;
-  }
-
-  #pushName(order) {
-    return `exosphere.push.${this.#slot}.${order}`;
-  }
-
-  /** The names in localStorage of the pushes that IndexedDB has not confirmed. */
-  #unconfirmed() {
-    return Object.keys(localStorage).filter((name) => name.startsWith(this.#pushName("")));
-  }
-
-  #put(order, push) {
-    const name = this.#pushName(order);
-    try {
-      localStorage.setItem(name, JSON.stringify(push));
-    } catch {
-      // There is no space left. IndexedDB has more.
-    }
-    this.#write((pushes) => pushes.put(push, [this.#slot, order]), () => localStorage.removeItem(name));
-  }
-
-  #write(work, onWritten = () => {}) {
-    try {
-      const writing = this.#database.transaction("pushes", "readwrite");
-      writing.oncomplete = onWritten;
-      writing.onabort = () => this.onError(writing.error ?? new Error("the browser stored nothing"));
-      work(writing.objectStore("pushes"));
-      // Otherwise the transaction waits for callbacks, which never run once the user has left the page.
-      writing.commit?.();
-    } catch (error) {
-      this.onError(error);
-    }
+  /**
+   * Moves pushes of a closed page into this slot.
+   * @param {string} id
+   * @param {(push: SavedPush) => boolean} isTaken
+   * @param {(pushes: SavedPush[]) => void} use
+   */
+  async #adopt(id, isTaken, use) {
+    const other = new Store(this.#shelf, id);
+    const taken = (await other.load()).filter(isTaken);
+    if (taken.length === 0 || this.store.isTakenOver) return;
+    const moved = taken.map((push) => ({ ...push, order: this.store.keep(push) }));
+    other.drop(taken.map(({ order }) => order));
+    if (other.state !== undefined) other.sign(other.state);
+    use(moved);
   }
 }
 
-function resultOf(request) {
-  return new Promise((resolve, reject) => {
-    request.onsuccess = () => resolve(request.result);
-    request.onerror = () => reject(request.error);
-    request.onblocked = () => reject(new Error("another page holds an older store"));
-  });
-}
-
-// Storage may be forbidden. Then the tab remembers nothing.
+/** @type {(key: string) => string | null} Storage may be forbidden. Then the tab remembers nothing. */
 function recall(key) {
   try {
     return sessionStorage.getItem(key);
@@ -242,6 +172,7 @@ function recall(key) {
   }
 }
 
+/** @type {(key: string, value: string) => void} */
 function remember(key, value) {
   try {
     sessionStorage.setItem(key, value);

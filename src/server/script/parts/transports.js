@@ -1,8 +1,8 @@
 // The transports. Each connection object is used once.
 
 import { isCrossOrigin, partsOf } from "./address.js";
-import { now, sleep, within } from "./common.js";
-import { closedWith, request } from "./http.js";
+import { listen, now, sleep, within } from "./common.js";
+import { closedWith, request, sendFarewell } from "./http.js";
 import { TURN_S, Turns } from "./turns.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
@@ -12,6 +12,9 @@ const BATCH_LIMIT = 1 << 16;
 const CONFIRM_AFTER_MS = 100;
 const POST_AGAIN_MS = 50;
 const LONGEST_POST_AGAIN_MS = 1000;
+// A short POST without an answer is sent again beside the first, as a balancer may have given it to a frozen node.
+const SHORT_POST = 1 << 13;
+const SECOND_POST_MS = 4000;
 // After so many POSTs in a row have failed for a cause that may pass, the application is told.
 const POST_FAILURES = 15;
 const PROBE_LIMIT_MS = 10_000;
@@ -33,7 +36,8 @@ const BEAT_MS = 10_000;
  * @property {boolean} [isLate] True if the client has given up waiting.
  *
  * @typedef {object} Hooks
- * @property {() => void} heard Data has arrived.
+ * @property {() => void} heard The socket, the stream or a poll has brought data.
+ * @property {() => void} posted A node has answered a POST.
  * @property {(frame: string) => void} receive
  * @property {(loss: Loss) => void} lost Called once, unless the client has closed the connection first.
  * @property {(loss: Loss) => void} refused A POST was refused, and is tried again.
@@ -45,7 +49,8 @@ const BEAT_MS = 10_000;
  * @typedef {object} Wire
  * @property {(text: string, key?: string | null) => boolean} send
  * @property {(hello: any) => void} join
- * @property {(code?: number) => void} close With 1000, it ends the session.
+ * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
+ * @property {boolean} [isOftenSilent] True if other tabs listen in its place, or if an answer shows only once it is complete.
  * @property {() => void} [beat] Shows the node that the client is there.
  *
  * @typedef {(more: object) => string} Address
@@ -134,9 +139,11 @@ class Socket {
   }
 
   close(code) {
+    const wasOpen = this.#socket.readyState === WebSocket.OPEN;
     this.#ending.abort();
     this.#socket.onmessage = this.#socket.onclose = null;
     this.#socket.close(code);
+    return wasOpen;
   }
 }
 
@@ -200,16 +207,17 @@ class Requests {
   }
 
   close(code) {
-    if (this.#isOver) return;
+    if (this.#isOver) return false;
     this.#ending.abort();
     this.#listening.abort();
     this.#turns?.leave();
     clearTimeout(this.#timer);
-    if (code !== 1000) return;
-    const farewell = this.#url({ "X-Atmosphere-Transport": "close" });
-    // Not all browsers complete a `fetch` of a page that the user leaves.
-    if (globalThis.navigator?.sendBeacon?.(farewell)) return;
-    request(farewell, { method: "POST", keepalive: true, credentials: this.#hooks.credentials });
+    if (code === 1000) sendFarewell(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
+    return true;
+  }
+
+  get isOftenSilent() {
+    return this.#turns?.isScarce || !TRANSPORTS.sse.isThere();
   }
 
   get #isOver() {
@@ -258,10 +266,26 @@ class Requests {
     return null;
   }
 
-  /** @type {(body: string) => Promise<import("./http.js").Answer>} */
-  async #send(body) {
-    const { credentials, postLimit } = this.#hooks;
-    const answer = await request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: this.#ending.signal });
+  /** @type {(body: string, mayRepeat: boolean) => Promise<import("./http.js").Answer>} Returns the first answer. */
+  async #send(body, mayRepeat) {
+    const { credentials, postLimit, progress } = this.#hooks;
+    const posting = new AbortController();
+    const unlisten = listen(this.#ending.signal, { abort: () => posting.abort() });
+    let timer;
+    const answer = await new Promise((resolve) => {
+      const post = () => request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: posting.signal }).then(resolve);
+      const repeatIn = (/** @type {number} */ ms) => {
+        timer = setTimeout(() => {
+          if (!progress.isBusy) post();
+          repeatIn(2 * ms);
+        }, ms);
+      };
+      post();
+      if (mayRepeat) repeatIn(SECOND_POST_MS);
+    });
+    clearTimeout(timer);
+    unlisten();
+    posting.abort();
     if (answer.endsConnection) this.#lose(answer);
     return answer;
   }
@@ -297,7 +321,7 @@ class Requests {
     while (this.#fleeting !== null && !this.#isOver) {
       const body = this.#fleeting;
       this.#fleeting = null;
-      await this.#send(body);
+      await this.#send(body, false);
     }
     this.#isHurrying = false;
   }
@@ -345,14 +369,14 @@ class Requests {
     const count = lines.length;
     const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
-    const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = await this.#send(lines.join("\n"));
+    const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = await this.#send(lines.join("\n"), length < SHORT_POST);
     if (this.#isOver) return null;
     if (status === 413 && count > 0) return this.#shrink(count, length);
     if (code === 1002) this.#lose({ code, why });
     else if (status >= 400 && status < 410) this.#hooks.refused({ status, why });
     // A node's 503 mostly means that the session is moving, which takes a moment.
     if (!ok || /^[^{]/.test(text)) return { status, why, waitMs: code === 1001 && waitMs <= LONGEST_POST_AGAIN_MS ? 0 : waitMs };
-    this.#hooks.heard();
+    this.#hooks.posted();
     if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
     const acknowledged = text.split("\n").filter((line) => line !== "");
     this.#pushes.splice(0, acknowledged.length);
@@ -371,6 +395,16 @@ class Requests {
     else this.#hooks.receive(JSON.stringify({ refused: this.#pushes.shift().key, error: "413: the message is longer than a proxy accepts" }));
     return null;
   }
+}
+
+/** @type {(asked?: import("../exosphere.js").Transport[]) => import("../exosphere.js").Transport[]} Returns those that this runtime has. */
+export function chooseTransports(asked) {
+  const known = /** @type {import("../exosphere.js").Transport[]} */ (Object.keys(TRANSPORTS));
+  const unknown = asked?.find((name) => !known.includes(name));
+  if (unknown !== undefined) throw new TypeError(`there is no transport "${unknown}", only ${known.join(", ")}`);
+  const transports = (asked ?? known).filter((name) => TRANSPORTS[name].isThere());
+  if (transports.length === 0) throw new TypeError("there is no transport to connect by");
+  return transports;
 }
 
 /**

@@ -15,6 +15,9 @@ const RESUMING_MS = 3000;
 // How long a new tab waits for the others to report, and after how long a silent tab counts as closed.
 const ANSWERS_MS = 50;
 const GONE_AFTER_MS = 70_000;
+// While one tab waits, all that run report at least this often. The others lose their turns.
+const REPORT_MS = 500;
+const FROZEN_AFTER_MS = 1900;
 
 /**
  * Schedules the tabs of an origin so that they take turns listening to a host.
@@ -33,6 +36,7 @@ export class Turns {
   #since = 0;
   #begin = null;
   #end = null;
+  #saidAt = -Infinity;
   #isOver = false;
   #unlisten;
 
@@ -74,7 +78,9 @@ export class Turns {
     await new Promise((resolve) => {
       const again = setInterval(() => {
         this.#say();
+        for (const other of this.#others.values()) other.isFrozen = now() - other.heard > FROZEN_AFTER_MS;
         if (this.#isOver || now() - began > LONGEST_WAIT_MS) this.#begin();
+        else this.#look();
       }, TURN_S * 1000);
       this.#begin = () => {
         clearInterval(again);
@@ -102,6 +108,7 @@ export class Turns {
   }
 
   #say(more = {}) {
+    this.#saidAt = now();
     if (!this.#isOver) this.#channel.postMessage({ id: this.#id, isListening: this.#isListening, since: this.#since, ...more });
   }
 
@@ -110,13 +117,13 @@ export class Turns {
     for (const [id, { isGone, heard }] of this.#others) {
       if (isGone || now() - heard > GONE_AFTER_MS) this.#others.delete(id);
     }
-    if (told.isNew) this.#say();
+    if (told.isNew || (!told.isListening && now() - this.#saidAt > REPORT_MS)) this.#say();
     this.#look();
   }
 
   /** Begins or ends this tab's turn if it is time. */
   #look() {
-    const others = [...this.#others.values()];
+    const others = [...this.#others.values()].filter(({ isFrozen }) => !isFrozen);
     if (this.#begin !== null) {
       const isBefore = ({ id, since }) => since < this.#since || (since === this.#since && id < this.#id);
       const before = others.filter((other) => other.isListening || isBefore(other));

@@ -62,13 +62,14 @@ async function reloads({ page, room, complaints }) {
   await page.fill("#text", "by the page");
   await page.press("#text", "Enter");
   await hears(page, "by the page");
-  const session = () => page.evaluate((room) => JSON.parse(localStorage[`exosphere.at.chat ${room} 0`]), room);
+  const item = await page.evaluate((room) => `exosphere.at.chat ${room} ${sessionStorage[`exosphere.slot.chat ${room}`]}`, room);
+  const session = () => page.evaluate((item) => JSON.parse(localStorage[item]), item);
   const before = await session();
   await page.reload();
   await page.waitForSelector("body[data-state=connected]");
   await post(`${url}/chat/${room}`, "after the reload");
   await hears(page, "after the reload");
-  await page.waitForFunction(([room, before]) => localStorage[`exosphere.at.chat ${room} 0`] !== before, [room, JSON.stringify(before)]);
+  await page.waitForFunction(([item, before]) => JSON.parse(localStorage[item]).position !== before, [item, before.position]);
   check((await session()).session === before.session, "the session changed with the reload");
   check(complaints.length === 0, `the console says: ${complaints.join("; ")}`);
 }

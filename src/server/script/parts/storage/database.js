@@ -1,0 +1,71 @@
+// The IndexedDB that has the pushes of all pages. A browser may close it at any time, as phones do in the background.
+
+/** @typedef {[slot: string, order: number]} PushKey */
+
+export class Database {
+  /** @type {IDBDatabase | null} */
+  #open = null;
+  /** @type {Promise<IDBDatabase> | null} */
+  #opening = null;
+
+  /** @type {(range: IDBKeyRange) => Promise<PushKey[]>} */
+  keys(range) {
+    return this.#use("readonly", (pushes) => resultOf(pushes.getAllKeys(range)));
+  }
+
+  /** @type {(range: IDBKeyRange) => Promise<[PushKey[], any[]]>} Returns keys and their pushes. */
+  read(range) {
+    return this.#use("readonly", (pushes) => Promise.all([resultOf(pushes.getAllKeys(range)), resultOf(pushes.getAll(range))]));
+  }
+
+  /** @type {(work: (pushes: IDBObjectStore) => void) => Promise<void>} Calls `work` again if the first try fails. */
+  write(work) {
+    return this.#use("readwrite", (pushes, writing) => new Promise((resolve, reject) => {
+      writing.oncomplete = resolve;
+      writing.onabort = () => reject(writing.error ?? new Error("the browser stored nothing"));
+      work(pushes);
+      // Otherwise the transaction waits for callbacks, which never run once the user has left the page.
+      writing.commit?.();
+    }));
+  }
+
+  /**
+   * Runs a transaction, at once if the database is open. After a failure, opens the database again for one more try.
+   * @param {IDBTransactionMode} mode
+   * @param {(pushes: IDBObjectStore, transaction: IDBTransaction) => Promise<any>} work
+   * @returns {Promise<any>}
+   */
+  async #use(mode, work) {
+    const run = (/** @type {IDBDatabase} */ database) => {
+      const transaction = database.transaction("pushes", mode);
+      return work(transaction.objectStore("pushes"), transaction);
+    };
+    const database = this.#open ?? (await this.#connect());
+    try {
+      return await run(database);
+    } catch {
+      if (this.#open === database) this.#open = null;
+      database.close();
+      return run(this.#open ?? (await this.#connect()));
+    }
+  }
+
+  /** @returns {Promise<IDBDatabase>} */
+  #connect() {
+    if (this.#opening === null) {
+      const opening = indexedDB.open("exosphere", 1);
+      opening.onupgradeneeded = () => opening.result.createObjectStore("pushes");
+      this.#opening = resultOf(opening).then((database) => (this.#open = database)).finally(() => (this.#opening = null));
+    }
+    return this.#opening;
+  }
+}
+
+/** @type {(request: any) => Promise<any>} */
+function resultOf(request) {
+  return new Promise((resolve, reject) => {
+    request.onsuccess = () => resolve(request.result);
+    request.onerror = () => reject(request.error);
+    request.onblocked = () => reject(new Error("another page holds an older store"));
+  });
+}

@@ -1,0 +1,227 @@
+// What the browser keeps in one slot: the position of a page in localStorage, and its pushes in IndexedDB.
+//
+// A write to localStorage is complete when the call returns. IndexedDB may lose what a page writes just before the user
+// leaves it. So localStorage has each change of the pushes as well, until IndexedDB has confirmed it.
+
+import { randomEpoch } from "../common.js";
+
+/**
+ * @typedef {object} SavedPush
+ * @property {string} key
+ * @property {string} text The frame.
+ * @property {string} [user]
+ * @property {string} [topic] Its channel.
+ * @property {{ topic: string, text: string }} [change]
+ * @property {number} [time] When the user has written it. Released scripts have saved none.
+ * @property {string} [sentIn] The last session in which it was sent.
+ * @property {string} [was] The session before that one.
+ * @property {number} [order] Its place in the slot.
+ */
+
+/** All slots of one `persist` name. */
+export class Shelf {
+  /** @type {(error: any) => void} */
+  onError = () => {};
+
+  /**
+   * @param {string} name
+   * @param {import("./database.js").Database} database
+   */
+  constructor(name, database) {
+    this.name = name;
+    this.database = database;
+  }
+
+  /** The key of the user whom a node has last named to any tab. */
+  get user() {
+    return localStorage.getItem(`exosphere.user.${this.name}`) ?? undefined;
+  }
+
+  /** The slot that was last saved. Released scripts have numbered theirs, and used the first. */
+  get latest() {
+    return localStorage.getItem(`exosphere.latest.${this.name}`) ?? "0";
+  }
+
+  /** @param {string | undefined} key */
+  setUser(key) {
+    this.set(`exosphere.user.${this.name}`, key);
+  }
+
+  /** @param {string} id */
+  setLatest(id) {
+    if (this.latest !== id) this.set(`exosphere.latest.${this.name}`, id);
+  }
+
+  /** @type {(name: string, text: string | undefined) => boolean} Sets or removes an item. Returns whether that has worked. */
+  set(name, text) {
+    try {
+      if (text === undefined) localStorage.removeItem(name);
+      else localStorage.setItem(name, text);
+      return true;
+    } catch (error) {
+      this.onError(error);
+      return false;
+    }
+  }
+
+  /** @returns {string[]} The slots that have a position. */
+  withPosition() {
+    return this.items("at").map(({ id }) => id);
+  }
+
+  /** @returns {Promise<string[]>} The slots that may have pushes. */
+  async withPushes() {
+    const unconfirmed = this.items("push").map(({ id }) => id);
+    const confirmed = (await this.database.keys(this.#range)).map(([slot]) => slot.slice(this.name.length + 1));
+    return [...new Set([...unconfirmed, ...confirmed])].filter((id) => /^\w+$/.test(id));
+  }
+
+  /** Removes what all pages have saved. */
+  clear() {
+    for (const kind of ["at", "push", "gone"]) for (const { item } of this.items(kind)) localStorage.removeItem(item);
+    this.database.write((pushes) => pushes.delete(this.#range)).catch((error) => this.onError(error));
+  }
+
+  /** @type {(kind: string) => { item: string, id: string, order: number }[]} Lists one kind of items in localStorage. */
+  items(kind) {
+    const prefix = `exosphere.${kind}.${this.name} `;
+    return Object.keys(localStorage).flatMap((item) => {
+      const [, id, order] = (item.startsWith(prefix) && /^([0-9a-f]+)(?:\.(\d+))?$/.exec(item.slice(prefix.length))) || [];
+      return id === undefined ? [] : [{ item, id, order: Number(order) }];
+    });
+  }
+
+  get #range() {
+    return IDBKeyRange.bound([`${this.name} 0`], [`${this.name} g`]);
+  }
+}
+
+/** One slot. Only the page that has its lock may use it. */
+export class Store {
+  /** Called if another page has taken the slot over, because it took this one for closed. */
+  onTakenOver = () => {};
+  /** @type {string | null} The position as this page has found it, and as it has last written it. */
+  found = null;
+  written = null;
+  #page = randomEpoch();
+  #order = 0;
+  /** @type {Map<number, { push: SavedPush | null }>} The changes that IndexedDB has not confirmed. Null removes a push. */
+  #unconfirmed = new Map();
+  #isFailing = false;
+  #slot;
+
+  /**
+   * @param {Shelf} shelf
+   * @param {string} id
+   */
+  constructor(shelf, id) {
+    this.shelf = shelf;
+    this.id = id;
+    this.#slot = `${shelf.name} ${id}`;
+    this.found = this.written = localStorage.getItem(this.#name);
+  }
+
+  /** @returns {any} What the page before has saved, if anything. */
+  get state() {
+    return JSON.parse(this.found) ?? undefined;
+  }
+
+  /** True if another page has written to the slot. A sign-out or the user may also have emptied it, which is no takeover. */
+  get isTakenOver() {
+    return ![this.written, null].includes(localStorage.getItem(this.#name));
+  }
+
+  /** @returns {Promise<SavedPush[]>} The pushes, in the order in which the user has written them. */
+  async load() {
+    const mine = (/** @type {string} */ kind) => this.shelf.items(kind).filter(({ id }) => id === this.id);
+    const changes = [...mine("push").map(({ item, order }) => [order, JSON.parse(localStorage.getItem(item))]), ...mine("gone").map(({ order }) => [order, null])];
+    const [keys, values] = await this.shelf.database.read(IDBKeyRange.bound([this.#slot, 0], [this.#slot, Infinity]));
+    const found = new Map(values.map((push, index) => [keys[index][1], push]));
+    for (const [order, push] of changes) {
+      found.set(order, push);
+      this.#change(order, push);
+    }
+    const orders = [...found.keys()].sort((a, b) => a - b);
+    this.#order = (orders.at(-1) ?? 0) + 1;
+    // A released script may have sent any of its pushes in its last session.
+    const released = { time: 0, sentIn: this.state?.session ?? undefined };
+    const pushes = orders.filter((order) => found.get(order) !== null).map((order) => ({ ...found.get(order), order }));
+    return pushes.map((push) => (push.time === undefined ? { ...push, ...released } : push)).sort(byTime);
+  }
+
+  /** @param {object} state */
+  save(state) {
+    if (this.#mayWrite()) this.shelf.setLatest(this.id);
+    this.sign(state);
+  }
+
+  /** @param {object} state Writes the position, so that an earlier page of this slot notices the takeover. */
+  sign(state) {
+    const text = JSON.stringify({ ...state, page: this.#page, savedAt: Date.now() });
+    if (!this.isTakenOver && this.shelf.set(this.#name, text)) this.written = text;
+  }
+
+  /** @type {(push: SavedPush, order?: number) => number | undefined} Stores a push in its old place, or in a new one, which it returns. */
+  keep(push, order) {
+    if (!this.#mayWrite()) return order;
+    const place = order ?? this.#order++;
+    this.#change(place, push);
+    return place;
+  }
+
+  /** @param {number[]} orders */
+  drop(orders) {
+    if (!this.#mayWrite()) return;
+    for (const order of orders) this.#change(order, null);
+  }
+
+  removePosition() {
+    if (!this.isTakenOver) localStorage.removeItem(this.#name);
+  }
+
+  /** Removes what all pages have saved. */
+  clearAll() {
+    this.#unconfirmed.clear();
+    this.shelf.clear();
+  }
+
+  get #name() {
+    return `exosphere.at.${this.#slot}`;
+  }
+
+  /** @returns {boolean} */
+  #mayWrite() {
+    const { isTakenOver } = this;
+    if (isTakenOver) queueMicrotask(this.onTakenOver);
+    return !isTakenOver;
+  }
+
+  /** @type {(order: number, push: SavedPush | null) => Promise<void>} */
+  async #change(order, push) {
+    const change = { push };
+    const [kept, gone] = ["push", "gone"].map((kind) => `exosphere.${kind}.${this.#slot}.${order}`);
+    const isLatest = () => this.#unconfirmed.get(order) === change;
+    this.#unconfirmed.set(order, change);
+    localStorage.removeItem(kept);
+    try {
+      localStorage.setItem(push === null ? gone : kept, JSON.stringify(push));
+    } catch {
+      // There is no space left. IndexedDB has more.
+    }
+    try {
+      const key = [this.#slot, order];
+      await this.shelf.database.write((pushes) => isLatest() && (push === null ? pushes.delete(key) : pushes.put(push, key)));
+      this.#isFailing = false;
+      if (isLatest()) localStorage.removeItem(push === null ? gone : kept);
+    } catch (error) {
+      if (!this.#isFailing) this.shelf.onError(error);
+      this.#isFailing = true;
+    }
+    if (isLatest()) this.#unconfirmed.delete(order);
+  }
+}
+
+/** @type {(one: { time?: number }, other: { time?: number }) => number} */
+export function byTime(one, other) {
+  return one.time - other.time;
+}
