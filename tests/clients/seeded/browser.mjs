@@ -2,6 +2,7 @@
 
 import { fileURLToPath } from "node:url";
 import { bundle } from "../support/processes.mjs";
+import { items, Storage } from "./storage.mjs";
 
 const GLOBALS = ["globalThis", "window", "document", "location", "navigator", "console", "setTimeout", "clearTimeout", "setInterval", "clearInterval", "setImmediate", "MessageChannel", "BroadcastChannel", "performance", "Date", "Math", "crypto", "WebSocket", "fetch", "localStorage", "sessionStorage", "indexedDB", "IDBKeyRange", "reportError", "process"];
 
@@ -25,28 +26,41 @@ export class Browser {
   hasBroadcasts = false;
   #channels = new Set();
   #world;
-  #local = storage();
-  #database = new Map();
-  #locks = new Set();
 
   /** @param {{ clock: import("./clock.mjs").Clock, dice: import("./clock.mjs").Dice, line: import("./line.mjs").Line, script: Function }} world */
   constructor(world) {
     this.#world = world;
+    this.storage = new Storage(world.clock);
+  }
+
+  /** Sets the script of later pages. Returns the one before. */
+  useScript(script) {
+    const before = this.#world.script;
+    this.#world.script = script;
+    return before;
   }
 
   /** Returns a new tab: what outlasts a reload. */
   openTab() {
-    return storage();
+    return items();
   }
 
   /** Loads a page in a tab. `watcher` sees its attempts, statuses, frames and uncaught errors. */
   load(tab, watcher, hasReact) {
     const { clock, dice, line, script } = this.#world;
     let isGone = false;
-    const later = (act, ms) => clock.after(ms, () => isGone || act());
-    const { drop, ...network } = line.connect({ ...watcher, cookie: () => this.cookie });
+    /** What waits while the page is frozen. */
+    let frozen = null;
+    const run = (act) => (frozen === null ? isGone || act() : frozen.push(act));
+    const later = (act, ms) => {
+      // A timer can still be cancelled while it waits for the page.
+      const timer = clock.after(ms, () => run(() => timer.act !== null && act()));
+      return timer;
+    };
+    const { drop, cut, ...network } = line.connect({ ...watcher, run, cookie: () => this.cookie });
     const events = new EventTarget();
-    const held = new Set();
+    const fire = (name, fields = {}) => events.dispatchEvent(Object.assign(new Event(name), fields));
+    const { locks, releaseLocks, leave, ...stores } = this.storage.connect(later, (key) => fire("storage", { key }), () => isGone);
     const element = { nodeType: 1, tagName: "MAIN", addEventListener() {}, removeEventListener() {}, ownerDocument: null };
     element.ownerDocument = { ...element, nodeType: 9, defaultView: { document: {}, HTMLIFrameElement: class {} } };
     const globals = {
@@ -55,7 +69,7 @@ export class Browser {
       ReadableStream,
       TextDecoder,
       location: { href: "http://site/", host: "site" },
-      navigator: { userAgent: "", locks: this.#lockManager(held, later) },
+      navigator: { userAgent: "", locks },
       console: { error: (...said) => watcher.onConsole(said), warn() {}, info() {}, log() {} },
       reportError: (error) => watcher.onConsole([error]),
       setTimeout: later,
@@ -70,22 +84,29 @@ export class Browser {
       Date: class extends Date { static now = () => clock.now; },
       Math: Object.create(Math, { random: { value: () => dice.roll() } }),
       crypto: { getRandomValues: (bytes) => bytes.map(() => dice.below(256)) },
-      localStorage: this.#local,
+      ...stores,
       sessionStorage: tab,
-      indexedDB: this.#indexedDB(later),
-      IDBKeyRange: { bound: ([slot]) => ({ slot }) },
       addEventListener: events.addEventListener.bind(events),
       removeEventListener: events.removeEventListener.bind(events),
       HTMLIFrameElement: class {},
     };
     Object.assign(globals, { globalThis: globals, window: globals });
-    const unload = () => {
-      events.dispatchEvent(new Event("pagehide"));
+    const unload = (hasCrashed = false) => {
+      if (!hasCrashed) fire("pagehide");
       isGone = true;
       drop();
-      for (const name of held) this.#locks.delete(name);
+      leave();
     };
-    return { loaded: script(globals, hasReact), element, unload, later, fire: (name) => events.dispatchEvent(new Event(name)) };
+    const freeze = () => (frozen ??= []);
+    const thaw = () => {
+      const waiting = frozen;
+      frozen = null;
+      for (const act of waiting) clock.after(0, () => run(act));
+    };
+    // As WebKit does it for the Back button.
+    const cache = () => (fire("pagehide", { persisted: true }), freeze(), cut(), releaseLocks());
+    const restore = () => (thaw(), fire("pageshow", { persisted: true }));
+    return { loaded: script(globals, hasReact), element, later, fire, unload, freeze, thaw, cache, restore };
   }
 
   #channelClass(later) {
@@ -105,57 +126,4 @@ export class Browser {
       }
     };
   }
-
-  #lockManager(held, later) {
-    const request = async (name, { ifAvailable, signal }, hold) => {
-      await new Promise((resolve) => later(resolve, 1));
-      while (this.#locks.has(name)) {
-        if (ifAvailable) return hold(null);
-        if (signal.aborted) throw new Error("aborted");
-        await new Promise((resolve) => later(resolve, 100));
-      }
-      this.#locks.add(name);
-      held.add(name);
-      await hold(name);
-      held.delete(name);
-      return this.#locks.delete(name);
-    };
-    return { request };
-  }
-
-  #indexedDB(later) {
-    const all = this.#database;
-    const request = (result) => {
-      const made = { result, onsuccess: null };
-      later(() => made.onsuccess?.(), 1);
-      return made;
-    };
-    const inSlot = ({ slot }) => [...all.values()].filter(({ key }) => key[0] === slot);
-    const transaction = () => {
-      const changes = [];
-      const made = {
-        oncomplete: null,
-        objectStore: () => ({
-          getAllKeys: (range) => request(inSlot(range).map(({ key }) => key)),
-          getAll: (range) => request(inSlot(range).map(({ value }) => value)),
-          put: (value, key) => all.set(String(key), { key, value: structuredClone(value) }),
-          delete: (what) => changes.push(...(Array.isArray(what) ? [what] : inSlot(what).map(({ key }) => key))),
-        }),
-        commit: () => changes.forEach((key) => all.delete(String(key))),
-      };
-      later(() => made.oncomplete?.(), 2);
-      return made;
-    };
-    return { open: () => request({ transaction }) };
-  }
-}
-
-function storage() {
-  const methods = {
-    getItem: (name) => items[name] ?? null,
-    setItem: (name, value) => (items[name] = value),
-    removeItem: (name) => delete items[name],
-  };
-  const items = Object.create(methods);
-  return items;
 }

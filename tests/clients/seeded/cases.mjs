@@ -1,6 +1,6 @@
 // Known cases for the script and the hooks, in the virtual time of the seeded run.
 //
-//   node seeded/cases.mjs [--script FOLDER]
+//   node seeded/cases.mjs [--only WORDS] [--script FOLDER]
 
 import assert from "node:assert/strict";
 import { readArguments, run } from "../support/clients.mjs";
@@ -8,13 +8,16 @@ import { BOARD, reduce } from "./board.mjs";
 import { Browser, compile } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
+import { FINDING_A_NODE } from "./finding-cases.mjs";
 import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
+import { SAVING } from "./saving-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
-const { named } = readArguments("seeded/cases.mjs [--script FOLDER]", 0);
+const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDER]", 0);
 
 const CASES = {
+  ...SAVING,
   ...LIST_CASES,
   async "a change that is written offline waits, also across a reload, and is stored once"(world) {
     const page = await world.open({ persist: "chat" });
@@ -369,7 +372,7 @@ const CASES = {
   },
 };
 
-for (const [name, check] of Object.entries(ON_EACH_TRANSPORT)) {
+for (const [name, check] of Object.entries({ ...ON_EACH_TRANSPORT, ...FINDING_A_NODE })) {
   for (const transport of ["websocket", "sse", "long-polling"]) {
     CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options) => world.open({ transports: [transport], ...options }) });
   }
@@ -377,9 +380,10 @@ for (const [name, check] of Object.entries(ON_EACH_TRANSPORT)) {
 
 await run(120_000, async () => {
   const script = await compile(named.script ?? "src/server/script");
+  const released = await compile("tests/released/script/3fd43d68");
   const failed = [];
-  for (const [name, check] of Object.entries(CASES)) {
-    await check(newWorld(script)).catch((error) => (failed.push(name), console.error(`${name}: ${error.stack}`)));
+  for (const [name, check] of Object.entries(CASES).filter(([name]) => name.includes(named.only ?? ""))) {
+    await check({ ...newWorld(script), released }).catch((error) => (failed.push(name), console.error(`${name}: ${error.stack}`)));
   }
   assert.deepEqual(failed, []);
   return { cases: Object.keys(CASES).length };
@@ -392,10 +396,11 @@ function newWorld(script) {
   const browser = Object.assign(new Browser({ clock, dice, line, script }), { cookie: "ana" });
   const load = (tab, hasReact) => {
     const attempts = [];
+    const probes = [];
     const hellos = [];
     const onFrames = (text) => text.includes('{"hello"') && hellos.push(clock.now);
-    const onAttempt = (transport, query) => query.get("X-Exosphere-Postman") === "1" && attempts.push(transport);
-    return { ...browser.load(tab, { onAttempt, onStatus() {}, onFrames, onConsole() {} }, hasReact), tab, attempts, hellos };
+    const onAttempt = (transport, query) => (query.get("X-Exosphere-Postman") === "1" ? attempts : probes).push(transport);
+    return { ...browser.load(tab, { onAttempt, onStatus() {}, onFrames, onConsole() {} }, hasReact), tab, attempts, probes, hellos };
   };
   const open = async (options = {}, tab = browser.openTab()) => {
     const page = { ...load(tab, false), heard: [], errors: [], users: [] };

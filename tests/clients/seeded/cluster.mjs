@@ -14,6 +14,11 @@ const PART_BYTES = 16384;
 export class Cluster {
   /** What the handlers were given: `{ user, topic, text }`. */
   handled = [];
+  /** Each run of a handler, also for changes: `{ text, key, session, knows }`. `knows` has the sessions of that time. */
+  runs = [];
+  hasHadSessions = false;
+  /** Whether `hello` says that a cookie binds the session. */
+  bindsSessions = false;
   /** The session of each push that the guard has refused, by its text. */
   dropped = new Map();
   /** The topics that have no history, and the pairs "user topic" that the guard refuses. */
@@ -32,8 +37,14 @@ export class Cluster {
   #sessions = new Map();
   #logs = new Map();
   #count = 0;
+  /** The answer to each change, by its key. The application writes a change once, by `push_id()`. */
+  #changed = new Map();
+  /** How many attempts wait for the guard. */
+  #waiting = 0;
 
-  constructor(clock, dice) {
+  /** With the id null, the nodes are of an earlier version. */
+  constructor(clock, dice, id = "ours") {
+    this.id = id ?? undefined;
     this.#clock = clock;
     this.#dice = dice;
     this.board = new Board(this, clock, dice);
@@ -72,7 +83,12 @@ export class Cluster {
 
   setNodes(urls) {
     this.#view = { size: urls.length, urls };
-    for (const { link } of this.#sessions.values()) if (link?.seesNodes) link.write({ cluster: this.#view });
+    for (const { link } of this.#sessions.values()) if (link?.seesNodes) link.write({ cluster: { ...this.#view, id: this.id } });
+  }
+
+  /** Forgets all sessions, as a restart of all nodes does. */
+  forgetSessions() {
+    for (const session of this.#sessions.values()) this.#close(session);
   }
 
   isOpen(session) {
@@ -80,8 +96,8 @@ export class Cluster {
   }
 
   /** Ends all connections, as a drain does, or as a second tab with the same session does. */
-  sendAway(code) {
-    for (const session of this.#sessions.values()) this.#detach(session, code, "");
+  sendAway(code, reason = "") {
+    for (const session of this.#sessions.values()) this.#detach(session, code, reason);
   }
 
   /** Answers an upgrade. `client` gets `open`, `frame`, `close` or `refuse`. Returns what the client can do. */
@@ -89,12 +105,15 @@ export class Cluster {
     let link;
     let isGone = false;
     const request = { query, cookie };
-    if (query.get("X-Exosphere-Postman") === "probe") {
+    if (this.#isForOthers(query)) client.refuse();
+    else if (query.get("X-Exosphere-Postman") === "probe") {
       client.open();
       client.close(1000, "");
     } else if (this.#identify(request) === undefined) client.refuse();
     else {
+      this.#waiting += 1;
       this.#clock.after(this.guardMs, () => {
+        this.#waiting -= 1;
         if (isGone) return;
         if (this.#identify(request) === undefined) return client.refuse();
         client.open();
@@ -131,10 +150,14 @@ export class Cluster {
       client.end();
       return () => {};
     };
+    if (this.#isForOthers(query)) return answer(421, "this node is of another cluster");
+    if (query.get("X-Exosphere-Postman") === "probe") {
+      return this.id === undefined ? answer(501, "only version 1") : answer(200, JSON.stringify({ cluster: this.id, busy: this.#waiting > 0 && this.guardMs > 0 }));
+    }
     const request = { query, cookie };
     const who = this.#identify(request);
     if (who === undefined) return answer(401, "Unauthorized");
-    const session = this.#find(query, who.user);
+    const session = this.#find(request, who.user);
     const transport = query.get("X-Atmosphere-Transport");
     if (query.has("X-Exosphere-History")) {
       if (session === undefined) return answer(403, "only a session that is in the topic can read its history");
@@ -199,22 +222,27 @@ export class Cluster {
     return { user, left: this.knowsExpiry && until !== Infinity ? until - this.#clock.now : undefined };
   }
 
-  #find(query, user) {
+  #isForOthers(query) {
+    return this.id !== undefined && (query.get("X-Exosphere-Cluster-Id") ?? this.id) !== this.id;
+  }
+
+  #find({ query, cookie }, user) {
     const session = this.#sessions.get(query.get("X-Atmosphere-tracking-id"));
-    return session?.user === user ? session : undefined;
+    return session?.user === user && (session.browser ?? cookie) === cookie ? session : undefined;
   }
 
   #attach(request, wire, more) {
     const { user, left } = this.#identify(request);
-    const known = this.#find(request.query, user);
-    const session = known ?? { id: `s${++this.#count}`, user, topics: new Set(["/live"]), frames: [], keys: new Set(), queues: {}, link: null };
+    const known = this.#find(request, user);
+    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), frames: [], keys: new Set(), queues: {}, link: null };
     this.#sessions.set(session.id, session);
+    this.hasHadSessions = true;
     this.#detach(session, 4409, "a newer connection of this session has taken over");
     this.#clock.cancel(session.expiry);
     const seesNodes = request.query.has("X-Exosphere-Cluster");
     const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: "a1", resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, cluster: seesNodes ? this.#view : undefined, ...more });
+    link.write({ hello: 1, session: session.id, node: "a1", resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
@@ -267,6 +295,7 @@ export class Cluster {
       return [];
     }
     if (frame.fleeting) return [];
+    if (this.id !== undefined && this.#sessions.get(frame.was)?.keys.has(frame.id)) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
     session.keys.add(frame.id);
     return [{ ack: frame.id, level: "local", nodes: 1 }];
@@ -295,9 +324,10 @@ export class Cluster {
     if (refused) this.dropped.set(text, session.id);
     if (refused && id.startsWith("ask:")) return answer(() => ({ error: refused }));
     if (refused) return this.#tell(session, { topic, refused, failed: { id, reason: refused, message: text } });
+    this.runs.push({ text: topic === BOARD ? JSON.parse(text) : text, key: id, session: session.id, knows: [...this.#sessions.keys()] });
     if (topic === BOARD) {
-      const said = this.board.change(JSON.parse(text));
-      return answer(() => said);
+      if (!this.#changed.has(id)) this.#changed.set(id, this.board.change(JSON.parse(text)));
+      return answer(() => this.#changed.get(id));
     }
     this.handled.push({ user: session.user, session: session.id, topic, text });
     this.publish(topic, text);

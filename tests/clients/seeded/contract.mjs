@@ -39,7 +39,7 @@ await run(200_000, async () => {
 async function converse({ url, WebSocket, fetch, revoke, wait }) {
   const told = [];
   let count = 0;
-  const address = (query) => `${url}?X-Exosphere-Postman=1&${new URLSearchParams(query)}`;
+  const address = (query) => `${url}?${new URLSearchParams({ "X-Exosphere-Postman": 1, ...query })}`;
   const open = async (query) => {
     const socket = Object.assign(new WebSocket(address({ "X-Exosphere-Closes": 1, ...query }).replace("http", "ws")), { frames: [], onerror() {} });
     socket.onmessage = ({ data }) => data.startsWith("{") && socket.frames.push(JSON.parse(data));
@@ -115,13 +115,26 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   await wait(() => kinds.endsWith("="));
   told.push(kinds);
   for (const user of ["ana", "bob"]) await request({ user, "X-Atmosphere-tracking-id": last.hello.session }, { method: "POST" });
+
+  // A probe needs no user. A client of another cluster is refused.
+  for (const cluster of [last.hello.cluster.id, "another"]) await request({ "X-Exosphere-Postman": "probe", "X-Exosphere-Cluster-Id": cluster });
+  await request({ ...polls, "X-Exosphere-Cluster-Id": "another" });
+
+  // A later session answers a test, and does not accept again what an earlier one has.
+  const later = await open({ user: "ana" });
+  await later.ask({ subscribe: [], unsubscribe: [] });
+  later.frames.length = 0;
+  for (const id of ["00000000000000dd.1", "00000000000000dd.2"]) {
+    later.send(JSON.stringify({ id, message: "again", was: last.hello.session }));
+    await later.next("ack");
+  }
   return told;
 }
 
 function outline(value) {
   const names = ["session", "node", "user", "id", "answer", "ack", "position", "start", "next", "series"];
   const outlined = Object.entries(value).filter(([name]) => name !== "cause").map(([name, field]) => {
-    if (names.includes(name)) return [name, typeof field];
+    if (names.includes(name) || (name === "cluster" && "busy" in value)) return [name, typeof field];
     const inner = name === "message" && "answer" in value ? JSON.parse(field) : field;
     return [name, typeof inner === "object" ? outline(inner) : inner];
   });

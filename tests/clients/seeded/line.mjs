@@ -14,14 +14,20 @@ const ANSWERS = {
   portal: [200, { "Content-Type": "text/html" }],
   "no route": [404, { "X-Atmosphere-error": "no route" }],
   refusing: [403, { "X-Atmosphere-error": "members only" }],
+  starting: [503, { "X-Atmosphere-error": "this node starts", "Retry-After": "1" }],
 };
 
 export class Line {
   /** One of `FAULTS`, or null. */
   fault = null;
-  /** The fault of single hosts, which may also be "no cookies". */
+  /** The fault of single hosts, which may also be "no cookies", "stranger" or "one frozen". */
   hosts = {};
+  /** The cluster at a host that is a "stranger". */
+  stranger = null;
+  /** Whether WebSockets to a host wait longer with each one that has failed there, as in Firefox. */
+  delaysSockets = false;
   slowBytesPerMs = 6;
+  latencyMs = LATENCY_MS;
   /** How much later the answer to a POST ends. */
   postMs = 0;
   /** How many bytes have passed in each direction, and which hosts were dialed. */
@@ -29,6 +35,9 @@ export class Line {
   #clock;
   #cluster;
   #pipes = new Set();
+  #count = 0;
+  #frozenAt = [];
+  #socketFailures = {};
 
   constructor(clock, cluster) {
     this.#clock = clock;
@@ -48,11 +57,21 @@ export class Line {
     for (const pipe of [...this.#pipes]) if (pipe.host === host) pipe.cut(fault === "dead");
   }
 
-  /** Returns the `WebSocket` and the `fetch` of a page, and a function that drops its connections. */
+  /** Lets all connections die without an event, as after a change of the network. New ones work. */
+  killConnections() {
+    for (const pipe of [...this.#pipes]) pipe.cut(true);
+  }
+
+  /** Lets all connections bring nothing more, while they still carry what the pages send. */
+  deafen() {
+    for (const pipe of this.#pipes) pipe.isHeard = false;
+  }
+
+  /** Returns the `WebSocket` and the `fetch` of a page, and functions that drop and cut its connections. */
   connect(page) {
     const own = new Set();
     const pipe = (host, onCut) => {
-      const made = this.#pipe(host, onCut, own);
+      const made = this.#pipe(host, onCut, own, page.run ?? ((act) => act()));
       own.add(made);
       return made;
     };
@@ -60,26 +79,30 @@ export class Line {
       WebSocket: this.#socketClass(page, pipe),
       fetch: (url, init) => this.#fetch(page, pipe, new URL(url), init),
       drop: () => own.forEach((made) => made.abandon()),
+      cut: () => own.forEach((made) => made.cut(false)),
     };
   }
 
   /** Returns one connection. Both of its directions keep their order. */
-  #pipe(host, onCut, own) {
-    const fault = (this.hosts[host] === "no cookies" ? null : this.hosts[host]) ?? this.fault;
+  #pipe(host, onCut, own, run) {
+    const kind = this.hosts[host];
+    const fault = (["no cookies", "stranger", "one frozen"].includes(kind) ? null : kind) ?? this.fault;
     this.sent.hosts.add(host);
-    let isDead = fault === "dead";
-    let isHeard = true;
+    let isDead = fault === "dead" || (kind === "one frozen" && this.#goesToFrozen());
     const direction = (isUp) => {
       let free = 0;
       return (act, bytes = 0) => {
         free = Math.max(free, this.#clock.now) + (this.fault === "slow" ? bytes / this.slowBytesPerMs : 0);
-        this.#clock.after(free + LATENCY_MS - this.#clock.now, () => !isDead && (isUp || isHeard) && ((this.sent[isUp ? "up" : "down"] += bytes), act()));
+        const arrive = () => !isDead && (isUp || pipe.isHeard) && ((this.sent[isUp ? "up" : "down"] += bytes), act());
+        this.#clock.after(free + this.latencyMs - this.#clock.now, isUp ? arrive : () => run(arrive));
       };
     };
     const done = () => (this.#pipes.delete(pipe), own.delete(pipe));
     const pipe = {
       host,
       fault,
+      cluster: kind === "stranger" ? this.stranger : this.#cluster,
+      isHeard: true,
       hasCookies: this.hosts[host] !== "no cookies",
       up: direction(true),
       down: direction(false),
@@ -88,22 +111,31 @@ export class Line {
       onGone: () => {},
       abandon: () => {
         done();
-        isHeard = false;
-        this.#clock.after(LATENCY_MS + 1, () => !isDead && ((isDead = true), pipe.onGone()));
+        pipe.isHeard = false;
+        this.#clock.after(this.latencyMs + 1, () => !isDead && ((isDead = true), pipe.onGone()));
       },
       cut: (isSilent, code) => {
         if (!done()) return;
         isDead = true;
         this.#clock.after(isSilent ? 75_000 : LATENCY_MS, () => pipe.onGone());
-        if (!isSilent) onCut(code);
+        if (!isSilent) run(() => onCut(code));
       },
     };
     this.#pipes.add(pipe);
     return pipe;
   }
 
+  /** As the shipped nginx, a balancer gives its frozen node every third request, and one in 5 s once the first has timed out. */
+  #goesToFrozen() {
+    const { now } = this.#clock;
+    const isAvoided = now > this.#frozenAt[0] + 12_000 && now < this.#frozenAt.at(-1) + 5000;
+    if (isAvoided || this.#count++ % 3 > 0) return false;
+    this.#frozenAt.push(now);
+    return true;
+  }
+
   #socketClass(page, makePipe) {
-    const [line, clock, cluster] = [this, this.#clock, this.#cluster];
+    const [line, clock, failures] = [this, this.#clock, this.#socketFailures];
     return class {
       static OPEN = 1;
       readyState = 0;
@@ -116,16 +148,23 @@ export class Line {
 
       constructor(url) {
         const { host, searchParams: query } = new URL(url);
+        const { count = 0, at = 0 } = failures[host] ?? {};
+        const delay = line.delaysSockets && count > 0 ? at + Math.min(60_000, 200 * 1.5 ** count) - clock.now : 0;
+        page.onAttempt("websocket", query, host);
+        if (delay > 0) clock.after(delay, () => this.readyState === 0 && this.#open(host, query));
+        else this.#open(host, query);
+      }
+
+      #open(host, query) {
         const pipe = (this.#pipe = makePipe(host, (code = 1006) => this.#end(code, "")));
         const cookie = pipe.hasCookies ? page.cookie() : undefined;
         const refuse = () => pipe.down(() => this.#end(1006, ""));
-        page.onAttempt("websocket", query, host);
         if (["down", "no upgrades", ...Object.keys(ANSWERS)].includes(pipe.fault)) refuse();
         else if (line.fault !== "silent upgrades") {
           if (line.fault === "short sockets") clock.after(200, () => pipe.cut(false, clock.now % 2 < 1 ? 1006 : 1000));
           pipe.up(() => {
-            this.#node = cluster.upgrade(query, cookie, {
-              open: () => pipe.down(() => ((this.readyState = 1), this.#ping(), this.onopen?.())),
+            this.#node = pipe.cluster.upgrade(query, cookie, {
+              open: () => pipe.down(() => ((this.readyState = 1), delete failures[host], this.#ping(), this.onopen?.())),
               frame: (data) => pipe.down(() => (page.onFrames(data), this.onmessage?.({ data })), data.length),
               close: (code, reason) => pipe.down(() => this.#end(code, reason)),
               refuse,
@@ -154,10 +193,12 @@ export class Line {
       close(code) {
         if (this.readyState === 1) this.#pipe.up(() => this.#node.close(code));
         this.readyState = 3;
-        this.#pipe.abandon();
+        this.#pipe?.abandon();
       }
 
       #end(code, reason) {
+        const { host } = this.#pipe;
+        if (code === 1006) failures[host] = { count: (failures[host]?.count ?? 0) + 1, at: clock.now };
         this.readyState = 3;
         this.#pipe.done();
         this.onclose?.({ code, reason });
@@ -190,7 +231,7 @@ export class Line {
       const [status, headers] = ANSWERS[pipe.fault] ?? [];
       if (pipe.fault === "down") pipe.down(() => pipe.cut(false));
       else if (status !== undefined) (client.head(status, headers), client.chunk(status === 200 ? "<p>\nSign in\n" : ""), client.end());
-      else pipe.up(() => (pipe.onGone = this.#cluster.request({ method, query, cookie, body }, client)), body.length);
+      else pipe.up(() => (pipe.onGone = pipe.cluster.request({ method, query, cookie, body }, client)), body.length);
       return undefined;
     });
   }

@@ -61,14 +61,16 @@ function brokenIn(story, reader, turn, isLast) {
   return null;
 }
 
-/** The handlers get the pushes of one session in the order of the calls, whatever their topics are. */
+/** The handlers get the pushes of one session and tab in the order of the calls, whatever their topics are. */
 export function checkOrder(story) {
   const calls = story.writes.map(({ text }) => text);
   const lastOfSession = new Map();
   for (const { session, text } of story.cluster.handled) {
-    const last = lastOfSession.get(session);
+    const { storage } = story.writes[calls.indexOf(text)].tab;
+    if (!lastOfSession.has(storage)) lastOfSession.set(storage, {});
+    const last = lastOfSession.get(storage)[session];
     if (calls.indexOf(text) < calls.indexOf(last)) story.broken("order", `"${text.slice(0, 12)}" is handled after "${last.slice(0, 12)}"`);
-    lastOfSession.set(session, text);
+    lastOfSession.get(storage)[session] = text;
   }
 }
 
@@ -90,6 +92,6 @@ export function checkOutcomes(story) {
     if (result === undefined && !tab.isGone) story.broken("outcome", `${name} is never settled`);
     else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
     else if (result && !result.error && !isUntold) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
-    else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100 && tab.isReloaded) story.broken("outcome", `${name} is lost by a reload`);
+    else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100) story.broken("outcome", `${name} is lost with its page`);
   }
 }

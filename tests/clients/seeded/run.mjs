@@ -1,14 +1,16 @@
 // The seeded run of the script and the hooks, against a stand-in for a cluster, in virtual time.
 //
-//   node seeded/run.mjs [--seeds 100] [--first 0] [--seed N] [--script FOLDER]
+//   node seeded/run.mjs [--seeds 100] [--first 0] [--seed N] [--only story|journey] [--script FOLDER]
 //
+// Each seed gives a `Story` of users and their rights, and a `Journey` of many tabs and nodes.
 // With `--seed`, it prints every step and frame of that run. `--script` names another script, such as a released one.
 
 import { readArguments, run } from "../support/clients.mjs";
 import { compile } from "./browser.mjs";
+import { Journey } from "./journey.mjs";
 import { Story } from "./story.mjs";
 
-const { named } = readArguments("seeded/run.mjs [--seeds 100] [--first 0] [--seed N] [--script FOLDER]", 0);
+const { named } = readArguments("seeded/run.mjs [--seeds 100] [--first 0] [--seed N] [--only story|journey] [--script FOLDER]", 0);
 const first = Number(named.seed ?? named.first ?? 0);
 const seeds = named.seed === undefined ? Number(named.seeds ?? 100) : 1;
 
@@ -17,16 +19,19 @@ await run(60_000 + 10_000 * seeds, async () => {
   const broken = {};
   let story;
   process.removeAllListeners("unhandledRejection").on("unhandledRejection", (/** @type {any} */ error) => story.broken("recovery", `unhandled: ${error?.stack}`));
+  const kinds = { story: (seed) => new Story(seed, script, named.script === undefined), journey: (seed) => new Journey(seed, script) };
   for (let seed = first; seed < first + seeds; seed += 1) {
-    story = new Story(seed, script, named.script === undefined);
-    await story.live().catch((error) => story.broken("recovery", error.stack));
-    const isFirstFailure = story.failures.size > 0 && Object.keys(broken).length === 0;
-    if (named.seed !== undefined || isFirstFailure) {
-      for (const { text, isDetail } of story.steps) if (!isDetail || named.seed !== undefined) console.error(text);
-    }
-    for (const [rule, how] of story.failures) {
-      console.error(`seed ${seed}: ${rule}: ${how.slice(0, 300)}`);
-      broken[rule] = (broken[rule] ?? 0) + 1;
+    for (const kind of named.only === undefined ? Object.keys(kinds) : [named.only]) {
+      story = kinds[kind](seed);
+      await story.live().catch((error) => story.broken("recovery", error.stack));
+      const isFirstFailure = story.failures.size > 0 && Object.keys(broken).length === 0;
+      if (named.seed !== undefined || isFirstFailure) {
+        for (const { text, isDetail } of story.steps) if (!isDetail || named.seed !== undefined) console.error(text);
+      }
+      for (const [rule, how] of story.failures) {
+        console.error(`seed ${seed}, ${kind}: ${rule}: ${how.slice(0, 300)}`);
+        broken[rule] = (broken[rule] ?? 0) + 1;
+      }
     }
   }
   if (Object.keys(broken).length > 0) throw new Error(`of ${seeds} seeds, so many break each rule: ${JSON.stringify(broken)}`);

@@ -163,8 +163,8 @@ export class Story {
       }],
       "page back": [2, (tab, reader) => reader && !setup.hasReact && this.#pageBack(tab, reader)],
       "hide or show": [2, (tab) => setup.hasReact && tab.readers.length > 0 && this.#hide(tab, dice.pick(tab.readers))],
-      reload: [1, (tab) => ((tab.isReloaded = true), this.#open(this.#close(tab).storage, tab.readers))],
-      "open or close a tab": [1, (tab) => (this.tabs.length < 2 ? this.#open(this.browser.openTab()) : this.#abandon(tab))],
+      reload: [1, (tab) => this.#open(this.#close(tab).storage, tab.readers)],
+      "open or close a tab": [1, (tab) => (this.tabs.length < 2 ? this.#open(this.browser.openTab()) : this.#close(tab))],
       "sign in": [2, () => this.#signIn(dice.pick(["ana", "bob", ""]), dice.chance(0.4))],
       "the token cannot be renewed": [1, () => setup.hasTokens && !this.#isTokenStuck && ((this.#stuckUntil = this.tokenUntil()), (this.#isTokenStuck = true))],
       "parameters hang": [1, (tab) => (tab.hangsNext = true)],
@@ -216,12 +216,6 @@ export class Story {
     this.tabs.push(tab);
     this.#shownAt = this.clock.now;
     for (const { topic, history } of readers) this.#subscribe(tab, topic, history);
-  }
-
-  /** Closes a tab for good. What it has stored waits until a new tab takes it. */
-  #abandon(closed) {
-    this.#close(closed);
-    for (const { tab } of this.writes) if (tab.storage === closed.storage) tab.isReloaded = false;
   }
 
   #close(tab) {

@@ -16,7 +16,6 @@ export class Tab {
   board = { status: "loading" };
   isGone = false;
   goneAt = Infinity;
-  isReloaded = false;
   #story;
   #page;
   #sockets = [];

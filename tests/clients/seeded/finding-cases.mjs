@@ -1,0 +1,154 @@
+// Known cases of how a page finds a node. `cases.mjs` runs them on each transport.
+
+import assert from "node:assert/strict";
+import { Dice } from "./clock.mjs";
+import { Cluster } from "./cluster.mjs";
+
+const hosts = (count) => Array.from({ length: count }, (_, at) => `site:${at + 1}`);
+const urls = (names) => names.map((host) => `http://${host}`);
+
+export const FINDING_A_NODE = {
+  async "a page whose own node was scaled away comes back at once, each time"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["site", "site:2"]));
+    const { client } = await open();
+    line.setHost("site", "down");
+    await clock.pass(5000);
+    line.setHost("site", "dead");
+    for (let cut = 0; cut < 5; cut += 1) {
+      line.setHost("site:2", null);
+      await clock.pass(300);
+      assert.deepEqual([cut, client.state, client.url], [cut, "connected", "http://site:2/live?"]);
+      await clock.pass(10_000);
+    }
+  },
+
+  async "the one ready node among sixteen silent ones is found within 5 s"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(hosts(16)));
+    for (const ready of ["site", "site:1", "site:9", "site:16"]) {
+      line.hosts = {};
+      const { client, unload } = await open();
+      line.setHost("site", "down");
+      for (const host of ["site", ...hosts(16)]) line.hosts[host] = host === ready ? null : "dead";
+      await clock.pass(5000);
+      assert.deepEqual([ready, client.state], [ready, "connected"]);
+      unload();
+    }
+  },
+
+  async "a client whose attempts are answered or refused at once asks no more often than a released one"({ open, clock, cluster, line, browser, released }) {
+    cluster.setNodes(urls(["site", "site:2", "site:3"]));
+    const countRequests = async () => {
+      line.hosts = {};
+      const { attempts, probes, client, unload } = await open();
+      for (const fault of [null, "down"]) await (clock.pass(5000).then(() => line.setHost("site", fault)));
+      await clock.pass(5000);
+      assert.equal(client.state, "connected");
+      unload();
+      return attempts.length + probes.length;
+    };
+    const now = await countRequests();
+    browser.useScript(released);
+    assert.equal(now, await countRequests());
+  },
+
+  async "a drain to a URL that is silent or not wanted costs little"({ open, clock, cluster, line }) {
+    line.hosts.hidden = "dead";
+    for (const discover of [false, true]) {
+      const { client, unload } = await open({ discover });
+      cluster.sendAway(1001, "go to http://hidden");
+      await clock.pass(discover ? 2500 : 300);
+      assert.deepEqual([client.state, line.sent.hosts.has("hidden")], ["connected", discover]);
+      unload();
+    }
+  },
+
+  async "a guest joins no other cluster, not even one of an earlier version"({ open, clock, cluster, line, browser }) {
+    browser.cookie = undefined;
+    cluster.admitsGuests = true;
+    cluster.setNodes(urls(["site:2"]));
+    for (const id of ["another", null]) {
+      line.hosts = {};
+      line.stranger = Object.assign(new Cluster(clock, new Dice(2), id), { admitsGuests: true });
+      const { client, heard, unload } = await open();
+      line.setHost("site:2", "stranger");
+      line.setHost("site", "down");
+      client.push("ours");
+      await clock.pass(200_000);
+      line.setHost("site", null);
+      await clock.pass(5000);
+      assert.deepEqual([id, line.stranger.handled, heard], [id, [], ["ours"]]);
+      unload();
+    }
+  },
+
+  async "nodes of an earlier version are found too"({ open, clock, cluster, line }) {
+    cluster.id = undefined;
+    cluster.setNodes(urls(hosts(3)));
+    const { client } = await open();
+    line.set("down");
+    await clock.pass(200_000);
+    Object.assign(line, { fault: null, hosts: { site: "dead", "site:1": "dead", "site:2": "down" } });
+    await clock.pass(5000);
+    assert.equal(client.state, "connected");
+  },
+
+  async "a user with a token gets a new session on another host at once"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["other"]));
+    const { client } = await open({ parameters: () => ({ user: "ana" }) });
+    line.setHost("site", "down");
+    cluster.forgetSessions();
+    await clock.pass(1000);
+    assert.equal(client.state, "connected");
+  },
+
+  async "a cookie that does not reach another host is named at once"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["other"]));
+    for (const isBound of [false, true]) {
+      line.hosts = { other: "no cookies" };
+      cluster.bindsSessions = isBound;
+      const { client, errors, unload } = await open({ parameters: () => (isBound ? { user: "ana" } : {}) });
+      line.setHost("site", "down");
+      await clock.pass(1000);
+      assert.match(String(errors), /other does not recognize the client.*Domain/);
+      await clock.pass(4000);
+      assert.equal(client.state, isBound ? "connected" : "reconnecting");
+      unload();
+    }
+  },
+
+  async "each dead line is noticed within 10 s of a push or a look"({ open, clock, cluster, line }) {
+    const { client, heard, fire } = await open();
+    const reasons = [() => client.push("m"), () => fire("visibilitychange"), () => fire("offline")];
+    for (const kill of [() => line.killConnections(), () => line.deafen()]) {
+      for (const [at, doubt] of [...reasons, ...reasons].entries()) {
+        kill();
+        cluster.publish("/live", `missed ${clock.now}`);
+        const { message } = cluster.log("/live").at(-1);
+        doubt();
+        await clock.pass(10_000);
+        assert.ok(heard.includes(message), `doubt ${at}`);
+      }
+    }
+  },
+
+  async "pushes get past a frozen node behind a balancer within 15 s, and stay past it"({ open, clock, line }) {
+    const { client, heard } = await open();
+    line.setHost("site", "one frozen");
+    for (let count = 0; count < 75; count += 1) {
+      client.push(String(count));
+      await clock.pass(2000);
+      assert.ok(heard.length >= count - 6, `${heard.length} of ${count} pushes are back`);
+    }
+  },
+
+  async "a line with long round trips is only slow"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(hosts(3)));
+    for (const latencyMs of [700, 2000, 4000]) {
+      line.latencyMs = latencyMs;
+      const { client, hellos, attempts, unload } = await open();
+      await clock.pass(2 * latencyMs);
+      assert.deepEqual([latencyMs, client.state, hellos.length, new Set(attempts).size], [latencyMs, "connected", 1, 1]);
+      unload();
+    }
+  },
+};

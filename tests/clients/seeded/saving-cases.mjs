@@ -1,0 +1,193 @@
+// Known cases of what pages save, and of what becomes of it when they close.
+
+import assert from "node:assert/strict";
+import { BOARD, reduce } from "./board.mjs";
+
+const SAVED = { persist: "chat" };
+
+export const SAVING = {
+  async "changes that are written into a tunnel are saved once, in order"({ open, clock, cluster, line }) {
+    const list = (await open()).client.follow(BOARD, reduce);
+    await clock.pass(1000);
+    line.set("dead");
+    const versions = [];
+    for (const text of ["a", "b", "c"]) await (list.change(text).then(({ version }) => versions.push(version)), clock.pass(3000));
+    await clock.pass(210_000);
+    line.set(null);
+    await clock.pass(6000);
+    assert.deepEqual([versions, list.state.map(({ text }) => text)], [[1, 2, 3], ["a", "b", "c"]]);
+    assert.equal(cluster.runs.length, 3);
+  },
+
+  async "an open page, or else the next one, sends what a closed tab has left"({ open, clock, line, handled }) {
+    for (const staysOpen of [true, false]) {
+      const [first, second] = [await open(SAVED), await open(SAVED)];
+      line.set("down");
+      for (const [page, text] of [[first, "1"], [second, "2"], [first, "3"]]) await (page.client.push(text), clock.pass(100));
+      second.unload();
+      if (!staysOpen) first.unload();
+      await clock.pass(5000);
+      line.set(null);
+      const last = staysOpen ? first : await open(SAVED);
+      last.client.push("4");
+      await clock.pass(5000);
+      assert.deepEqual(handled().slice(-4), ["ana: 1", "ana: 2", "ana: 3", "ana: 4"]);
+      last.unload();
+    }
+  },
+
+  async "a push whose tab closes before the acknowledgement is handled once"({ open, clock, handled }) {
+    const [first, second] = [await open(SAVED), await open(SAVED)];
+    second.client.push("last words");
+    second.unload();
+    await clock.pass(10_000);
+    assert.deepEqual([handled(), first.client.pending], [["ana: last words"], 0]);
+  },
+
+  async "what a closed tab has left waits for its own user"({ open, clock, line, handled }) {
+    const as = (user) => open({ ...SAVED, parameters: () => ({ user }) });
+    const [, closed] = [await as("bob"), await as("ana")];
+    line.set("down");
+    closed.client.push("hers");
+    closed.unload();
+    line.set(null);
+    await clock.pass(20_000);
+    assert.deepEqual(handled(), []);
+    await as("ana");
+    await clock.pass(5000);
+    assert.deepEqual(handled(), ["ana: hers"]);
+  },
+
+  async "a sign-out removes what all tabs have saved"({ open, clock, line, browser }) {
+    const [first, second] = [await open(SAVED), await open(SAVED)];
+    line.set("down");
+    second.client.push("secret");
+    await clock.pass(100);
+    second.unload();
+    first.client.renew({ forget: true });
+    await clock.pass(100);
+    assert.doesNotMatch(browser.storage.text, /secret|key of ana/);
+  },
+
+  async "a new tab beside an open one starts fresh, and the next visit continues the last page"({ open, clock, cluster }) {
+    const first = await open(SAVED);
+    (await open(SAVED)).unload();
+    cluster.publish("/live", "read");
+    await clock.pass(1000);
+    const third = await open(SAVED);
+    third.unload();
+    first.unload();
+    cluster.publish("/live", "missed");
+    assert.deepEqual([third.heard, (await open(SAVED)).heard], [[], ["missed"]]);
+  },
+
+  async "a page that the Back button restores reads again, or reports a gap"({ open, clock, cluster }) {
+    const got = [];
+    const reading = { onMessage: (text) => void got.push(text), onGap: ({ topic }) => got.push(`gap in ${topic}`) };
+    const first = await open({ ...SAVED, ...reading });
+    first.client.subscribe("/project/a", reading);
+    await clock.pass(1000);
+    first.cache();
+    const second = await open(SAVED, first.tab);
+    second.client.subscribe("/project/a");
+    for (const topic of ["/live", "/project/a"]) cluster.publish(topic, `meanwhile in ${topic}`);
+    await clock.pass(10_000);
+    second.cache();
+    first.restore();
+    await clock.pass(1000);
+    assert.deepEqual(got, ["gap in /live", "meanwhile in /project/a"]);
+  },
+
+  async "a page that comes back from a page without the script goes on"({ open, clock, cluster }) {
+    const page = await open({ ...SAVED, onGap: () => assert.fail("a gap") });
+    page.cache();
+    cluster.publish("/live", "meanwhile");
+    await clock.pass(10_000);
+    page.restore();
+    await clock.pass(1000);
+    assert.deepEqual([page.heard, page.errors], [["meanwhile"], []]);
+  },
+
+  async "a database that the browser has closed is opened again"({ open, clock, line, browser, handled }) {
+    const page = await open(SAVED);
+    line.set("down");
+    page.client.push("before");
+    await clock.pass(100);
+    browser.storage.closeDatabase();
+    page.client.push("after");
+    line.set(null);
+    await clock.pass(5000);
+    page.unload();
+    await clock.pass(200_000);
+    await open(SAVED);
+    assert.deepEqual([handled(), page.errors], [["ana: before", "ana: after"], []]);
+  },
+
+  async "what the pages of a released script have saved is sent"({ open, clock, line, browser, cluster, released }) {
+    const current = browser.useScript(released);
+    const pages = [await open(SAVED), await open(SAVED)];
+    const lists = pages.map(({ client }) => client.follow(BOARD, reduce));
+    await clock.pass(1000);
+    line.set("dead");
+    pages.forEach(({ client }, at) => (client.push(`push ${at}`), lists[at].change(`change ${at}`)));
+    await clock.pass(1000);
+    for (const page of pages) page.unload();
+    line.set(null);
+    browser.useScript(current);
+    const { client } = await open(SAVED);
+    assert.deepEqual(cluster.runs.map(({ text }) => text), ["push 0", "change 0", "push 1", "change 1"]);
+    assert.equal(client.session, pages[0].client.session);
+  },
+
+  async "a sender gets its own line after its only node has restarted"({ open, clock, cluster, line }) {
+    cluster.unkept.add("/project/unkept");
+    const got = [];
+    const channel = (await open()).client.subscribe("/project/unkept", { onMessage: (text) => void got.push(text) });
+    await clock.pass(1000);
+    line.set("down");
+    cluster.forgetSessions();
+    channel.push("mine");
+    await clock.pass(1000);
+    line.set(null);
+    await clock.pass(5000);
+    assert.deepEqual(got, ["mine"]);
+  },
+
+  async "a page without persist ends its session, even if the browser has closed the connection first"({ open, clock, cluster, line }) {
+    for (const transport of ["websocket", "sse", "long-polling"]) {
+      const { client, unload } = await open({ transports: [transport] });
+      line.setHost("site", null);
+      await clock.pass(5);
+      unload();
+      await clock.pass(1000);
+      assert.deepEqual([transport, cluster.isOpen(client.session)], [transport, false]);
+    }
+  },
+
+  async "tabs that do not run give up their turns"({ open, clock, cluster, browser }) {
+    browser.hasBroadcasts = true;
+    const pages = [];
+    while (pages.length < 6) pages.push(await open({ transports: ["sse"] }));
+    await clock.pass(10_000);
+    for (const page of pages.slice(1)) page.freeze();
+    await clock.pass(3000);
+    for (let count = 1; count <= 30; count += 1) {
+      cluster.publish("/live", "m");
+      await clock.pass(1000);
+      assert.equal(pages[0].heard.length, count);
+    }
+  },
+
+  async "ten tabs fail over twice within 5 s, although the browser delays WebSockets"({ open, clock, cluster, line }) {
+    line.delaysSockets = true;
+    cluster.setNodes(["http://site", "http://site:2"]);
+    const pages = [];
+    while (pages.length < 10) pages.push(await open());
+    for (const host of ["site", "site:2"]) {
+      line.hosts = {};
+      line.setHost(host, "down");
+      await clock.pass(5000);
+      assert.deepEqual(new Set(pages.map(({ client }) => client.state)), new Set(["connected"]));
+    }
+  },
+};
