@@ -346,9 +346,14 @@ export interface SharedState<Value, Change> {
   /** Resolves once the state is first loaded with its `rows`, or `close` is called. Rejects if it is refused. */
   readonly ready: Promise<void>;
   /**
-   * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer. While the
-   * client is offline, the change waits, with `persist` also across a reload. It is taken back, and this rejects, if it is
-   * refused, if the handler fails or takes 30 s, if the session ends after it was sent, or after `timeout` ms.
+   * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer.
+   *
+   * A change is a push. It waits while the client is offline, and is sent again until a node has stored it, also in a new
+   * session. With `persist`, a later or another page of the same user sends it too. So the handler may get it twice, with
+   * the same `push_id()`.
+   *
+   * It is taken back, and this rejects, if it is refused, if the handler fails or takes 30 s, or after `timeout` ms. That
+   * also happens if a node had stored it, and the session ended before the answer came. If it was committed, it reappears.
    */
   change<Answer = { version: number }>(change: Change, options?: { timeout?: number }): Promise<Answer>;
   /**
