@@ -24,6 +24,7 @@ export async function outliveNodes(host, { start, open, write }) {
   let node = await start();
   const page = await open(`http://${host}:${node.port}`);
   await nodeOf(page, "1 node");
+  assert.equal(await page.getByText("This page has moved").isVisible(), false);
   const movedMs = [];
   for (const round of [1, 2]) {
     const next = await start();
@@ -42,6 +43,7 @@ export async function outliveNodes(host, { start, open, write }) {
 
     assert.equal(await nodeOf(page, "1 node"), id);
     await showsOnce(page, texts);
+    await linkTo(page, next).waitFor();
     await other.close();
     node = next;
   }
@@ -50,8 +52,8 @@ export async function outliveNodes(host, { start, open, write }) {
 }
 
 /**
- * Freezes the node of a page, and lets that page and one of another node write. Then thaws the node.
- * Returns how long the move took.
+ * Freezes the node of a page, and lets that page and one of another node write. Then thaws the node, kills it, and follows
+ * the page's link. Returns how long the move took.
  * @param {Example} example
  */
 export async function outliveHang({ start, open, write }) {
@@ -77,6 +79,9 @@ export async function outliveHang({ start, open, write }) {
   for (const reader of [page, other]) await showsOnce(reader, texts);
 
   await first.kill();
+  await linkTo(page, second).click();
+  await page.waitForURL((url) => url.port === String(second.port));
+  await page.locator("h1").waitFor();
   await Promise.all([page.close(), other.close(), second.kill()]);
   assert.ok(movedMs <= HANG_LIMIT_MS, `the move took ${movedMs} ms`);
   return movedMs;
@@ -108,8 +113,13 @@ export async function outliveRestart({ start, open, write }) {
   await write(page, texts[2]);
   await shows(later, texts[2]);
   await showsOnce(page, texts);
+  assert.equal(await page.getByText("This page has moved").isVisible(), false);
   await later.close();
   return { page, node };
+}
+
+function linkTo(page, node) {
+  return page.locator(`[role="status"] a[href$=":${node.port}"]`);
 }
 
 async function showsOnce(page, texts) {

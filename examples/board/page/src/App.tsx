@@ -27,16 +27,23 @@ async function post(path: string, body: string, limitMs = REQUEST_LIMIT_MS) {
 export function App() {
   // Each tab has its own user, so that one browser can show two people.
   const [user, setUser] = useState<User | null>(() => JSON.parse(sessionStorage.getItem("user") ?? "null"));
+  // The origin of the last connection. It outlasts a sign-out, because only a page from there may be able to sign in.
+  const [origin, setOrigin] = useState(location.origin);
 
   function become(next: User | null) {
     sessionStorage.setItem("user", JSON.stringify(next));
     setUser(next);
   }
 
-  return user ? <SignedIn user={user} onSignOut={() => become(null)} /> : <SignIn onUser={become} />;
+  return (
+    <>
+      {origin !== location.origin && <p className="moved" role="status">This page has moved. To reload it or to sign in, open <a href={origin}>{origin}</a>.</p>}
+      {user ? <SignedIn user={user} onOrigin={setOrigin} onSignOut={() => become(null)} /> : <SignIn onUser={become} />}
+    </>
+  );
 }
 
-function SignedIn({ user, onSignOut }: { user: User; onSignOut: () => void }) {
+function SignedIn({ user, onOrigin, onSignOut }: { user: User; onOrigin: (origin: string) => void; onSignOut: () => void }) {
   const tokenRef = useRef<Token | null>(null);
 
   /** The client calls this for each connection, and before its token expires. */
@@ -53,6 +60,7 @@ function SignedIn({ user, onSignOut }: { user: User; onSignOut: () => void }) {
   return (
     <ExosphereProvider url="/live" options={{ json: true, parameters }}>
       <SpareToken refresh={user.refresh} tokenRef={tokenRef} />
+      <WatchOrigin onOrigin={onOrigin} />
       <Board topic="/board/launch" user={user.name} onSignOut={onSignOut} />
     </ExosphereProvider>
   );
@@ -73,6 +81,19 @@ function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObjec
     void renew();
     return () => void (isWanted = false);
   }, [client, connection, refresh, tokenRef]);
+  return null;
+}
+
+/** Reports where the page is connected. The address bar still names the node that served it. */
+function WatchOrigin({ onOrigin }: { onOrigin: (origin: string) => void }) {
+  const client = useClient();
+  const connection = useConnection();
+  useEffect(() => {
+    if (!client || connection !== "connected") return undefined;
+    const report = () => void (client.url && onOrigin(new URL(client.url).origin));
+    report();
+    return client.on("move", report);
+  }, [client, connection, onOrigin]);
   return null;
 }
 

@@ -88,6 +88,13 @@ async function twice() {
     await eventually("each token of the dead nodes has expired", () => refuses(node.url, token));
     await write(page, "With a new token");
     await page.waitForSelector('.app[data-version="7"]');
+    await page.getByText("Sign out").click();
+    await enter(page, "Another name", "bob");
+    await page.getByText("The server does not answer.").waitFor();
+    await page.getByRole("link").click();
+    await page.getByText("This page has moved").waitFor({ state: "detached" });
+    await enter(page, "Another name", "bob");
+    await page.getByText("With a new token").waitFor();
     await page.close();
     await node.kill();
   }

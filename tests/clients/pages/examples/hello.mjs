@@ -1,10 +1,10 @@
-// The page of the example `hello`, on a phone, and through kills of its nodes.
+// The page of the example `hello`, on a phone, and through kills, a hang and a restart of its nodes.
 //
 //   node pages/examples/hello.mjs PROGRAM [--chromium PATH]
 
 import assert from "node:assert/strict";
 import { post, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { outliveNodes } from "../../support/failover.mjs";
+import { outliveHang, outliveNodes, outliveRestart } from "../../support/failover.mjs";
 import { gateway, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
@@ -37,13 +37,25 @@ await run(300_000, async () => {
   await node.kill();
 
   const movedMs = [...await survives(browser, "127.0.0.1"), ...await survives(browser, "localhost")];
+  const pastHangMs = await outliveHang(exampleIn(browser));
+  const restarted = await outliveRestart(exampleIn(browser));
+  await restarted.page.getByText("Messages may be missing here.").waitFor();
   await browser.close();
-  return { movedMs };
+  return { movedMs, pastHangMs };
 });
 
 async function survives(browser, host) {
-  const { page, node, movedMs } = await outliveNodes(host, {
-    start: () => startNode(process.argv[2]),
+  const { page, node, movedMs } = await outliveNodes(host, exampleIn(browser));
+  assert.equal(await page.getByText("Messages may be missing").count(), 0);
+  await page.close();
+  await node.kill();
+  return movedMs;
+}
+
+/** @returns {import("../../support/failover.mjs").Example} */
+function exampleIn(browser) {
+  return {
+    start: (port) => startNode(process.argv[2], port === undefined ? undefined : [`127.0.0.1:${port}`]),
     async open(url) {
       const opened = await browser.newPage();
       opened.setDefaultTimeout(TIMEOUT);
@@ -51,8 +63,5 @@ async function survives(browser, host) {
       return opened;
     },
     write: (writer, text) => writer.fill("input", text).then(() => writer.keyboard.press("Enter")),
-  });
-  await page.close();
-  await node.kill();
-  return movedMs;
+  };
 }
