@@ -293,7 +293,7 @@ impl TopicLog {
                 break; // An earlier message must go first, and is not sorted yet.
             }
             let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
-            let may_go = age >= self.limits.floor || self.is_crowded();
+            let may_go = age >= self.limits.floor.min(self.limits.unread_for) || self.is_crowded();
             if is_settled && (entry.is_past || stable.covers(entry.id)) && may_go {
                 self.settle_oldest(ledger);
             } else if age >= self.limits.unread_for {

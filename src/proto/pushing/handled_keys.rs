@@ -33,7 +33,7 @@ impl HandledKeys {
             (run, numbers.start..open.min().unwrap_or(numbers.end))
         });
         let is_handled = |name: &Arc<str>| !open.contains(&&PushKey::Named(Arc::clone(name)));
-        let named = named.rev().cloned().filter(is_handled).take(MAX_NAMED);
+        let named = named.rev().filter(|name| is_handled(name)).take(MAX_NAMED).cloned();
         Self { runs: runs.collect(), named: named.collect() }
     }
 

@@ -117,6 +117,17 @@ fn unread_messages_expire_and_count_as_lost() {
 }
 
 #[test]
+fn a_message_that_all_have_does_not_expire_before_the_floor() {
+    let begin = start();
+    let mut kept = Kept::new(10, 4, begin);
+    let unread_for = LogLimits::default().floor / 2;
+    kept.0.limits.unread_for = unread_for;
+    assert!(kept.trim(Some(3), 4, begin + unread_for));
+    let tally = kept.0.accounting().stored;
+    assert_eq!((tally.acknowledged, tally.expired), (3, 1));
+}
+
+#[test]
 fn every_message_is_counted_by_how_it_ended() {
     let begin = start();
     let mut kept = Kept::new(6, 7, begin);
