@@ -200,9 +200,8 @@ fn admit(
     {
         debug!(%error, "cannot set the TCP options of a client's connection");
     }
-    #[cfg(target_os = "linux")]
     if peer.ip().to_canonical().is_loopback() {
-        let _ = socket.set_tcp_user_timeout(Some(LOCAL_USER_TIMEOUT)); // Else the shorter one applies.
+        wait_for_proxy(&stream);
     }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
     let idle = slots.idle();
@@ -449,7 +448,20 @@ fn configure(socket: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the settings that probe a silent connection after a minute, and close it after two.
+/// Lets the peer of a connection leave data unacknowledged for as long as a proxy needs. Only TCP has such a limit.
+fn wait_for_proxy(io: &dyn std::any::Any) {
+    let secure = io.downcast_ref::<tokio_rustls::server::TlsStream<TcpStream>>();
+    let stream = secure.map(|secure| secure.get_ref().0).or_else(|| io.downcast_ref());
+    #[cfg(target_os = "linux")]
+    if let Some(stream) = stream {
+        // On failure, the shorter limit applies.
+        let _ = SockRef::from(stream).set_tcp_user_timeout(Some(PROXY_USER_TIMEOUT));
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = stream;
+}
+
+/// Returns the settings that probe a silent connection after a minute. On Linux, it is closed 20 s later.
 fn keepalive() -> TcpKeepalive {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
     #[cfg(target_os = "linux")]
@@ -484,10 +496,10 @@ const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long sent data may stay unacknowledged by the client's TCP.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same on loopback, where no line can die. A proxy there frees its buffer in large steps, so its window may stay
-/// closed for long while a slow client reads.
+/// The same for a proxy, and on loopback, where no line can die. A proxy frees its buffer in large steps, so its window
+/// may stay closed for long while a slow client reads.
 #[cfg(target_os = "linux")]
-const LOCAL_USER_TIMEOUT: Duration = Duration::from_secs(75);
+const PROXY_USER_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a connection may be silent before the client's TCP is probed.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 #[cfg(target_os = "linux")]

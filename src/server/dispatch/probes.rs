@@ -62,7 +62,7 @@ impl Server {
             }
         };
         // Each client would otherwise hold an idle connection to each node that it has probed.
-        if parts.version < Version::HTTP_2 && !has_passed_proxy(parts) {
+        if parts.version < Version::HTTP_2 && !has_passed_proxy(&parts.headers) {
             responses::end_connection(&mut response);
         }
         response

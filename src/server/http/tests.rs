@@ -459,3 +459,31 @@ async fn only_connections_that_arrive_after_the_listener_is_configured_inherit_i
     assert_eq!(late.tcp_keepalive_time().unwrap(), KEEPALIVE);
     assert_eq!(late.tcp_keepalive_interval().unwrap(), KEEPALIVE_INTERVAL);
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_request_through_a_proxy_gives_its_connection_more_time() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    configure(&SockRef::from(&listener)).unwrap();
+    for (header, expected) in [("X-Other", USER_TIMEOUT), ("X-Forwarded-For", PROXY_USER_TIMEOUT)] {
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let socket = SockRef::from(&stream).try_clone().unwrap();
+        let context = Context {
+            tasks: Tasks::default(),
+            limits: HttpLimits::default(),
+            idle: SOON,
+            leaving: CancellationToken::new(),
+            kept: None,
+            incidents: Incidents::default(),
+        };
+        let service = Responder::new(async |_: Request<Incoming>| Ok(responses::done()));
+        let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{header}: 192.0.2.1\r\n\r\n");
+        client.write_all(head.as_bytes()).await.unwrap();
+        tokio::select! {
+            _ = version1::serve(stream, service, &context) => panic!("the connection has ended"),
+            first = client.read_u8() => assert_eq!(first.unwrap(), b'H'),
+        }
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(expected), "{header}");
+    }
+}

@@ -41,7 +41,10 @@ use super::{
     responses,
     watched::Watched,
 };
-use crate::{base::clock, server::signals::Alarm};
+use crate::{
+    base::clock,
+    server::{request::local::has_passed_proxy, signals::Alarm},
+};
 
 /// The smallest limit that hyper accepts for its buffers, in bytes.
 const MIN_BUFFER_BYTES: usize = 8192;
@@ -138,6 +141,9 @@ fn lending(
         let may_ask = can_lend_to(&request);
         let is_kept_by_client = is_kept(request.headers());
         handover.activity.begin_answer();
+        if has_passed_proxy(request.headers()) {
+            handover.activity.note_proxy();
+        }
         let answer = service.call(request);
         let handover = Arc::clone(&handover);
         async move {

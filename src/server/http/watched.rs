@@ -24,6 +24,8 @@ pub(super) struct Activity {
     is_answering: AtomicBool,
     /// How many requests have been answered.
     answered: AtomicUsize,
+    /// True once a request has shown that the peer is a proxy.
+    is_proxied: AtomicBool,
 }
 
 impl Activity {
@@ -47,6 +49,11 @@ impl Activity {
         self.is_answering.store(true, Relaxed);
     }
 
+    /// Notes that the peer is a proxy. The connection gets a proxy's timeout before the answer is written.
+    pub(super) fn note_proxy(&self) {
+        self.is_proxied.store(true, Relaxed);
+    }
+
     /// Notes that the answer has ended.
     pub(super) fn end_answer(&self) {
         self.has_read.store(false, Relaxed);
@@ -61,13 +68,14 @@ pub(crate) struct Watched<IO> {
     io: IO,
     unread: Bytes,
     activity: Arc<Activity>,
+    waits_for_proxy: bool,
 }
 
 impl<IO> Watched<IO> {
     /// Creates a connection that notes reads and writes in `activity`. The writer must flush
     /// whenever it has written everything that it had.
     pub(super) fn new(io: IO, unread: Bytes, activity: Arc<Activity>) -> Self {
-        Self { io, unread, activity }
+        Self { io, unread, activity, waits_for_proxy: false }
     }
 
     /// Returns the connection and all bytes that were received but not processed: first `read`, from the HTTP
@@ -79,6 +87,16 @@ impl<IO> Watched<IO> {
             (false, false) => [read, self.unread].concat().into(),
         };
         (self.io, unread)
+    }
+}
+
+impl<IO: 'static> Watched<IO> {
+    fn begin_write(&mut self) {
+        self.activity.is_flushed.store(false, Relaxed);
+        if !self.waits_for_proxy && self.activity.is_proxied.load(Relaxed) {
+            self.waits_for_proxy = true;
+            super::wait_for_proxy(&self.io);
+        }
     }
 }
 
@@ -107,13 +125,13 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Watched<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Watched<IO> {
+impl<IO: AsyncWrite + Unpin + 'static> AsyncWrite for Watched<IO> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.activity.is_flushed.store(false, Relaxed);
+        self.begin_write();
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
 
@@ -122,7 +140,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Watched<IO> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.activity.is_flushed.store(false, Relaxed);
+        self.begin_write();
         Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
 

@@ -1,6 +1,6 @@
 //! Recognizes clients on the node's own machine, which may use all of its nodes without a setting.
 
-use http::{Extensions, header, request::Parts};
+use http::{Extensions, HeaderMap, header, request::Parts};
 
 use super::negotiation::name;
 use crate::{hub::Hub, proto::Vantage, server::Parameters};
@@ -41,13 +41,13 @@ pub(in crate::server) fn vantage_of(request: &Parts, hub: &Hub) -> Option<Vantag
     Some(host.map_or(Vantage::Remote, |host| hub.public_urls().read().vantage(host)))
 }
 
-pub(in crate::server) fn has_passed_proxy(request: &Parts) -> bool {
-    FORWARDED.iter().any(|name| request.headers.contains_key(*name))
+pub(in crate::server) fn has_passed_proxy(headers: &HeaderMap) -> bool {
+    FORWARDED.iter().any(|name| headers.contains_key(*name))
 }
 
 /// Returns the host and port that a request names, unless it has passed a proxy.
 fn direct_host(request: &Parts) -> Option<&str> {
-    if has_passed_proxy(request) {
+    if has_passed_proxy(&request.headers) {
         return None;
     }
     match request.headers.get(header::HOST) {
