@@ -45,7 +45,7 @@ pub(crate) use request::{
     allowed_origin::AllowedOrigin,
     client_version::ClientVersion,
     cluster_id::ClusterId,
-    cookies::Cookies,
+    cookies::{CookieDomain, Cookies},
     host::Hosts,
     negotiation::{Negotiation, NegotiationError, Purpose, TrackingId},
     origin::Origin,

@@ -3,6 +3,7 @@
 mod address;
 mod authentication;
 mod authorization;
+mod cookies;
 mod settings;
 mod state;
 mod swappable;
@@ -42,7 +43,7 @@ use crate::{
     license::{License, PublicKey},
     proto,
     proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
-    server::{Admission, ClusterId, Cookies, Reception, Server, Slots},
+    server::{Admission, Server, Slots},
 };
 
 /// The longest name of a cluster, in bytes.
@@ -56,7 +57,7 @@ pub struct Builder {
     pub(crate) mesh: MeshConfig,
     pub(crate) admission: Admission,
     gate: Gate,
-    gives_cookies: bool,
+    cookies: cookies::CookieSettings,
     routes: Table,
     pub(super) limits: Limits,
     core: proto::CoreLimits,
@@ -86,7 +87,7 @@ impl Builder {
             mesh,
             admission,
             gate: Gate::default(),
-            gives_cookies: false,
+            cookies: cookies::CookieSettings::default(),
             routes,
             limits,
             core: proto::CoreLimits::default(),
@@ -249,30 +250,6 @@ impl Builder {
         if !is_allowed {
             self.admission.switched_off.push(transport);
         }
-        self
-    }
-
-    /// Sets whether the node gives browsers a cookie that binds their sessions to them. Defaults to false.
-    ///
-    /// The cookie identifies the browser. It is sealed with a key that every node of the cluster derives
-    /// from the cluster's secret. With certificates, you must therefore set a secret to
-    /// [seal](Security::sealing) with. A session that began with a request with a cookie is found only by
-    /// requests with the same cookie, even if others know its id.
-    ///
-    /// A client without a cookie gets one with the answer that begins its session. This first session is
-    /// not bound, because the client may be a program, or a page, whose requests carry no cookies. If the
-    /// client sends the cookie from then on, its next session is bound.
-    ///
-    /// Scripts cannot read the cookie (`HttpOnly`), and the browser forgets it when its windows are closed.
-    /// Pages of the same site send it. Pages of other sites send it only over TLS, and only if
-    /// [`allow_origin`](Self::allow_origin) has named an origin. Such pages must then make requests with
-    /// credentials on every transport that they use (`withCredentials`, `credentials: "include"`).
-    /// Otherwise they lose their sessions when they change the transport.
-    ///
-    /// If two tabs come without a cookie at the same time, one cookie replaces the other. The tab whose
-    /// cookie was replaced begins a new session when it comes back.
-    pub fn browser_cookies(mut self, are_given: bool) -> Self {
-        self.gives_cookies = are_given;
         self
     }
 
@@ -488,7 +465,7 @@ impl Builder {
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
-        let reception = reception(&mesh, self.gives_cookies, &self.admission)?;
+        let reception = self.cookies.into_reception(&mesh, &self.admission)?;
         *hub.public_urls().write() = PublicUrls::of_cluster(reception.cluster_id.as_str().into());
         tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
         hub.start_probes(span.clone());
@@ -550,22 +527,6 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
     let secret = secret.map_or(cluster.as_bytes(), |key| key);
     hub.gate().user_keys.get_or_init(|| crate::hub::UserKeys::new(secret));
     Ok(mesh)
-}
-
-/// Returns the part of the server that reads and gives cookies.
-fn reception(
-    mesh: &Mesh,
-    gives_cookies: bool,
-    admission: &Admission,
-) -> Result<Arc<Reception>, StartError> {
-    let are_foreign = admission.origins.iter().any(|origin| origin != "*");
-    // Cookies are read even if this node gives none, because another node may have given them.
-    let cookies = Cookies::new(mesh.cookie_keys(), are_foreign);
-    if gives_cookies && cookies.is_none() {
-        return Err(StartError::NothingToSeal { what: "browser cookies" });
-    }
-    let cluster_id = ClusterId::new(mesh.cluster(), mesh.cookie_keys());
-    Ok(Arc::new(Reception { cookies, gives_cookies, cluster_id }))
 }
 
 fn log_started(node: &Node) {

@@ -57,6 +57,14 @@ pub enum StartError {
         /// The host.
         host: String,
     },
+    /// The domain for cookies is not a host name.
+    #[error(
+        "invalid cookie domain {domain:?}: expected a name without scheme and port, such as chat.example"
+    )]
+    InvalidCookieDomain {
+        /// The domain.
+        domain: String,
+    },
     /// Two routes cannot be told apart, or one is malformed.
     #[error(transparent)]
     InvalidRoute(#[from] InvalidRoute),

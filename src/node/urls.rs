@@ -16,6 +16,7 @@ impl Node {
         let inner = Arc::downgrade(&self.inner);
         let mut rosters = self.inner.mesh.roster();
         hub.public_urls().write().handle_roster(&rosters.borrow_and_update());
+        self.inner.server.check_cookie_hosts();
         self.inner.hub.tasks().spawn(Span::current(), async move {
             let follow = async {
                 while rosters.changed().await.is_ok() {
@@ -24,9 +25,9 @@ impl Node {
                     let roster = rosters.borrow_and_update().clone();
                     hub.tell_cluster(&roster).await;
                     let ports = hub.public_urls().read().page_ports();
-                    if let Some(inner) = inner.upgrade()
-                        && inner.mesh.announcement().page_ports != ports
-                    {
+                    let Some(inner) = inner.upgrade() else { continue };
+                    inner.server.check_cookie_hosts();
+                    if inner.mesh.announcement().page_ports != ports {
                         inner.mesh.announce(|own| own.page_ports = ports).await;
                     }
                 }

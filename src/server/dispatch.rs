@@ -22,6 +22,7 @@ use super::{
         poller::{Begun, Connection, Lost, Poller, Polls},
     },
     request::{
+        failover::FailoverCheck,
         local::{PageOfPeer, vantage_of},
         negotiation::{is_probe, is_upgrade},
         preflight::answer_preflight,
@@ -59,6 +60,7 @@ pub(crate) struct Server {
     reception: Arc<Reception>,
     polls: Arc<Polls>,
     waiting: Waiting,
+    failover: FailoverCheck,
     span: Span,
 }
 
@@ -89,6 +91,7 @@ impl Server {
             reception,
             polls,
             waiting: Waiting::default(),
+            failover: FailoverCheck::default(),
             span,
         }
     }
@@ -96,6 +99,15 @@ impl Server {
     /// Returns the rules for which clients may connect.
     pub(crate) fn admission(&self) -> &Admission {
         &self.admission
+    }
+
+    /// Warns if the cookies that this node gives cannot reach all public URLs.
+    pub(crate) fn check_cookie_hosts(&self) {
+        if let Some(cookies) = &self.reception.cookies
+            && self.reception.gives_cookies
+        {
+            self.failover.check_cookies(cookies, &self.hub);
+        }
     }
 
     /// Answers a request.
@@ -194,6 +206,9 @@ impl Server {
         let applicant = self.identify(parts, Some(&path), added).await?;
         negotiation.holder = applicant.holder().clone();
         negotiation.vantage = vantage_of(parts, &self.hub);
+        if is_connecting && negotiation.vantage.is_some() {
+            self.failover.check_page(parts, &self.admission.origins, &self.hub);
+        }
         if negotiation.purpose == Purpose::Close {
             return self.close(&negotiation, &applicant, &path).await;
         }
@@ -429,7 +444,9 @@ impl Server {
             _ => self.answer_whole(poll, negotiation).await?,
         };
         responses::name_session(&mut response, session);
-        self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+        if negotiation.series.is_none() {
+            self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+        }
         Ok(response)
     }
 

@@ -6,6 +6,7 @@ pub(super) mod client_version;
 pub(super) mod cluster_id;
 pub(super) mod content;
 pub(super) mod cookies;
+pub(super) mod failover;
 pub(super) mod history_terms;
 pub(super) mod host;
 pub(super) mod local;

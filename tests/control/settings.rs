@@ -236,6 +236,7 @@ fn with_everything(place: &Place) -> Builder {
         .allow_host("chat.example")
         .subprotocol("chat.v2")
         .browser_cookies(true)
+        .cookie_domain("chat.example")
         .public_url("https://a.chat.example")
         .socket_io(SocketIo::new())
         .inbox(History::default())

@@ -18,6 +18,7 @@ mod every;
 mod fleeting;
 #[cfg(feature = "client")]
 mod history;
+mod hosts;
 mod pages;
 mod polls;
 mod posts;

@@ -28,6 +28,7 @@ const SETTINGS: &[[&str; 4]] = &[
     ["clients", "allow_host", "Hosts", "any; on loopback only localhost and IP addresses"],
     ["clients", "subprotocol", "Subprotocols", "any"],
     ["clients", "browser_cookies", "Browser cookies", "off"],
+    ["clients", "cookie_domain", "Domain of browser cookies", "the host alone"],
     ["clients", "public_url", "Public URL", "none"],
     ["clients", "socket_io", "Socket.IO", "off"],
     ["topics", "history", "Histories", "none"],
@@ -120,7 +121,8 @@ impl Builder {
         shown.set("transport", admission.transports().map(Transport::name));
         shown.set("allow_origin", &admission.origins);
         shown.set("allow_host", admission.hosts.allowed());
-        shown.set("browser_cookies", self.gives_cookies.then_some("on"));
+        shown.set("browser_cookies", self.cookies.are_given.then_some("on"));
+        shown.set("cookie_domain", &self.cookies.domain);
         let streams_for = self.retention.streams_for.unwrap_or(KEPT.kept_for);
         shown.add("streams_kept_for", format!("{streams_for:?}"));
         shown.set("store", self.store.iter().map(|path| path.display()));

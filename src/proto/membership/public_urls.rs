@@ -101,6 +101,11 @@ impl PublicUrls {
         })
     }
 
+    /// Returns the URLs that clients on any machine learn.
+    pub(crate) fn remote(&self) -> impl Iterator<Item = &str> {
+        self.urls.iter().map(String::as_str).filter(|url| loopback_port(url).is_none())
+    }
+
     /// Returns whether a node on this machine has served a page of this origin. That node may be dead.
     pub(crate) fn is_page_of_peer(&self, origin: &str) -> bool {
         loopback_port(origin).is_some_and(|port| {

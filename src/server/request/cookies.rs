@@ -21,6 +21,35 @@ pub(crate) struct Cookies {
     seals: Vec<Seal>,
     /// True if pages of other sites may be clients.
     is_for_other_sites: bool,
+    /// The domain whose hosts all get the cookie. Without one, only the host that has given it does.
+    domain: Option<CookieDomain>,
+}
+
+/// The value of a cookie's `Domain`, in lower case.
+#[derive(Clone, Debug)]
+pub(crate) struct CookieDomain(String);
+
+impl CookieDomain {
+    /// Returns `None` unless the text is a host name. Browsers ignore a dot before it.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let name = text.strip_prefix('.').unwrap_or(text);
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        name.split('.').all(is_label).then(|| Self(name.to_ascii_lowercase()))
+    }
+
+    /// Returns whether a browser sends the cookie to a host, which is in lower case.
+    pub(super) fn covers(&self, host: &str) -> bool {
+        host.strip_suffix(&self.0).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    }
+}
+
+impl fmt::Display for CookieDomain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 /// A key that signs cookies.
@@ -58,23 +87,37 @@ impl Cookies {
     /// its cookies. Returns `None` if there are no keys.
     pub(crate) fn new(keys: &[[u8; 32]], is_for_other_sites: bool) -> Option<Self> {
         let seals = keys.iter().map(|key| Seal::new(key)).collect();
-        (!keys.is_empty()).then_some(Self { seals, is_for_other_sites })
+        (!keys.is_empty()).then_some(Self { seals, is_for_other_sites, domain: None })
+    }
+
+    pub(crate) fn with_domain(self, domain: Option<CookieDomain>) -> Self {
+        Self { domain, ..self }
+    }
+
+    pub(super) fn domain(&self) -> Option<&CookieDomain> {
+        self.domain.as_ref()
     }
 
     /// Returns the browser that sent these headers, if they have a valid cookie of this cluster.
     pub(crate) fn read(&self, headers: &HeaderMap) -> Option<BrowserId> {
         let cookies = headers.get_all(header::COOKIE).into_iter();
-        let mut pairs =
+        let pairs =
             cookies.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
-        pairs.find_map(|pair| {
+        let mut browsers = pairs.filter_map(|pair| {
             let (name, value) = pair.trim().split_once('=')?;
             self.seals.iter().find(|seal| seal.name == name)?.open(value)
-        })
+        });
+        // Browsers send older cookies first. This host's own from before may differ from the domain's.
+        if self.domain.is_some() { browsers.next_back() } else { browsers.next() }
     }
 
     /// Returns the value of `Set-Cookie` for a browser that has no cookie.
     pub(crate) fn fresh(&self, is_secure: bool) -> HeaderValue {
-        let browser = BrowserId::from_bits(Uuid::new_v4().as_u128());
+        self.of(BrowserId::from_bits(Uuid::new_v4().as_u128()), is_secure)
+    }
+
+    /// Returns the value of `Set-Cookie` for this browser.
+    pub(super) fn of(&self, browser: BrowserId, is_secure: bool) -> HeaderValue {
         // A browser accepts a cookie from another site only over TLS.
         let reach = match (is_secure, self.is_for_other_sites) {
             (true, true) => "; SameSite=None; Secure",
@@ -82,7 +125,10 @@ impl Cookies {
             (false, _) => "; SameSite=Lax",
         };
         let seal = &self.seals[0];
-        let cookie = format!("{}={}; Path=/; HttpOnly{reach}", seal.name, seal.seal(browser));
+        let domain =
+            self.domain.as_ref().map(|domain| format!("; Domain={domain}")).unwrap_or_default();
+        let cookie =
+            format!("{}={}{domain}; Path=/; HttpOnly{reach}", seal.name, seal.seal(browser));
         HeaderValue::try_from(cookie).expect("a cookie is ASCII")
     }
 }

@@ -32,20 +32,24 @@ impl Reception {
         Applicant::new(Arc::clone(request), address, browser)
     }
 
-    /// Adds a cookie to the answer that begins a session, unless the browser has one.
+    /// Adds a cookie to the answer that begins a session, unless the browser has one. A request does not show whether
+    /// its cookie is for one host only, so a cookie with a domain is given again, with the same id.
     pub(in crate::server) fn offer_cookie(
         &self,
         response: &mut Response<Body>,
         request: &Parts,
         holder: &Holder,
     ) {
-        let is_due = self.gives_cookies && holder.browser.is_none();
-        if let Some(cookies) = self.cookies.as_ref().filter(|_| is_due) {
-            let slot = request.extensions.get::<Slot>();
-            let is_secure =
-                slot.is_some_and(|slot| slot.is_secure) || Origin::is_secure(&request.headers);
-            response.headers_mut().append(header::SET_COOKIE, cookies.fresh(is_secure));
-        }
+        let Some(cookies) = self.cookies.as_ref().filter(|_| self.gives_cookies) else { return };
+        let slot = request.extensions.get::<Slot>();
+        let is_secure =
+            slot.is_some_and(|slot| slot.is_secure) || Origin::is_secure(&request.headers);
+        let cookie = match holder.browser {
+            None => cookies.fresh(is_secure),
+            Some(browser) if cookies.domain().is_some() => cookies.of(browser, is_secure),
+            Some(_) => return,
+        };
+        response.headers_mut().append(header::SET_COOKIE, cookie);
     }
 }
 
