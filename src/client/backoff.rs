@@ -1,52 +1,40 @@
-//! Chooses the node to connect to next, and how long to wait before that.
+//! Decides how long the client waits before it connects again.
 //!
 //! The client also connects again to renew its credential, before the node ends the connection.
 
-use std::{
-    num::NonZeroUsize,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use crate::proto::dice::Dice;
 
-/// The backoff of a client. It tries the nodes in turn, and waits longer in each round.
+/// The waits of a client, which double with each round of its URLs that fails.
 #[derive(Debug)]
 pub(super) struct Backoff {
-    nodes: NonZeroUsize,
-    /// The index of the node to dial next.
-    next: usize,
-    /// How many attempts have failed since one succeeded.
+    /// How many URLs the application has given.
+    urls: usize,
+    /// How many attempts have failed since a connection has proved stable.
     failed: usize,
 }
 
 impl Backoff {
-    /// How long the client waits between attempts in the first round, before jitter.
+    /// The first wait, before jitter.
     pub(super) const SHORTEST: Duration = Duration::from_millis(50);
 
-    /// How long the client waits at most, before jitter.
-    pub(super) const LONGEST: Duration = Duration::from_secs(5);
+    /// The longest time from the beginning of one round to that of the next, unless the client is turned away.
+    pub(super) const LONGEST: Duration = Duration::from_secs(4);
+
+    /// The longest wait after a 429 that names no time, before jitter.
+    pub(super) const LONGEST_LIMITED: Duration = Duration::from_secs(5);
 
     /// The longest wait after credentials were refused. Short enough to retry before the session expires.
     pub(super) const LONGEST_REFUSED: Duration = Duration::from_secs(30);
 
-    pub(super) const fn new(nodes: NonZeroUsize) -> Self {
-        Self { nodes, next: 0, failed: 0 }
+    pub(super) const fn new(urls: usize) -> Self {
+        Self { urls, failed: 0 }
     }
 
-    /// Handles the failure of an attempt or a connection. Returns how long to wait before the next attempt,
-    /// which is `longest` at most.
-    pub(super) fn handle_failure(&mut self, longest: Duration, dice: &mut Dice) -> Duration {
-        let rounds = u32::try_from(self.failed / self.nodes).unwrap_or(u32::MAX);
+    /// Counts the end of a connection, or a failure at one of the application's URLs.
+    pub(super) const fn handle_failure(&mut self) {
         self.failed = self.failed.saturating_add(1);
-        self.next = (self.next + 1) % self.nodes;
-        let longer = Self::SHORTEST.saturating_mul(2_u32.saturating_pow(rounds));
-        dice.shorten(longer.min(longest))
-    }
-
-    /// Adds a redirect's target to the rotation, after the `listed` nodes, and makes it the next to dial.
-    pub(super) fn add_next(&mut self, listed: NonZeroUsize) {
-        self.nodes = listed.saturating_add(1);
-        self.next = listed.get();
     }
 
     /// Resets the backoff after a connection has proved stable.
@@ -54,14 +42,16 @@ impl Backoff {
         self.failed = 0;
     }
 
-    /// Returns the node to connect to next, by its place in the list.
-    pub(super) const fn node(&self) -> usize {
-        self.next
+    /// Returns the wait between two rounds. The longest ones have little jitter, so that the rounds stay rare.
+    pub(super) fn pause(&self, dice: &mut Dice) -> Duration {
+        let longest = Self::LONGEST * 3 / 4 + dice.shorten(Self::LONGEST / 4);
+        self.wait(Self::LONGEST * 2, dice).min(longest)
     }
 
-    /// Returns whether every node has failed since the last successful connection.
-    pub(super) const fn has_tried_all(&self) -> bool {
-        self.failed >= self.nodes.get()
+    /// Returns the wait after the last failure, which is `longest` at most.
+    pub(super) fn wait(&self, longest: Duration, dice: &mut Dice) -> Duration {
+        let rounds = u32::try_from(self.failed.saturating_sub(1) / self.urls).unwrap_or(u32::MAX);
+        dice.shorten(Self::SHORTEST.saturating_mul(2_u32.saturating_pow(rounds)).min(longest))
     }
 }
 
@@ -127,35 +117,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_added_node_is_dialed_next_and_then_joins_the_rotation() {
-        let listed = NonZeroUsize::new(2).unwrap();
-        let (mut backoff, mut dice) = (Backoff::new(listed), Dice::new(1));
-        for _another in 0..2 {
-            backoff.add_next(listed);
-            for node in [2, 0, 1, 2, 0] {
-                assert_eq!(backoff.node(), node);
-                backoff.handle_failure(Backoff::LONGEST, &mut dice);
-            }
-        }
-    }
-
-    #[test]
-    fn the_wait_doubles_with_each_round_of_the_nodes() {
-        let mut backoff = Backoff::new(NonZeroUsize::new(3).unwrap());
+    fn the_pause_doubles_with_each_round_of_the_urls() {
+        let mut backoff = Backoff::new(3);
         let mut dice = Dice::new(1);
-        let mut nodes = Vec::new();
         for round in 0..10 {
             for _ in 0..3 {
-                nodes.push(backoff.node());
-                let wait = backoff.handle_failure(Backoff::LONGEST, &mut dice);
+                backoff.handle_failure();
+                let pause = backoff.pause(&mut dice);
                 let longest = (Backoff::SHORTEST * (1 << round)).min(Backoff::LONGEST);
-                assert!((longest / 2..longest).contains(&wait), "{wait:?} in round {round}");
+                assert!((longest / 2..longest).contains(&pause), "{pause:?} in round {round}");
             }
         }
-        assert_eq!(nodes[..4], [0, 1, 2, 0]);
-        assert!(backoff.has_tried_all());
         backoff.handle_success();
-        assert!(!backoff.has_tried_all());
-        assert!(backoff.handle_failure(Backoff::LONGEST, &mut dice) < Backoff::SHORTEST);
+        assert!(backoff.pause(&mut dice) < Backoff::SHORTEST);
     }
 }

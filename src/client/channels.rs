@@ -110,6 +110,8 @@ struct Open {
     readonly: Option<String>,
     /// True until the node has said whether that still holds.
     is_outdated: bool,
+    /// True from the beginning of a new session until that is in the topic.
+    is_rejoining: bool,
 }
 
 /// What the application asks for.
@@ -200,6 +202,15 @@ impl Channels {
         self.asked.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
     }
 
+    pub(super) fn is_rejoining(&self, name: &str) -> bool {
+        self.open(name).is_some_and(|open| open.is_rejoining)
+    }
+
+    pub(super) fn is_any_rejoining(&self) -> bool {
+        let is_rejoining = |state: &State| matches!(state, State::Open(open) if open.is_rejoining);
+        self.all.values().any(|channel| is_rejoining(&channel.state))
+    }
+
     fn is_reopening(&self) -> bool {
         self.all.iter().any(|(name, channel)| channel.accepted.is_some() && self.is_opening(name))
     }
@@ -222,6 +233,9 @@ impl Channels {
             channel.drop_held();
             channel.is_due = true;
             channel.is_joined = false;
+            if let State::Open(open) = &mut channel.state {
+                open.is_rejoining = true;
+            }
         }
     }
 
@@ -486,7 +500,14 @@ impl Channel {
                 let page = page.filter(|_| *history > 0);
                 let start = page.as_ref().map_or(&position, |page| &page.start).clone();
                 let is_outdated = self.is_due;
-                self.state = State::Open(Open { session, position, start, readonly, is_outdated });
+                self.state = State::Open(Open {
+                    session,
+                    position,
+                    start,
+                    readonly,
+                    is_outdated,
+                    is_rejoining: false,
+                });
                 self.forget(&mut inbox.seen);
                 if let Some(page) = page {
                     self.deliver_history(&page, inbox);
@@ -494,6 +515,7 @@ impl Channel {
             }
             State::Open(open) => {
                 open.readonly = readonly;
+                open.is_rejoining = false;
                 open.is_outdated &= self.is_due;
                 // If messages follow the gap, the node has sent it before them.
                 if mem::replace(&mut open.session, session) != session

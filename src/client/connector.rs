@@ -70,6 +70,8 @@ pub(super) struct Address {
     certified: Option<ServerName<'static>>,
     /// The user and the password of the URL, as an `Authorization` header.
     basic: Option<HeaderValue>,
+    /// The id of the cluster that has named this address. A node of another cluster refuses requests with it.
+    cluster_id: Option<HeaderValue>,
 }
 
 impl Address {
@@ -103,7 +105,7 @@ impl Address {
             _ => uri.port_u16().ok_or_else(invalid)?,
         };
         let authority = format!("{host}:{port}");
-        Ok(Self { uri, authority, certified, basic })
+        Ok(Self { uri, authority, certified, basic, cluster_id: None })
     }
 
     /// Returns the addresses of the host.
@@ -135,6 +137,20 @@ impl Address {
         };
         let moved = Self::parse(&url).ok().filter(|moved| moved.has_origin_of(self))?;
         Some(Self { uri: moved.uri, ..self.clone() })
+    }
+
+    /// Returns this address as one that a cluster has named.
+    pub(super) fn named_by(&self, cluster_id: Option<&str>) -> Self {
+        Self { cluster_id: cluster_id.and_then(|id| id.parse().ok()), ..self.clone() }
+    }
+
+    /// Returns the address for a probe. It has no password, and not the application's query, which may hold a token.
+    pub(super) fn of_probe(&self) -> Self {
+        let target = format!("{}?{}={PROBE}", self.uri.path(), postman::HEADER);
+        let mut parts = self.uri.clone().into_parts();
+        parts.path_and_query = target.parse().ok();
+        let uri = Uri::from_parts(parts).unwrap_or_else(|_| self.uri.clone());
+        Self { uri, basic: None, ..self.clone() }
     }
 
     pub(super) fn has_origin_of(&self, other: &Self) -> bool {
@@ -393,6 +409,9 @@ impl Connector {
             HeaderMap::from_iter(address.basic.clone().map(|basic| (AUTHORIZATION, basic)));
         headers.extend(credentials.clone());
         headers.insert(postman::HEADER, HeaderValue::from(u16::from(postman::VERSION)));
+        if let Some(id) = &address.cluster_id {
+            headers.insert(postman::CLUSTER_ID, id.clone());
+        }
         for (name, value) in own {
             if let Some(value) = value {
                 headers.insert(*name, HeaderValue::from_str(value).map_err(io::Error::other)?);
@@ -403,16 +422,20 @@ impl Connector {
 }
 
 pub(super) const TRACKING_ID: &str = "X-Atmosphere-tracking-id";
+pub(super) const PROBE: &str = "probe";
 pub(super) const POSITION: &str = "X-Exosphere-Position";
 
 /// Returns whether to fall back to polling after a WebSocket upgrade failed with this status.
 ///
 /// Proxies without WebSocket support return various statuses, or forward a plain request. But 401 means that
-/// the credentials are refused, and 429 and 503 that no node accepts the client now.
+/// the credentials are refused, 421 that the node is of another cluster, and 429 and 503 that no node accepts the client now.
 fn may_poll(status: StatusCode) -> bool {
     !matches!(
         status,
-        StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        StatusCode::UNAUTHORIZED
+            | StatusCode::MISDIRECTED_REQUEST
+            | StatusCode::TOO_MANY_REQUESTS
+            | StatusCode::SERVICE_UNAVAILABLE
     )
 }
 

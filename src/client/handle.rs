@@ -310,7 +310,7 @@ impl ClientBuilder {
     }
 
     /// Sets after how long a silence the client pings its node. If the node is silent for as long
-    /// again, the client looks for another one.
+    /// again, the client looks for another one. After a push, it does that within 10 s in any case.
     ///
     /// Defaults to 5 s. This time matters only for nodes that are suspended or cut off: the client
     /// notices at once if the node's process is gone. Each idle client costs one ping in this time.
@@ -421,7 +421,7 @@ impl ClientBuilder {
 
     /// Connects to the first node that answers, and begins a session there.
     ///
-    /// Each node is tried once, until it is silent for 3 s. After that has succeeded, the client reconnects by
+    /// Each node is tried once, until it is silent for 3 s, or for 1.5 s while another one is ready. After that has succeeded, the client reconnects by
     /// itself, however long that takes.
     ///
     /// # Errors

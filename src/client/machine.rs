@@ -5,9 +5,9 @@
 //!            poll_dial            handle_open             hello
 //!   Waiting -----------> Dialing -------------> Greeting --------> Live
 //!      ^                    |                      |                |
-//!      |   handle_lost, or not within CONNECT_WITHIN                |
+//!      |   handle_lost, overtaken, or silent for too long           |
 //!      +--------------------+----------------------+                |
-//!      |   handle_lost, or silent for two heartbeats                |
+//!      |   handle_lost, or silent for too long                      |
 //!      +------------------------------------------------------------+
 //!
 //!   any --- closed by the node for good ---> Ended
@@ -19,21 +19,24 @@
 //! A second hello may arrive if the connection continues on another node.
 
 mod frames;
+mod liveness;
 mod losses;
+mod sending;
 
 use std::{
     ops::Range,
     time::{Duration, Instant},
 };
 
+use self::liveness::Liveness;
 use super::{
     backoff::Renewal,
     channels::Channels,
     connector::Address,
-    errors::{ConnectError, SubscribeError},
+    errors::ConnectError,
     handle::ConnectionState,
     inbox::{ConnectionNumber, Event, ReceiveQueue},
-    nodes::Nodes,
+    nodes::{Nodes, Rejection},
     outbox::{Outbox, Ticket},
     owner::{Owner, Written},
     progress::WaitClock,
@@ -45,10 +48,7 @@ use crate::{
     proto::{
         CloseCode, Position,
         dice::Dice,
-        wire::{
-            channels::Envelope,
-            postman::{FromClient, FromNode},
-        },
+        wire::postman::{FromClient, FromNode},
     },
 };
 
@@ -92,6 +92,8 @@ pub(super) struct Machine {
     /// The fleeting message to send next. A newer one replaces it.
     fleeting: Option<Message>,
     fleeting_sent: u64,
+    /// The last request with which the client has tested its polls.
+    test: Option<PushKey>,
     dice: Dice,
 }
 
@@ -104,19 +106,11 @@ enum State {
     /// There is a connection, but the node has not identified itself.
     Greeting { until: Instant },
     /// The node has identified itself.
-    Live { since: Instant, heard: Instant, ping: Ping },
+    Live { since: Instant, liveness: Liveness },
     /// The node has ended the session. Nothing changes any more.
     Ended,
     /// The application has ended the session. Nothing changes any more.
     Closed,
-}
-
-/// The state of the ping to a silent node.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Ping {
-    NotNeeded,
-    Due,
-    Sent,
 }
 
 /// The settings of a client.
@@ -175,7 +169,7 @@ impl Machine {
             channels: Channels::default(),
             lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
-            nodes: Nodes::new(config.nodes.clone()),
+            nodes: Nodes::new(config.nodes.clone(), now),
             wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
             lost: String::new(),
@@ -187,6 +181,7 @@ impl Machine {
             gave_up: None,
             fleeting: None,
             fleeting_sent: 0,
+            test: None,
             dice,
         }
     }
@@ -195,6 +190,13 @@ impl Machine {
     pub(super) fn dial_until(&mut self, end: Instant) {
         if let State::Dialing { until } = &mut self.state {
             *until = end;
+        }
+    }
+
+    /// Handles the beginning of an attempt on the network, once the application has given its credentials.
+    pub(super) fn handle_dialing(&mut self, now: Instant) {
+        if matches!(self.state, State::Dialing { .. }) {
+            self.nodes.race.handle_progress(now);
         }
     }
 
@@ -207,12 +209,8 @@ impl Machine {
 
     /// Records that the node has sent something, which proves that it is alive.
     pub(super) fn handle_heard(&mut self, now: Instant) {
-        if let State::Live { since, heard, ping } = &mut self.state {
-            *heard = now;
-            *ping = Ping::NotNeeded;
-            if now.duration_since(*since) >= Self::STABLE_AFTER {
-                self.nodes.reset();
-            }
+        if let State::Live { liveness, .. } = &mut self.state {
+            *liveness = Liveness::new(now);
         }
     }
 
@@ -220,6 +218,7 @@ impl Machine {
     pub(super) fn handle_bytes(&mut self, now: Instant) {
         if let State::Dialing { until } | State::Greeting { until } = &mut self.state {
             *until = now + Self::CONNECT_WITHIN;
+            self.nodes.race.handle_progress(now);
         }
         self.handle_heard(now);
         self.wait_clock.handle_receiving(true, now);
@@ -234,7 +233,17 @@ impl Machine {
     /// Handles a text frame of the node.
     pub(super) fn handle_text(&mut self, text: &str, now: Instant) {
         self.handle_heard(now);
+        self.read_text(text, now);
+    }
+
+    /// Does the same for a frame that proves nothing about the connection, because it has answered a post.
+    pub(super) fn read_text(&mut self, text: &str, now: Instant) {
         match (FromNode::decode(text), &self.state) {
+            (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), State::Greeting { .. })
+                if self.nodes.may_be_stranger(cluster.as_ref()) =>
+            {
+                self.handle_lost(&"a learned node does not show that it is of this cluster", now);
+            }
             (Ok(Some(FromNode::Hello { user, resumed: false, .. })), State::Greeting { .. })
                 if self.nodes.is_unproven() && !self.owner.expects(user.as_deref()) =>
             {
@@ -270,21 +279,19 @@ impl Machine {
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         match &mut self.state {
-            State::Dialing { until } | State::Greeting { until } if *until <= now => {
-                self.handle_lost(&"the node does not answer", now);
+            State::Dialing { until } | State::Greeting { until } => {
+                if *until <= now || self.nodes.overtake(now) {
+                    self.handle_rejected(Rejection::SILENCE, &"the node does not answer", now);
+                }
             }
             // While the client does not read, it cannot know that the node is silent.
-            State::Live { heard, .. } if self.inbox.is_full() => *heard = now,
-            State::Live { heard, .. } if *heard + self.heartbeat * 2 <= now => {
-                self.handle_lost(&"the node is silent", now);
+            State::Live { .. } if self.inbox.is_full() => self.handle_heard(now),
+            State::Live { liveness, .. } if liveness.dead_at(self.heartbeat) <= now => {
+                self.handle_rejected(Rejection::SILENCE, &"the node is silent", now);
                 self.gave_up = Some(now); // A frozen node may still read the last poll.
             }
-            State::Live { heard, ping: ping @ Ping::NotNeeded, .. }
-                if *heard + self.heartbeat <= now =>
-            {
-                *ping = Ping::Due;
-            }
-            _ => {}
+            State::Live { liveness, .. } => liveness.handle_timeout(self.heartbeat, now),
+            State::Waiting { .. } | State::Ended | State::Closed => {}
         }
         if self.is_live() {
             self.outbox.handle_timeout(&mut self.dice, self.wait_clock.read(now));
@@ -308,7 +315,7 @@ impl Machine {
             self.disown(writes, now);
         }
         self.channels.handle_renewal();
-        self.nodes.reset();
+        self.nodes.reset(now);
         self.refusal = None;
         self.reconnect(now);
     }
@@ -334,6 +341,7 @@ impl Machine {
         match self.state {
             State::Live { .. } => {
                 self.renewal.begin();
+                self.nodes.reset(now);
                 self.state = State::Waiting { until: now };
             }
             State::Dialing { .. } | State::Greeting { .. } => self.is_outdated = true,
@@ -400,7 +408,7 @@ impl Machine {
                 self.state = State::Dialing { until: now + Self::CONNECT_WITHIN };
                 self.is_outdated = false;
                 Some(Dial {
-                    address: self.nodes.current().clone(),
+                    address: self.nodes.take_next(),
                     session: self.session_to_continue(),
                     position: self.position(),
                 })
@@ -409,72 +417,15 @@ impl Machine {
         }
     }
 
-    /// Returns what to send next.
-    pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
-        let State::Live { ping, .. } = &mut self.state else { return None };
-        if *ping == Ping::Due {
-            *ping = Ping::Sent;
-            return Some(Transmit::Ping);
-        }
-        self.sync_channels(now);
-        loop {
-            match self.poll_frame(now)? {
-                // The handler of an earlier version would take it for a message to the client's own path.
-                FromClient::Push { key, message, .. }
-                    if self.lacks_channels && Envelope::is_one(&message) =>
-                {
-                    let error = SubscribeError::OldNode.to_string();
-                    self.handle_frame(FromNode::Refused { key, error }, now);
-                }
-                frame => return Some(Transmit::Frame(frame)),
-            }
-        }
-    }
-
-    /// Tells the node what has changed in the channels.
-    pub(super) fn sync_channels(&mut self, now: Instant) {
-        if self.lacks_channels {
-            self.channels.handle_old_node();
-        } else if self.session.is_some() {
-            self.channels.sync(&mut self.questions, &self.inbox.seen, now);
-        }
-    }
-
-    fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
-        let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
-        if self.owner.unnamed().is_some() {
-            return passed;
-        }
-        if let Some(request) = self.channels.reopening_request() {
-            return passed.or_else(|| self.questions.poll_transmit(Some(request)));
-        }
-        passed
-            .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
-            .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
-            .or_else(|| self.questions.poll_transmit(None))
-            .or_else(|| self.poll_fleeting())
-    }
-
-    fn poll_fleeting(&mut self) -> Option<FromClient> {
-        let message = self
-            .fleeting
-            .take()
-            .filter(|message| !self.lacks_channels || !Envelope::is_one(message))?;
-        self.fleeting_sent += 1;
-        // The key must be unique within the session: nodes of earlier versions take the message for a push.
-        let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());
-        Some(FromClient::Fleeting { key, message })
-    }
-
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) or [`poll_dial`](Self::poll_dial).
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
-            State::Waiting { until } | State::Dialing { until } | State::Greeting { until } => {
-                Some(until)
+            State::Waiting { until } => Some(until),
+            State::Dialing { until } | State::Greeting { until } => {
+                Some(self.nodes.race.overtakes_at().map_or(until, |at| at.min(until)))
             }
-            State::Live { heard, ping, .. } => {
-                let beats = if ping == Ping::NotNeeded { 1 } else { 2 };
-                let silent = heard + self.heartbeat * beats;
+            State::Live { ref liveness, .. } => {
+                let silent = liveness.poll_timeout(self.heartbeat);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);

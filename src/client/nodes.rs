@@ -1,53 +1,60 @@
 //! Chooses the node to dial: one of the application's own, or one that the cluster has named.
 //!
-//! The own nodes and the target of a drain take turns, with a [`Backoff`]. Each time that all of them have failed, the
-//! client makes a *detour*: it tries the learned nodes, without a pause.
+//! The client makes one attempt at a time, in *rounds*, with a [`Backoff`] between them. The first round has the node
+//! of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the learned ones
+//! are probed. An address that a drain names or that the [`Race`] finds is dialed out of turn.
+
+mod race;
 
 use std::{
     collections::VecDeque,
-    mem,
-    num::NonZeroUsize,
     time::{Duration, Instant},
 };
 
+pub(super) use self::race::{Probed, Race};
 use super::{backoff::Backoff, connector::Address};
 use crate::proto::{dice::Dice, wire::postman::ClusterView};
 
 /// The nodes that a client knows.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// The application's URLs, and then the target of the last drain.
     own: Vec<Address>,
-    listed: NonZeroUsize,
-    backoff: Backoff,
     pub(super) discovers: bool,
-    learned: VecDeque<Address>,
-    detour: Option<Detour>,
+    learned: Vec<Address>,
+    /// The target of the last drain.
+    heir: Option<Address>,
+    cluster_id: Option<String>,
+    size: Option<usize>,
+    /// The node that the client is connected to, or has dialed last.
+    current: Address,
     /// The node that has last accepted the client.
     accepted: Option<Address>,
-    size: Option<usize>,
+    backoff: Backoff,
     search: Search,
-}
-
-#[derive(Debug)]
-struct Detour {
-    address: Address,
-    /// How many further learned nodes it tries.
-    left: usize,
-    since: Instant,
-    /// When the own nodes may be dialed again.
-    back_at: Instant,
+    pub(super) race: Race,
 }
 
 /// What has happened since the last connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Search {
-    /// How many own nodes have failed in this round.
-    misses: usize,
-    /// True if one of them has turned this client away. The client does not go around that.
-    is_unwelcome: bool,
+    round: Round,
+    /// The address to dial at once, before the round goes on.
+    found: Option<Address>,
+    /// The addresses that have asked for a pause, and its end.
+    resting: Vec<(Address, Instant)>,
     is_redirected: bool,
     has_tried_all: bool,
+}
+
+#[derive(Debug)]
+struct Round {
+    untried: VecDeque<Address>,
+    /// When it begins, or goes on after a refusal.
+    from: Instant,
+    /// True if a node has turned this client away. The client does not go around that.
+    is_unwelcome: bool,
+    /// True once the learned nodes have had their turn, by attempts or by probes.
+    covers_learned: bool,
 }
 
 /// How a node or a proxy has answered an attempt that failed, if at all.
@@ -55,11 +62,25 @@ struct Search {
 pub(super) struct Rejection {
     pub(super) status: u16,
     pub(super) retry_after: Duration,
+    /// True if the client has given up waiting.
+    pub(super) is_silent: bool,
 }
 
 impl Rejection {
+    pub(super) const SILENCE: Self =
+        Self { status: 0, retry_after: Duration::ZERO, is_silent: true };
+
     pub(super) const fn is_about_credentials(self) -> bool {
         matches!(self.status, 401 | 403)
+    }
+
+    /// Returns the longest wait, if this is about the client and not about the node.
+    const fn longest_wait(self) -> Option<Duration> {
+        match self.status {
+            401 | 403 => Some(Backoff::LONGEST_REFUSED),
+            429 => Some(Backoff::LONGEST_LIMITED),
+            _ => None,
+        }
     }
 }
 
@@ -67,27 +88,25 @@ impl Nodes {
     /// How many learned nodes are kept.
     const MAX_LEARNED: usize = 16;
 
-    /// How long silent learned nodes may keep the client from its own. The next detour tries the others.
-    const LONGEST_DETOUR: Duration = Duration::from_secs(5);
-
-    pub(super) fn new(own: Vec<Address>) -> Self {
-        let listed = NonZeroUsize::new(own.len()).expect("a client has a URL");
+    pub(super) fn new(own: Vec<Address>, now: Instant) -> Self {
         Self {
-            own,
-            listed,
-            backoff: Backoff::new(listed),
             discovers: true,
-            learned: VecDeque::new(),
-            detour: None,
-            accepted: None,
+            learned: Vec::new(),
+            heir: None,
+            cluster_id: None,
             size: None,
-            search: Search::default(),
+            current: own.first().expect("a client has a URL").clone(),
+            accepted: None,
+            backoff: Backoff::new(own.len()),
+            search: Search::new(own.iter().cloned().collect(), now),
+            race: Race::new(),
+            own,
         }
     }
 
     pub(super) fn handle_hello(&mut self, view: Option<&ClusterView>, dice: &mut Dice) {
-        self.accepted = Some(self.current().clone());
-        self.search = Search::default();
+        self.accepted = Some(self.current.clone());
+        self.race = Race::new();
         self.size = None;
         if let Some(view) = view {
             self.handle_view(view, dice);
@@ -97,54 +116,95 @@ impl Nodes {
     /// Replaces the learned nodes with those that the current node names.
     pub(super) fn handle_view(&mut self, view: &ClusterView, dice: &mut Dice) {
         self.size = Some(view.size);
+        self.cluster_id = view.id.clone().or_else(|| self.cluster_id.take());
         if !self.discovers {
             return;
         }
-        let teller = self.current();
-        let listed = &self.own[..self.listed.get()];
+        let teller = &self.current;
         let named = view.urls.iter().take(Self::MAX_LEARNED).filter_map(|url| teller.at(url));
         self.learned = named
             .filter(|address| teller.is_loopback() || !address.is_loopback())
-            .filter(|address| !listed.iter().any(|own| own.has_origin_of(address)))
+            .filter(|address| !self.is_own(address))
             .collect();
         // The clients of a dead node spread over the others.
-        self.learned.rotate_left(dice.roll() as usize % self.learned.len().max(1));
+        let first = dice.roll() as usize % self.learned.len().max(1);
+        self.learned.rotate_left(first);
     }
 
-    /// Starts over with short waits: a connection has proved stable, or the application has a new credential.
-    pub(super) fn reset(&mut self) {
+    /// Starts over, with short waits and the node of the last connection: the client has a new credential.
+    pub(super) fn reset(&mut self, now: Instant) {
         self.backoff.handle_success();
-        self.search = Search::default();
+        self.begin_search(true, now);
     }
 
-    /// Handles the end of a connection or of an attempt. Returns when to dial next.
-    pub(super) fn handle_failure(
+    /// Handles the end of a connection. Returns when to dial next.
+    pub(super) fn handle_loss(
         &mut self,
-        was_live: bool,
+        was_stable: bool,
         rejection: Rejection,
         dice: &mut Dice,
         now: Instant,
     ) -> Instant {
-        let detour = self.detour.take();
-        if let Some(Detour { left, since, back_at, .. }) = detour.filter(|_| !was_live) {
-            let left = if now < since + Self::LONGEST_DETOUR { left } else { 0 };
-            return self.try_learned(left, since, back_at);
+        if was_stable {
+            self.backoff.handle_success();
         }
-        let is_refused = rejection.is_about_credentials();
-        let longest = if is_refused { Backoff::LONGEST_REFUSED } else { Backoff::LONGEST };
-        let mut wait = self.backoff.handle_failure(longest, dice);
-        if self.backoff.has_tried_all() {
-            wait = wait.max(rejection.retry_after);
+        self.backoff.handle_failure();
+        // A node that has fallen silent, or keeps no connection, must not hold the client.
+        let from = now + self.backoff.pause(dice);
+        self.begin_search(was_stable && !rejection.is_silent, from);
+        self.search.rest(&self.current, rejection.retry_after, now);
+        self.go_on(dice, now)
+    }
+
+    /// Handles an attempt that has failed. Returns when to dial next.
+    pub(super) fn handle_failure(
+        &mut self,
+        rejection: Rejection,
+        dice: &mut Dice,
+        now: Instant,
+    ) -> Instant {
+        let failed = self.current.clone();
+        let winner = self.race.finish_attempt().filter(|winner| !winner.has_origin_of(&failed));
+        self.search.found = self.search.found.take().or(winner);
+        self.search.rest(&failed, rejection.retry_after, now);
+        if self.is_own(&failed) {
+            self.backoff.handle_failure();
         }
-        // A node that has only lost a connection gets another attempt, unless it has asked for a pause.
-        self.search.misses += usize::from(!was_live || !rejection.retry_after.is_zero());
-        self.search.is_unwelcome |= is_refused || rejection.status == 429;
-        if self.search.misses < self.own.len() {
-            return now + wait;
+        // A learned node that answers probes and refuses attempts must not hide the others.
+        self.learned.sort_by_key(|address| address.has_origin_of(&failed));
+        let longest_wait = rejection.longest_wait().filter(|_| !self.is_unproven());
+        if let Some(longest) = longest_wait {
+            self.search.round.from = now + self.backoff.wait(longest, dice);
+            self.search.round.is_unwelcome = true;
+            self.search.found = None;
+            self.race = Race::new();
         }
-        self.search.misses = 0;
-        let left = if mem::take(&mut self.search.is_unwelcome) { 0 } else { self.learned.len() };
-        self.try_learned(left, now, now + wait)
+        // After a silence, the learned nodes have been probed.
+        if longest_wait.is_some() || rejection.is_silent {
+            let own = &self.own;
+            self.search.round.untried.retain(|address| contains(own, address));
+        }
+        self.go_on(dice, now)
+    }
+
+    /// Returns whether the current attempt must give way to a node that a probe has found.
+    pub(super) fn overtake(&mut self, now: Instant) -> bool {
+        let Some(winner) = self.race.overtake(now) else { return false };
+        self.search.found = Some(winner);
+        true
+    }
+
+    /// Handles a probe that has found a node while there is no attempt. Returns whether to dial at once.
+    pub(super) fn handle_probed_while_waiting(&mut self, probed: Probed, now: Instant) -> bool {
+        self.race.handle_probed(probed, None, now);
+        if self.race.has_winner() && self.search.found.is_none() {
+            self.search.found = self.race.finish_attempt();
+        }
+        self.search.found.is_some()
+    }
+
+    pub(super) fn handle_probed_while_dialing(&mut self, probed: Probed, now: Instant) {
+        self.race.handle_probed(probed, Some(&self.current), now);
     }
 
     /// Makes the target of a drain the next node. Returns false for a second one without a connection in between, so
@@ -153,31 +213,79 @@ impl Nodes {
         if self.search.is_redirected {
             return false;
         }
-        self.search = Search { is_redirected: true, ..Search::default() };
-        self.detour = None;
-        self.own.truncate(self.listed.get());
-        self.own.push(target);
-        self.backoff.add_next(self.listed);
+        self.search.is_redirected = true;
+        self.search.has_tried_all = false;
+        self.heir = Some(target.clone()).filter(|target| !self.is_own(target));
+        self.search.found = Some(target);
+        let draining = &self.current;
+        let untried = self.search.round.untried.make_contiguous();
+        untried.sort_by_key(|address| address.has_origin_of(draining));
         true
     }
 
-    /// Returns the node that the client is connected to, or dials next.
-    pub(super) fn current(&self) -> &Address {
-        match &self.detour {
-            Some(detour) => &detour.address,
-            None => &self.own[self.backoff.node()],
-        }
+    /// Returns the address of the attempt that begins now.
+    pub(super) fn take_next(&mut self) -> Address {
+        let Search { round, found, .. } = &mut self.search;
+        let next = found.take().or_else(|| round.untried.pop_front());
+        let next = next.unwrap_or_else(|| self.current.clone());
+        round.untried.retain(|address| !address.has_origin_of(&next));
+        self.race.finish_attempt();
+        self.current = self.named(&next);
+        self.current.clone()
     }
 
+    /// Returns the address to probe now.
+    pub(super) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
+        if self.race.is_sweep_due(now) {
+            let dialed = self.race.has_attempt().then_some(&self.current);
+            let is_due = |address: &Address| {
+                let is_wanted = if self.is_own(address) {
+                    dialed.is_some()
+                } else {
+                    !self.search.round.is_unwelcome
+                };
+                is_wanted && self.search.rests_until(address) <= Some(now)
+            };
+            let others = self.all().into_iter().filter(is_due).collect();
+            self.race.sweep(dialed, others, now);
+            self.search.round.covers_learned |= dialed.is_some();
+        }
+        self.race.poll_probe(now)
+    }
+
+    /// Returns the node that the client is connected to, or has dialed last.
+    pub(super) const fn current(&self) -> &Address {
+        &self.current
+    }
+
+    /// Returns each address once, the own ones first.
     pub(super) fn all(&self) -> Vec<Address> {
-        self.own.iter().chain(&self.learned).cloned().collect()
+        let mut all = self.own.clone();
+        for address in self.heir.iter().chain(&self.learned).chain(&self.accepted) {
+            if !contains(&all, address) {
+                all.push(self.named(address));
+            }
+        }
+        all
+    }
+
+    /// Returns an address as it is dialed. Any but the application's own must lead to this cluster.
+    pub(super) fn named(&self, address: &Address) -> Address {
+        address.named_by(self.cluster_id.as_deref().filter(|_| !self.is_own(address)))
     }
 
     /// Returns whether the current node is a learned one that has not accepted the client yet. It may lack a credential
     /// that a proxy adds, so what it says about the user does not count.
     pub(super) fn is_unproven(&self) -> bool {
-        let is_current = |accepted: &Address| accepted.has_origin_of(self.current());
-        self.detour.is_some() && !self.accepted.as_ref().is_some_and(is_current)
+        let mut proven = self.own.iter().chain(&self.heir).chain(&self.accepted);
+        !proven.any(|address| address.has_origin_of(&self.current))
+    }
+
+    /// Returns whether the current node may be of another cluster, given its hello. An earlier version does not check
+    /// the cluster's id, and names none.
+    pub(super) fn may_be_stranger(&self, view: Option<&ClusterView>) -> bool {
+        let is_named = view.is_some_and(|view| view.id.is_some());
+        self.cluster_id.is_some() && !is_named && !self.is_own(&self.current)
     }
 
     pub(super) const fn size(&self) -> Option<usize> {
@@ -188,14 +296,89 @@ impl Nodes {
         self.search.has_tried_all
     }
 
-    fn try_learned(&mut self, left: usize, since: Instant, back_at: Instant) -> Instant {
-        let Some(address) = self.learned.pop_front_if(|_| left > 0) else {
-            // A renewal at a learned node has tried no other one yet.
-            self.search.has_tried_all |= self.backoff.has_tried_all();
-            return back_at;
-        };
-        self.learned.push_back(address.clone());
-        self.detour = Some(Detour { address, left: left - 1, since, back_at });
-        since
+    fn is_own(&self, address: &Address) -> bool {
+        contains(&self.own, address)
     }
+
+    /// Plans the first round. The own URLs take turns, so that the one of the last connection comes last among them.
+    fn begin_search(&mut self, prefers_last: bool, from: Instant) {
+        let mut order = self.all();
+        let is_last = |address: &Address| {
+            self.accepted.as_ref().is_some_and(|last| last.has_origin_of(address))
+        };
+        if let Some(at) = self.own.iter().position(is_last) {
+            order[..self.own.len()].rotate_left(at + 1);
+        }
+        if prefers_last {
+            order.sort_by_key(|address| !is_last(address));
+        } else {
+            order[self.own.len()..].sort_by_key(is_last);
+        }
+        self.search = Search::new(order.into(), from);
+        self.race = Race::new();
+    }
+
+    /// Returns when to dial next. Plans the next round if this one is over.
+    fn go_on(&mut self, dice: &mut Dice, now: Instant) -> Instant {
+        if self.search.found.is_some() {
+            return now;
+        }
+        self.search.skip_resting(now);
+        if self.search.round.untried.is_empty() {
+            self.next_round(dice, now);
+        }
+        self.search.round.from.max(now)
+    }
+
+    fn next_round(&mut self, dice: &mut Dice, now: Instant) {
+        let Round { from, is_unwelcome, covers_learned, .. } = self.search.round;
+        // The time of silent attempts counts as a pause.
+        let paused = (now + self.backoff.pause(dice)).min(from + Backoff::LONGEST);
+        let rested =
+            self.own.iter().map(|address| self.search.rests_until(address)).min().flatten();
+        let from = if from > now { from } else { paused }.max(rested.unwrap_or(now));
+        let untried = self.own.iter().cloned().collect();
+        self.search.round = Round { untried, from, is_unwelcome: false, covers_learned: false };
+        self.search.skip_resting(now);
+        self.search.has_tried_all = true;
+        if !is_unwelcome {
+            self.race.sweep_from(if covers_learned { now + Race::SWEEP_EVERY } else { now });
+        }
+    }
+}
+
+impl Search {
+    const fn new(untried: VecDeque<Address>, from: Instant) -> Self {
+        Self {
+            round: Round { untried, from, is_unwelcome: false, covers_learned: true },
+            found: None,
+            resting: Vec::new(),
+            is_redirected: false,
+            has_tried_all: false,
+        }
+    }
+
+    fn rest(&mut self, address: &Address, time: Duration, now: Instant) {
+        self.resting.retain(|(other, _)| !other.has_origin_of(address));
+        if !time.is_zero() {
+            self.resting.push((address.clone(), now + time));
+        }
+    }
+
+    /// Takes the addresses out of the round whose pause outlasts its next attempt.
+    fn skip_resting(&mut self, now: Instant) {
+        let next = self.round.from.max(now);
+        for (resting, _) in self.resting.iter().filter(|(_, until)| *until > next) {
+            self.round.untried.retain(|address| !address.has_origin_of(resting));
+        }
+    }
+
+    fn rests_until(&self, address: &Address) -> Option<Instant> {
+        let resting = self.resting.iter().find(|(other, _)| other.has_origin_of(address));
+        resting.map(|(_, until)| *until)
+    }
+}
+
+fn contains(addresses: &[Address], address: &Address) -> bool {
+    addresses.iter().any(|other| other.has_origin_of(address))
 }

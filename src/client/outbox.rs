@@ -124,6 +124,11 @@ impl Outbox {
         self.tickets
     }
 
+    /// Returns the pushes that are not acknowledged.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.queue.iter().flatten().map(|(_, message)| message)
+    }
+
     /// Returns the ticket of the first push that is not sent on this connection. That push may not be made yet.
     pub(super) fn first_unsent(&self) -> Ticket {
         let sent = self.at(self.cursor).expect("the cursor is not before the oldest push");

@@ -5,6 +5,8 @@
 //! which names a new *series*: the requests whose marks belong together. `proto/wire/postman.rs` describes the frames.
 
 use std::{
+    io,
+    ops::Range,
     pin::pin,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
@@ -25,6 +27,7 @@ use super::{
     task::Lost,
 };
 use crate::{
+    base::clock,
     id::PushKey,
     proto::{
         CloseCode,
@@ -40,6 +43,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// The size from which a post may occupy a slow line for long.
 const LONG_POST_BYTES: usize = 16 << 10;
+
+/// How long a long post must take to count as one that has occupied the line.
+const SLOW_POST: Duration = Duration::from_secs(1);
+
+/// After how long a short post is sent again, beside the first. A balancer may have given that to a frozen node.
+const POST_AGAIN_AFTER: Duration = Duration::from_secs(4);
 
 /// How long the next poll waits for the client's confirmation to be accepted, after a switch of nodes.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
@@ -85,6 +94,8 @@ struct Confirmation {
 #[derive(Debug, Default)]
 struct Post {
     body: String,
+    /// Where the fleeting messages are in the body. They are sent only once.
+    fleeting: Vec<Range<usize>>,
     pushes: Vec<PushKey>,
     /// The series of the confirmation, if the post has one.
     series: Option<String>,
@@ -96,6 +107,20 @@ impl Post {
             self.body.push('\n');
         }
         self.body.push_str(frame);
+    }
+
+    fn add_fleeting(&mut self, frame: &str) {
+        self.add(frame);
+        self.fleeting.push(self.body.len() - frame.len()..self.body.len());
+    }
+
+    /// Returns the body for a second request. A node skips the empty lines.
+    fn body_again(&self) -> String {
+        let mut body = self.body.clone();
+        for frame in self.fleeting.iter().rev() {
+            body.replace_range(frame.clone(), "");
+        }
+        body
     }
 }
 
@@ -148,27 +173,19 @@ impl<'a> Polls<'a> {
         let mut unconfirmed = None;
         let mut pause = FIRST_PAUSE;
         loop {
-            let Some(Post { body, pushes, series }) = self.take(&mut unconfirmed) else {
+            let Some(post) = self.take(&mut unconfirmed) else {
                 self.shared.transmit.notified().await;
                 continue;
             };
-            let (is_confirming, bytes) = (series.is_some(), body.len());
-            let own = [self.session(), (SERIES, series)];
-            let posting = |is_long| {
-                self.shared
-                    .with_quietly(|machine, now| machine.wait_clock.handle_posting(is_long, now))
-            };
-            posting(bytes >= LONG_POST_BYTES);
-            let answer = requests.send(&own, Some(body.into()), ANSWER_WITHIN).await;
-            posting(false);
+            let answer = self.send(&mut requests, &post).await;
+            let Post { body, pushes, series, .. } = post;
             match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
-                    if is_confirming {
+                    if series.is_some() {
                         unconfirmed = None;
                         self.confirmed.notify_waiters();
                     }
                     pause = FIRST_PAUSE;
-                    self.shared.with_quietly(|machine, now| machine.handle_heard(now));
                     self.handle_posted(answer.body.lines());
                 }
                 // This 413 is from a proxy: the client sends no push that exceeds a node's limit.
@@ -182,7 +199,7 @@ impl<'a> Polls<'a> {
                 Ok(answer)
                     if answer.status == StatusCode::PAYLOAD_TOO_LARGE && pushes.len() > 1 =>
                 {
-                    self.batch_bytes.store(bytes / 2, Ordering::Relaxed);
+                    self.batch_bytes.store(body.len() / 2, Ordering::Relaxed);
                     self.handle_posted([""; 0]);
                 }
                 // A fleeting message that is too large is only dropped.
@@ -199,6 +216,34 @@ impl<'a> Polls<'a> {
                 }
             }
         }
+    }
+
+    /// Sends a post, and returns the first answer to it.
+    async fn send(&self, requests: &mut Requests<'_>, post: &Post) -> io::Result<HttpResponse> {
+        let began = clock::now();
+        let is_long = post.body.len() >= LONG_POST_BYTES;
+        let own = [self.session(), (SERIES, post.series.clone())];
+        self.shared.with_quietly(|machine, now| machine.wait_clock.handle_posting(is_long, now));
+        self.shared.timer.notify_one(); // A push starts the machine's timers.
+        let again = async {
+            sleep(POST_AGAIN_AFTER).await;
+            let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
+            let body = Some(post.body_again().into());
+            // Boxed, so that a client reserves no memory for this rare request.
+            Box::pin(requests.send(&own, body, ANSWER_WITHIN - POST_AGAIN_AFTER)).await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = requests.send(&own, Some(post.body.clone().into()), ANSWER_WITHIN) => answer,
+            answer = again, if !is_long => answer,
+        };
+        self.shared.with_quietly(|machine, now| {
+            machine.wait_clock.handle_posting(false, now);
+            if answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::OK) {
+                machine.handle_post_answered(is_long && now >= began + SLOW_POST, now);
+            }
+        });
+        answer
     }
 
     /// Returns the value of the header [`SERIES`], once there is a series.
@@ -259,7 +304,7 @@ impl<'a> Polls<'a> {
         let batch_bytes = self.batch_bytes.load(Ordering::Relaxed);
         while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
             let Transmit::Frame(said) = transmit else {
-                is_ping = true;
+                is_ping = !self.shared.with_quietly(|machine, _| machine.test_polls());
                 continue;
             };
             let frame = said.encode();
@@ -270,7 +315,7 @@ impl<'a> Polls<'a> {
                 // A push must not be refused for the size of a fleeting message.
                 FromClient::Fleeting { .. }
                     if !post.pushes.is_empty() && post.body.len() + frame.len() > batch_bytes => {}
-                FromClient::Fleeting { .. } => post.add(&frame),
+                FromClient::Fleeting { .. } => post.add_fleeting(&frame),
                 FromClient::Push { .. }
                     if !post.pushes.is_empty() && post.body.len() + frame.len() > batch_bytes =>
                 {
@@ -295,7 +340,7 @@ impl<'a> Polls<'a> {
     fn handle_posted<T: AsRef<str>>(&self, frames: impl IntoIterator<Item = T>) {
         self.shared.handle(|machine, now| {
             for frame in frames {
-                machine.handle_text(frame.as_ref(), now);
+                machine.read_text(frame.as_ref(), now);
             }
             machine.resend();
         });

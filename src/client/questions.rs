@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 
 use super::outbox::Ticket;
 use crate::{
-    id::PushKey,
+    id::{PushKey, SessionId},
     message::{AnswerError, Message},
     proto::{
         dice::Dice,
@@ -33,8 +33,8 @@ pub(super) struct ClientQuestions {
     asked: u64,
     /// The questions that wait for an answer. The value is true once a node has stored the question.
     open: BTreeMap<PushKey, bool>,
-    /// The questions that count as stored once they are sent, so that no later session handles them again.
-    pub(super) once: BTreeSet<PushKey>,
+    /// The changes of shared states that were never sent.
+    pub(super) changes: BTreeSet<PushKey>,
     /// The questions and answers that no node is known to have stored.
     unstored: VecDeque<Unstored>,
     answered: VecDeque<(PushKey, Answer)>,
@@ -50,6 +50,16 @@ struct Unstored {
     after: Option<Ticket>,
     /// True once it is sent on this connection.
     is_sent: bool,
+    first_sent: FirstSent,
+}
+
+/// Where a change was first sent. A node does not accept it again if that session had it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum FirstSent {
+    /// It was never sent, or is no change. Another question needs its answer, so it is asked again.
+    Nowhere,
+    InThisSession,
+    In(SessionId),
 }
 
 impl ClientQuestions {
@@ -77,7 +87,7 @@ impl ClientQuestions {
     /// Cancels a question, so that it is not sent any more.
     pub(super) fn forget(&mut self, key: &PushKey) {
         self.open.remove(key);
-        self.once.remove(key);
+        self.changes.remove(key);
         self.unstored.retain(|unstored| unstored.key != *key);
     }
 
@@ -113,8 +123,13 @@ impl ClientQuestions {
 
     /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
     /// The others are sent again.
-    pub(super) fn handle_new_session(&mut self) {
+    pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
         self.give_up(|is_stored| is_stored, &AnswerError::SessionOver);
+        for unstored in &mut self.unstored {
+            if unstored.first_sent == FirstSent::InThisSession {
+                unstored.first_sent = FirstSent::In(earlier);
+            }
+        }
         self.handle_connected();
     }
 
@@ -182,6 +197,11 @@ impl ClientQuestions {
         self.answered.pop_front()
     }
 
+    /// Returns the questions and answers that no node is known to have stored.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.unstored.iter().map(|unstored| &unstored.message)
+    }
+
     /// Returns whether a question still waits for its answer.
     pub(super) fn is_open(&self, key: &PushKey) -> bool {
         self.open.contains_key(key)
@@ -205,17 +225,27 @@ impl ClientQuestions {
     }
 
     fn queue(&mut self, key: PushKey, message: Message, after: Option<Ticket>) {
-        self.unstored.push_back(Unstored { key, message, after, is_sent: false });
+        self.unstored.push_back(Unstored {
+            key,
+            message,
+            after,
+            is_sent: false,
+            first_sent: FirstSent::Nowhere,
+        });
     }
 
     fn poll_first(&mut self, is_due: impl Fn(&Unstored) -> bool) -> Option<FromClient> {
-        let Unstored { key, message, is_sent, .. } =
+        let Unstored { key, message, is_sent, first_sent, .. } =
             self.unstored.iter_mut().find(|unstored| !unstored.is_sent && is_due(unstored))?;
         *is_sent = true;
-        if self.once.remove(key) {
-            self.open.insert(key.clone(), true);
+        if self.changes.remove(key) {
+            *first_sent = FirstSent::InThisSession;
         }
-        Some(FromClient::Push { key: key.clone(), message: message.clone(), was: None })
+        let push = |was| FromClient::Push { key: key.clone(), message: message.clone(), was };
+        let FirstSent::In(earlier) = *first_sent else { return Some(push(None)) };
+        // The node would close the connection for a frame that the field makes too long.
+        let fits = push(Some(earlier)).encode().len() <= MAX_MESSAGE_BYTES;
+        Some(push(fits.then_some(earlier)))
     }
 
     fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &AnswerError) {
@@ -261,7 +291,7 @@ mod tests {
         questions.handle_answer(&second, Ok(None));
         questions.handle_answer(&second, Ok(Some("late".into())));
         assert_eq!(questions.poll_answered(), Some((second, Ok(None))));
-        questions.handle_new_session();
+        questions.handle_new_session(SessionId::from_bits(1));
         assert_eq!(questions.poll_answered(), Some((first, Err(AnswerError::SessionOver))));
         assert_eq!((sent(&mut questions).len(), questions.poll_answered()), (0, None));
     }

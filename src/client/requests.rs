@@ -1,4 +1,4 @@
-//! All HTTP requests of a client: polls, posts, reads of pages and states, and the close.
+//! All HTTP requests of a client: polls, posts, reads of pages and states, probes, and the close.
 //!
 //! | what happens | what [`Requests::send`] does |
 //! |---|---|
@@ -60,6 +60,8 @@ pub(super) enum Purpose {
     Close,
     /// Asks whether exactly the endpoint's credentials may use a session.
     Check,
+    /// Asks whether a node is ready, without credentials.
+    Probe,
 }
 
 /// Reads a page or a state, from whichever node the client is connected to.
@@ -142,11 +144,11 @@ impl<'a> Requests<'a> {
         let within = within + time_to_send(body.as_ref().map_or(0, Bytes::len));
         let mut credentials = accepted.lock().clone();
         // After a sign-out, only the credentials from before can end the session.
-        if !matches!(self.purpose, Purpose::Close | Purpose::Check) {
+        if !matches!(self.purpose, Purpose::Close | Purpose::Check | Purpose::Probe) {
             credentials = connector.credentials(&credentials).await?;
         }
         let mut address = address.clone();
-        let mut may_renew = self.purpose != Purpose::Check;
+        let mut may_renew = !matches!(self.purpose, Purpose::Check | Purpose::Probe);
         for _ in 0..=MAX_REDIRECTS {
             let request = Connector::request(&address, &credentials, own, body.clone())?;
             let answer = self.exchange(&address, request, within).await?;
@@ -161,9 +163,9 @@ impl<'a> Requests<'a> {
                 };
                 address = address.moved_to(location).ok_or_else(elsewhere)?;
             } else if let Some(target) = answer.drain_target(&address)
-                && self.purpose != Purpose::Poll
+                && !matches!(self.purpose, Purpose::Poll | Purpose::Probe)
             {
-                address = target;
+                address = self.shared.look(|machine| machine.nodes.named(&target));
             } else {
                 if answer.status.is_success() {
                     *accepted.lock() = credentials;

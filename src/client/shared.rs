@@ -45,6 +45,8 @@ pub(super) struct Shared {
     pub(super) transmit: Notify,
     /// Notified when the next timeout has changed.
     pub(super) timer: Notify,
+    /// Notified when an attempt has begun or ended, so that probes may be due.
+    pub(super) probing: Notify,
     /// Notified when the application has made room in the inbox.
     pub(super) reading: Notify,
     /// Notified when the application on the node has asked something.
@@ -102,6 +104,7 @@ impl Shared {
             room: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
+            probing: Notify::new(),
             reading: Notify::new(),
             asked: Notify::new(),
             changed: Notify::new(),
@@ -280,8 +283,8 @@ impl Shared {
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
-    /// Does the same without a time limit. With `is_once`, a question that may have arrived fails with its session.
-    pub(super) async fn ask(&self, turn: Turn<'_>, message: Message, is_once: bool) -> Answer {
+    /// Does the same without a time limit. A later session does not handle a change again that an earlier one had.
+    pub(super) async fn ask(&self, turn: Turn<'_>, message: Message, is_change: bool) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => AnswerError::TooLarge { bytes, limit },
             _ => AnswerError::SessionOver,
@@ -292,8 +295,8 @@ impl Shared {
         let key = {
             let mut state = self.state.lock();
             let key = state.machine.ask(message)?;
-            if is_once {
-                state.machine.questions.once.insert(key.clone());
+            if is_change {
+                state.machine.questions.changes.insert(key.clone());
             }
             state.asking.insert(key.clone(), caller);
             key

@@ -115,6 +115,7 @@ impl Client {
 
     /// Follows the newest `rows` of a long list, as [`follow`](Self::follow) does a whole state. The window grows with
     /// new rows and with [`older`](SharedState::older), up to 5,000 rows. Beyond that, the oldest ones leave it.
+    /// If deletions leave only half of `rows`, the client loads older ones.
     ///
     /// `cursor` returns the field that the server has named in `Versioned::list`. `apply` must keep the rows in that
     /// order. Its last argument is true for a change of this client that is not confirmed yet.
@@ -209,7 +210,8 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     }
 
     /// Shows a change at once, sends it to the topic's handler, and returns the answer. While the client is offline, the
-    /// change waits.
+    /// change waits. Like a push, it is sent again until a node has stored it, also in a new session. The answer is `None`
+    /// if the earlier session had it already.
     ///
     /// # Errors
     ///
@@ -345,9 +347,12 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
         self.inner.touched.notify_one();
     }
 
-    /// Returns whether a [list](Client::follow_list) may have rows before its window.
+    /// Returns whether a [list](Client::follow_list) may have rows before its window, and [`older`](Self::older) can
+    /// load them. That is false once the window has its 5,000 rows, and once the list is no longer followed.
     pub fn has_older(&self) -> bool {
-        self.inner.follower.lock().window.start.is_some()
+        let is_followed = self.news.borrow().is_ok();
+        let follower = self.inner.follower.lock();
+        is_followed && follower.window.room(&follower.confirmed) > 0
     }
 }
 

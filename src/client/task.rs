@@ -19,15 +19,15 @@ use tokio_tungstenite::tungstenite::{
 use tracing::{Instrument, debug, debug_span};
 
 use super::{
-    connector::{Address, Connector, Socket, TRACKING_ID},
+    connector::{Address, Connector, PROBE, Socket, TRACKING_ID},
     machine::{Dial, Machine, Transmit},
-    nodes::Rejection,
+    nodes::{Probed, Race, Rejection},
     polls::{Polls, TRANSPORT},
     questions::Answering,
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
 };
-use crate::{base::clock, id::SessionId};
+use crate::{base::clock, id::SessionId, proto::wire::postman};
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
@@ -71,6 +71,46 @@ impl Task {
     }
 
     async fn run(&self) {
+        tokio::select! {
+            biased;
+            () = self.connect_until_ended() => {}
+            never = self.run_probes() => match never {},
+        }
+    }
+
+    /// Starts each probe when it is due. They run beside each other, and beside the attempts.
+    async fn run_probes(&self) -> Infallible {
+        let mut probes = FuturesUnordered::new();
+        loop {
+            while let Some(address) =
+                self.shared.with_quietly(|machine, now| machine.nodes.poll_probe(now))
+            {
+                probes.push(self.probe(address));
+            }
+            let due = self.shared.look(|machine| machine.nodes.race.poll_timeout());
+            tokio::select! {
+                biased;
+                Some(probed) = probes.next() => {
+                    if let Some(probed) = probed {
+                        self.shared.handle(|machine, now| machine.handle_probed(probed, now));
+                    }
+                }
+                () = sleep_until(due.unwrap_or_else(clock::far_off).into()) => {}
+                () = self.shared.probing.notified() => {}
+            }
+        }
+    }
+
+    async fn probe(&self, address: Address) -> Option<Probed> {
+        let began = clock::now();
+        let endpoint = self.endpoint(&address.of_probe(), HeaderMap::new());
+        let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Probe);
+        let own = [(postman::HEADER, Some(PROBE.to_owned()))];
+        let answer = timeout(Race::PROBE_WITHIN, requests.send(&own, None, Race::PROBE_WITHIN));
+        Probed::read(address, &answer.await.ok()?.ok()?, began)
+    }
+
+    async fn connect_until_ended(&self) {
         // Where the session was last connected, until the cluster knows of its end.
         let mut home: Option<Arc<Endpoint>> = None;
         loop {
@@ -213,11 +253,13 @@ impl Task {
         // The application and the name server have limits of their own. The node's time begins afterwards.
         self.shared.with_quietly(|machine, _| machine.dial_until(clock::far_off()));
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;
-        self.shared.with_quietly(|machine, _| {
+        self.shared.with_quietly(|machine, now| {
             if machine.is_connected() && !machine.is_outdated {
                 machine.owner.handle_credentials(&credentials);
             }
+            machine.handle_dialing(now);
         });
+        self.shared.probing.notify_one();
         let found = dial.address.look_up().await?;
         self.shared.with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
         self.shared.timer.notify_one();
@@ -233,7 +275,7 @@ impl Task {
             let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
             let retry_after = answer.retry_after.unwrap_or_default();
             machine.handle_rejected(
-                Rejection { status: answer.status.as_u16(), retry_after },
+                Rejection { status: answer.status.as_u16(), retry_after, is_silent: false },
                 lost,
                 now,
             );
@@ -241,6 +283,7 @@ impl Task {
                 machine.handle_redirect(target, now);
             }
         });
+        self.shared.probing.notify_one();
     }
 
     /// Uses polls and posts until the connection is lost or given up.

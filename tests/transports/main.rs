@@ -36,6 +36,8 @@ mod resent;
 mod round_robin;
 #[cfg(feature = "client")]
 mod rust_client;
+#[cfg(feature = "client")]
+mod rust_failover;
 mod slow;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem, time::Instant};
 
 use serde::de::IgnoredAny;
 
-use super::{Machine, Ping, State};
+use super::{Liveness, Machine, State};
 use crate::{
     client::{
         inbox::{Event, ReceivedMark},
@@ -29,9 +29,9 @@ impl Machine {
         self.connection += 1; // This node knows none of the earlier marks.
         match self.session.replace((session, node)) {
             None => self.outbox.handle_connected(),
-            Some(_) if is_new_session => {
+            Some((earlier, _)) if is_new_session => {
                 self.outbox.handle_new_session(&mut self.dice);
-                self.questions.handle_new_session();
+                self.questions.handle_new_session(earlier);
                 self.inbox.handle_new_session();
                 self.inbox.handle_event(Event::Expired { session, node });
             }
@@ -50,7 +50,7 @@ impl Machine {
         }
         self.is_refused = false;
         self.refusal = None;
-        self.state = State::Live { since: now, heard: now, ping: Ping::NotNeeded };
+        self.state = State::Live { since: now, liveness: Liveness::new(now) };
     }
 
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
@@ -106,7 +106,10 @@ impl Machine {
                 let connection = self.connection;
                 self.inbox.handle_mark(ReceivedMark { connection, number, position });
             }
-            FromNode::Acknowledged { key, level, nodes, .. } => {
+            FromNode::Acknowledged { key, level, nodes, had } => {
+                if had {
+                    self.questions.handle_answer(&key, Ok(None)); // It went to the earlier session.
+                }
                 self.questions.handle_acknowledged(&key);
                 self.wait_clock.handle_arrived(now);
                 let now = self.wait_clock.read(now);

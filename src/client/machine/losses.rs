@@ -4,7 +4,11 @@ use std::{fmt::Display, time::Instant};
 
 use super::{Machine, State};
 use crate::{
-    client::{connector::Address, inbox::Event, nodes::Rejection},
+    client::{
+        connector::Address,
+        inbox::Event,
+        nodes::{Probed, Rejection},
+    },
     proto::{Close, CloseCode},
 };
 
@@ -32,7 +36,7 @@ impl Machine {
         }
     }
 
-    /// Dials the target of a drain at once, then the listed nodes, then the target again.
+    /// Dials the target of a drain at once.
     pub(in crate::client) fn handle_redirect(&mut self, target: Address, now: Instant) {
         if let State::Waiting { until } = &mut self.state
             && self.nodes.redirect(target)
@@ -72,11 +76,28 @@ impl Machine {
         if rejection.is_about_credentials() && !self.nodes.is_unproven() {
             self.handle_refused(rejection.status);
         }
-        if self.is_live_for(Self::STABLE_AFTER, now) {
-            self.nodes.reset();
+        let until = if self.is_live() {
+            let was_stable = self.is_live_for(Self::STABLE_AFTER, now);
+            self.nodes.handle_loss(was_stable, rejection, &mut self.dice, now)
+        } else {
+            self.nodes.handle_failure(rejection, &mut self.dice, now)
+        };
+        self.state = State::Waiting { until };
+    }
+
+    /// Handles a probe that has found a node.
+    pub(in crate::client) fn handle_probed(&mut self, probed: Probed, now: Instant) {
+        match &mut self.state {
+            State::Waiting { until } => {
+                if self.nodes.handle_probed_while_waiting(probed, now) {
+                    *until = now;
+                }
+            }
+            State::Dialing { .. } | State::Greeting { .. } => {
+                self.nodes.handle_probed_while_dialing(probed, now);
+            }
+            State::Live { .. } | State::Ended | State::Closed => {}
         }
-        let until = self.nodes.handle_failure(self.is_live(), rejection, &mut self.dice, now);
-        self.state = State::Waiting { until: until.max(now) };
     }
 
     fn handle_refused(&mut self, status: u16) {

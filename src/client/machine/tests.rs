@@ -1,6 +1,7 @@
 //! Tests of the machine, with frames of nodes in various orders.
 
 mod failover;
+mod racing;
 
 use super::*;
 use crate::{
@@ -159,22 +160,20 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
     assert_eq!(world.said(), [FromClient::Confirm(1)]);
 }
 
-/// Goal: a redirected client dials the target node at once. If that node is gone, the client tries the list,
-/// and then that node again.
+/// Goal: a redirected client dials the target node at once. If that node is gone, the client tries the list, and the
+/// draining node last.
 #[test]
 fn a_client_follows_a_redirect_to_another_node() {
     let mut world = World::connected(2);
+    world.now += Machine::STABLE_AFTER;
     let reason = Close::go_to("http://b.example:81").reason;
     world.machine.handle_closed(1001, &reason, world.now);
     let dial = world.machine.poll_dial(world.now).unwrap();
     assert_eq!(dial.address.to_string(), "b.example:81");
-    for listed in [0, 1] {
-        world.lose();
-        let dial = world.dial();
-        assert_eq!(dial.address.to_string(), format!("own{listed}:80"));
-    }
     world.lose();
-    assert_eq!(world.connect(1, 2, true).address.to_string(), "b.example:81", "in turns");
+    assert_eq!(world.dial().address.to_string(), "own1:80");
+    world.lose();
+    assert_eq!(world.connect(1, 2, true).address.to_string(), "own0:80");
     let reason = Close::go_to("http://c.example").reason;
     world.machine.handle_closed(1001, &reason, world.now);
     assert_eq!(world.dial().address.to_string(), "c.example:80");
@@ -254,19 +253,15 @@ fn a_slow_application_does_not_make_its_node_look_silent() {
 }
 
 #[test]
-fn nodes_that_do_not_answer_are_tried_in_turn_with_growing_waits() {
+fn nodes_that_do_not_answer_are_tried_in_turn() {
     let mut world = World::new(2);
-    let mut waits = Vec::new();
-    for node in [0, 1, 0, 1, 0] {
-        assert_eq!(world.machine.outcome().is_some(), !waits.is_empty() && waits.len() > 1);
-        let before = world.now;
+    for (attempt, node) in [0, 1, 0, 1, 0].into_iter().enumerate() {
+        assert_eq!(world.machine.outcome().is_some(), attempt > 1);
         assert_eq!(world.dial().address.to_string(), format!("own{node}:80"));
-        waits.push(world.now - before);
         world.now = world.machine.poll_timeout().unwrap();
         world.machine.handle_timeout(world.now);
         assert!(!world.machine.is_connected());
     }
-    assert!(waits[4] > waits[1], "{waits:?}");
     let reason = "the node does not answer".to_owned();
     assert_eq!(world.machine.outcome(), Some(Err(ConnectError::Unreachable { reason })));
 }

@@ -28,6 +28,8 @@ pub(super) struct Follower<S, C> {
     pub(super) window: Window<S>,
     /// How many older rows are wanted.
     pub(super) wanted: usize,
+    /// To how many rows the window fills again once deletions have taken half of them.
+    fill_to: usize,
     /// An older page, until the state has reached its version.
     page: Option<Loaded<S>>,
     lineage: Lineage,
@@ -111,6 +113,7 @@ impl<S: Clone, C> Follower<S, C> {
         Self {
             version,
             confirmed,
+            fill_to: window.first_rows,
             window,
             wanted: 0,
             page: None,
@@ -133,6 +136,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.window.trim(&mut self.confirmed, rows);
         self.page = None;
         self.wanted = 0;
+        self.fill_to = rows.clamp(1, self.window.first_rows);
         self.edits += 1;
     }
 
@@ -335,6 +339,7 @@ impl<S: Clone, C> Follower<S, C> {
             let Some((version, change)) = next.map(|next| next.remove_entry()) else { return };
             if version > self.version {
                 let start = self.window.start;
+                let had = self.window.count(&self.confirmed);
                 let apply = AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, false));
                 if catch_unwind(apply).is_err() {
                     return self.reset(); // A load brings the state with this change.
@@ -342,6 +347,10 @@ impl<S: Clone, C> Follower<S, C> {
                 self.window.trim(&mut self.confirmed, WINDOW_ROWS);
                 self.page.take_if(|_| start != self.window.start);
                 self.version = version;
+                let rows = self.window.count(&self.confirmed);
+                if rows < had && rows * 2 <= self.fill_to {
+                    self.wanted = self.wanted.max(self.fill_to - rows);
+                }
             }
         }
     }
@@ -403,6 +412,24 @@ mod tests {
         assert_eq!((&*text.shown(), text.version), ("ab", 1));
         text.handle_arrival(change(2, 'b'), now);
         assert_eq!((&*text.shown(), text.version, text.poll_timeout()), ("ab", 2, None));
+    }
+
+    #[test]
+    fn a_window_that_deletions_have_emptied_fills_again() {
+        let delete: Apply<Vec<i64>, i64> = Box::new(|rows, gone, _| rows.retain(|row| row != gone));
+        let mut window = Window::of_list(4, |row: &i64| *row);
+        window.start = Some(7);
+        let mut list = Follower::new(0, vec![7, 8, 9, 10], window, delete, ANSWER_WITHIN);
+        let now = clock::now();
+        for (version, gone) in (1..).zip([10, 9, 8, 7]) {
+            list.handle_arrival(Arrival::Change(version, Some((gone, version))), now);
+            assert_eq!(list.poll_timeout().is_some(), version > 1, "one deletion costs no load");
+        }
+        let rows = list.poll_load(now).unwrap().rows;
+        assert_eq!((rows.last, rows.count()), (6, 4));
+        let page = Loaded { version: 4, state: Some(vec![3, 4, 5, 6]), start: Some(3) };
+        list.handle_arrival(Arrival::Loaded(page), now);
+        assert_eq!((list.shown(), list.poll_timeout()), (vec![3, 4, 5, 6], None));
     }
 
     #[test]

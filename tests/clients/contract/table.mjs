@@ -27,6 +27,8 @@ export const EXEMPT = [
   { row: /^a post /, client: /websocket/, why: "a WebSocket carries the pushes itself" },
   { row: /^a channel's page /, client: /script/, why: "it asks over its connection" },
   { row: /without spinning/, client: /script/, why: "nothing polls a promise" },
+  { row: /follows a drain/, client: /script/, why: "`discover: false` also holds in a drain" },
+  { row: /ignores the target of a drain/, client: /rust/, why: "`without_discovery` is documented to follow it" },
   { row: /with json/, client: /rust/, why: "the application parses each message itself" },
 ];
 
@@ -456,8 +458,33 @@ export const CLUSTERS = {
   async "all requests follow a client that a drain has sent elsewhere"(scene) {
     const first = await scene.cluster.start();
     const { node: second } = await startWithPublicUrl(scene);
+    await scene.connect([first]);
+    await movesOn(scene, first.drain, second, 30_000);
+  },
+
+  async "a client without discovery follows a drain"(scene) {
+    const first = await scene.cluster.start();
+    const { node: second } = await startWithPublicUrl(scene);
     await scene.connect([first], { discover: false });
     await movesOn(scene, first.drain, second, 30_000);
+  },
+
+  async "a client without discovery ignores the target of a drain"(scene) {
+    const first = await scene.cluster.start();
+    const second = await startWithPublicUrl(scene);
+    await scene.connect([first, second.node], { discover: false });
+    await movesOn(scene, first.drain, second.node, 30_000);
+    assert.deepEqual(second.line.requests, []);
+  },
+
+  async "a client goes on within 5 s of a kill, although its other URLs are silent"(scene) {
+    const first = await scene.cluster.start();
+    const { node: second } = await startWithPublicUrl(scene);
+    const silent = [await scene.line(second.port), await scene.line(second.port), await scene.line(second.port)];
+    for (const line of silent) line.isDead = true;
+    await scene.connect([first, ...silent]);
+    await scene.shows({ node: first.id, nodes: 2 });
+    await movesOn(scene, first.kill, second, 5000);
   },
 
   async "a client without discovery keeps to its own URL"(scene) {
@@ -531,6 +558,14 @@ export const LINES = {
       await scene.sees(() => client.heard().slice(1), [...texts, "later"]);
     },
   })),
+
+  async "a client that pushes into a dead line notices that within 10 s"(scene, client) {
+    await scene.echoes(client);
+    const { node } = await client.facts();
+    scene.lines[scene.cluster.nodes.findIndex(({ id }) => id === node)].isDead = true;
+    const echoed = scene.echoes(client);
+    await Promise.all([within(11_000, "the client notices", scene.reports("interrupted")), echoed]);
+  },
 
   ...each(REQUESTS.filter(({ kind }) => kind !== "post"), ({ name, kind, prepare }) => ({
     async [`${name} gets past a node that freezes`](scene, client) {

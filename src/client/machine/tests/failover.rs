@@ -3,11 +3,11 @@
 use serde_json::json;
 
 use super::*;
-use crate::client::channels::Holder;
+use crate::{client::channels::Holder, proto::wire::channels::Envelope};
 
 impl World {
     /// Answers the current attempt with a hello.
-    fn greet(&mut self, user: &str, resumed: bool, urls: &[&str]) {
+    pub(super) fn greet(&mut self, user: &str, resumed: bool, urls: &[&str]) {
         let hello = json!({
             "hello": 1,
             "session": SessionId::from_bits(1).to_string(),
@@ -22,7 +22,7 @@ impl World {
         self.machine.handle_text(&hello.to_string(), self.now);
     }
 
-    fn told_of(urls: &[&str]) -> Self {
+    pub(super) fn told_of(urls: &[&str]) -> Self {
         let mut world = Self::new(1);
         world.dial();
         world.greet("ana", false, urls);
@@ -37,7 +37,7 @@ impl World {
         })
     }
 
-    fn pass_a_second(&mut self) {
+    pub(super) fn pass_a_second(&mut self) {
         self.now += Duration::from_secs(1);
         self.machine.handle_timeout(self.now);
     }
@@ -52,7 +52,7 @@ fn learned_nodes_are_tried_without_a_pause_once_the_own_have_failed() {
     world.greet("ana", true, &["http://b"]);
     world.machine.handle_text(r#"{"cluster":{"size":3,"urls":["http://c"]}}"#, world.now);
     assert_eq!(world.machine.nodes.size(), Some(3));
-    assert_eq!(world.fail(), ["own0:80", "c:80", "own0:80", "c:80"]);
+    assert_eq!(world.fail(), ["own0:80", "c:80", "b:80", "own0:80", "own0:80"]);
 }
 
 #[test]
@@ -156,4 +156,57 @@ fn the_next_users_pushes_wait_until_the_channels_have_begun_again() {
     world.greet("bob", false, &[]);
     accept(&mut world);
     assert_eq!(world.pushes().len(), 1);
+}
+
+#[test]
+fn a_learned_node_that_names_no_cluster_gets_no_new_session() {
+    let mut world = World::told_of(&[]);
+    let view = r#"{"cluster":{"size":2,"urls":["http://b"],"id":"ours"}}"#;
+    world.machine.handle_text(view, world.now);
+    assert_eq!(world.fail(), ["own0:80", "b:80"]);
+    world.greet("ana", false, &[]);
+    assert!(!world.machine.is_connected());
+}
+
+#[test]
+fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
+    let accept = |world: &mut World| {
+        let said = world.said();
+        let [FromClient::Push { key, .. }] = &said[..] else { panic!("{said:?}") };
+        let outcomes = r#"[{"topic":"/room","position":"p"}]"#;
+        world.hear(&FromNode::Answer { to: key.clone(), said: Ok(Some(outcomes.into())) });
+    };
+    let mut world = World::connected(1);
+    world.machine.channels.subscribe("/room", Holder::State);
+    accept(&mut world);
+    let message = Envelope::Push { topic: "/room".into(), message: "change".into() }.encode();
+    let key = world.machine.ask(message.clone()).unwrap();
+    world.machine.questions.changes.insert(key.clone());
+    let push = |was| [FromClient::Push { key: key.clone(), message: message.clone(), was }];
+    assert_eq!(world.said(), push(None));
+    for session in [2, 3] {
+        world.lose();
+        world.connect(session, 1, false);
+        accept(&mut world);
+        assert_eq!(world.said(), push(Some(SessionId::from_bits(1))));
+    }
+    world.hear(&FromNode::had(key.clone()));
+    assert_eq!(world.machine.questions.poll_answered(), Some((key, Ok(None))));
+}
+
+#[test]
+fn a_push_into_a_dead_line_is_noticed_within_10_s_whatever_the_heartbeat_is() {
+    let mut world = World::connected(1);
+    world.machine.heartbeat = Duration::from_secs(600);
+    for _ in 0..3 {
+        for _ in 0..10 {
+            assert!(world.machine.is_live());
+            world.machine.push("a".into());
+            world.said();
+            world.machine.handle_post_answered(false, world.now); // The poll hangs.
+            world.pass_a_second();
+        }
+        assert!(!world.machine.is_live());
+        world.connect(1, 1, true);
+    }
 }

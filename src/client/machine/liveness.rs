@@ -1,0 +1,77 @@
+//! [`Liveness`]: when a connection is tested, and when it counts as dead.
+//!
+//! A node that is silent for a heartbeat is pinged, and given up after another one. After a push, the same happens
+//! within 10 s, however long the heartbeat is.
+
+use std::time::{Duration, Instant};
+
+use crate::client::progress::time_to_send;
+
+/// How long a node may be silent after a push. It is longer than a node holds a poll by default.
+const DOUBT_AFTER: Duration = Duration::from_millis(4_500);
+
+/// How long the answer to the test after a push may take.
+const TEST_WITHIN: Duration = Duration::from_secs(5);
+
+/// What a client has last heard on its connection.
+#[derive(Debug)]
+pub(super) struct Liveness {
+    heard: Instant,
+    /// When the pushes since then should have arrived.
+    pushed: Option<Instant>,
+    ping: Ping,
+}
+
+/// The state of the ping to a silent node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Ping {
+    NotNeeded,
+    Due,
+    Sent,
+}
+
+impl Liveness {
+    /// Returns the state of a connection that has just shown a sign of life.
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { heard: now, pushed: None, ping: Ping::NotNeeded }
+    }
+
+    pub(super) fn handle_pushed(&mut self, bytes: usize, now: Instant) {
+        self.pushed = Some(self.pushed.unwrap_or(now) + time_to_send(bytes));
+    }
+
+    pub(super) fn handle_timeout(&mut self, heartbeat: Duration, now: Instant) {
+        if self.ping == Ping::NotNeeded && self.ping_at(heartbeat) <= now {
+            self.ping = Ping::Due;
+        }
+    }
+
+    /// Returns whether to send a ping now.
+    pub(super) fn poll_ping(&mut self) -> bool {
+        let is_due = self.ping == Ping::Due;
+        if is_due {
+            self.ping = Ping::Sent;
+        }
+        is_due
+    }
+
+    pub(super) fn poll_timeout(&self, heartbeat: Duration) -> Instant {
+        match self.ping {
+            Ping::NotNeeded => self.ping_at(heartbeat),
+            Ping::Due | Ping::Sent => self.dead_at(heartbeat),
+        }
+    }
+
+    pub(super) fn dead_at(&self, heartbeat: Duration) -> Instant {
+        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN)
+    }
+
+    fn ping_at(&self, heartbeat: Duration) -> Instant {
+        self.earlier_of(heartbeat, DOUBT_AFTER)
+    }
+
+    fn earlier_of(&self, after_heard: Duration, after_pushed: Duration) -> Instant {
+        let idle = self.heard + after_heard;
+        self.pushed.map_or(idle, |pushed| idle.min(pushed + after_pushed))
+    }
+}

@@ -1,0 +1,112 @@
+//! What the client sends next, and what has to wait.
+
+use std::time::Instant;
+
+use super::{Machine, State, Transmit};
+use crate::{
+    client::errors::SubscribeError,
+    id::PushKey,
+    proto::wire::{
+        channels::{Envelope, Request},
+        postman::{FromClient, FromNode},
+    },
+};
+
+impl Machine {
+    /// Returns what to send next.
+    pub(in crate::client) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
+        let State::Live { liveness, .. } = &mut self.state else { return None };
+        if liveness.poll_ping() {
+            return Some(Transmit::Ping);
+        }
+        self.sync_channels(now);
+        loop {
+            match self.poll_frame(now)? {
+                // The handler of an earlier version would take it for a message to the client's own path.
+                FromClient::Push { key, message, .. }
+                    if self.lacks_channels && Envelope::is_one(&message) =>
+                {
+                    let error = SubscribeError::OldNode.to_string();
+                    self.handle_frame(FromNode::Refused { key, error }, now);
+                }
+                frame => {
+                    if let FromClient::Push { message, .. } = &frame
+                        && let State::Live { liveness, .. } = &mut self.state
+                    {
+                        liveness.handle_pushed(message.len(), now);
+                    }
+                    return Some(Transmit::Frame(frame));
+                }
+            }
+        }
+    }
+
+    /// Queues an empty request about channels in place of a ping. Its answer comes with a poll, so it tests those.
+    /// Returns false if the node is of a version that has no channels.
+    pub(in crate::client) fn test_polls(&mut self) -> bool {
+        if let Some(earlier) = self.test.take() {
+            self.questions.forget(&earlier);
+        }
+        if !self.lacks_channels {
+            self.test = Some(self.questions.ask(Envelope::Request(Request::default()).encode()));
+        }
+        self.test.is_some()
+    }
+
+    /// Handles the answer to a post. The poll may hang on another node meanwhile, so this is a sign of life only if
+    /// the post has kept the line busy, or if polls cannot be tested.
+    pub(in crate::client) fn handle_post_answered(&mut self, has_filled_line: bool, now: Instant) {
+        if has_filled_line || self.lacks_channels {
+            self.handle_heard(now);
+        }
+    }
+
+    /// Tells the node what has changed in the channels.
+    pub(in crate::client) fn sync_channels(&mut self, now: Instant) {
+        if self.lacks_channels {
+            self.channels.handle_old_node();
+        } else if self.session.is_some() {
+            self.channels.sync(&mut self.questions, &self.inbox.seen, now);
+        }
+    }
+
+    fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
+        let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
+        if self.owner.unnamed().is_some() {
+            return passed;
+        }
+        if let Some(request) = self.channels.reopening_request() {
+            return passed.or_else(|| self.questions.poll_transmit(Some(request)));
+        }
+        if self.waits_for_channel() {
+            return passed.or_else(|| self.questions.poll_transmit(None));
+        }
+        passed
+            .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
+            .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
+            .or_else(|| self.questions.poll_transmit(None))
+            .or_else(|| self.poll_fleeting())
+    }
+
+    /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss what it
+    /// leads to. Pushes keep their order, so all wait.
+    fn waits_for_channel(&self) -> bool {
+        let mut pushes = self.outbox.messages().chain(self.questions.messages());
+        !self.lacks_channels
+            && self.channels.is_any_rejoining()
+            && pushes.any(|message| {
+                Envelope::topic_of(message).is_some_and(|topic| self.channels.is_rejoining(&topic))
+            })
+    }
+
+    fn poll_fleeting(&mut self) -> Option<FromClient> {
+        let message = self
+            .fleeting
+            .take()
+            .filter(|message| !self.lacks_channels || !Envelope::is_one(message))?;
+        self.fleeting_sent += 1;
+        // The key must be unique within the session: nodes of earlier versions take the message for a push.
+        let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());
+        Some(FromClient::Fleeting { key, message })
+    }
+}

@@ -1,0 +1,209 @@
+//! [`Race`]: finds a ready node while an attempt is silent, or while the client waits.
+//!
+//! Only one attempt may take the session, so what races are probes: cheap requests without credentials. A *sweep*
+//! starts them shortly after one another, until one finds a ready node. None waits for the timeout of another.
+//!
+//! | the attempt's own URL | another URL | the silent attempt |
+//! |---|---|---|
+//! | is ready, and not busy | any | hangs somewhere else, such as on a frozen node behind a balancer. It is overtaken |
+//! | is busy, or is only known to be alive | any | probably waits for a guard. It goes on |
+//! | is down or silent | is ready | is overtaken |
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use tokio_tungstenite::tungstenite::http::StatusCode;
+
+use crate::{
+    client::{connector::Address, requests::HttpResponse},
+    proto::wire::postman::ProbeAnswer,
+};
+
+/// The probes of one search for a node.
+#[derive(Debug)]
+pub(in crate::client) struct Race {
+    /// Since when the current attempt has been silent, if there is one.
+    silent_since: Option<Instant>,
+    /// True if the attempt's own URL has shown that waiting may help.
+    is_defended: bool,
+    /// How long an attempt may be silent although a node is ready.
+    patience: Duration,
+    sweep_at: Option<Instant>,
+    sweep: Option<Sweep>,
+    winner: Option<Winner>,
+}
+
+/// The probes that have yet to start.
+#[derive(Debug)]
+struct Sweep {
+    addresses: VecDeque<Address>,
+    next_at: Instant,
+    stagger: Duration,
+}
+
+/// The address whose probe has found a node.
+#[derive(Debug)]
+struct Winner {
+    address: Address,
+    round_trip: Duration,
+}
+
+/// The result of a probe that has found something.
+#[derive(Clone, Debug)]
+pub(in crate::client) struct Probed {
+    pub(in crate::client) address: Address,
+    /// True if the node is ready, and no request to connect waits in it.
+    pub(in crate::client) is_idle: bool,
+    pub(in crate::client) began: Instant,
+}
+
+impl Probed {
+    /// Reads the answer to a probe. Returns `None` if an attempt at that address would be in vain.
+    pub(in crate::client) fn read(
+        address: Address,
+        answer: &HttpResponse,
+        began: Instant,
+    ) -> Option<Self> {
+        let is_idle = match answer.status {
+            StatusCode::OK => !serde_json::from_str::<ProbeAnswer>(&answer.body).ok()?.busy,
+            StatusCode::NOT_IMPLEMENTED => false, // A node of an earlier version.
+            // A proxy wants the credentials that an attempt has.
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !answer.is_from_node => false,
+            _ => return None,
+        };
+        Some(Self { address, is_idle, began })
+    }
+}
+
+impl Race {
+    /// How long a probe may take.
+    pub(in crate::client) const PROBE_WITHIN: Duration = Duration::from_secs(4);
+
+    /// After how much silence of an attempt the probes begin.
+    const SWEEP_AFTER: Duration = Duration::from_secs(1);
+
+    /// After how long a sweep is repeated, unless an attempt begins or ends before.
+    pub(in crate::client) const SWEEP_EVERY: Duration = Duration::from_secs(4);
+
+    /// Within which time all probes of a sweep start, and how far apart at most.
+    const SWEEP_WITHIN: Duration = Duration::from_millis(1_500);
+    const STAGGER: Duration = Duration::from_millis(250);
+
+    /// The first [patience](Self::patience). Four round trips of the probe are added, for slow lines.
+    const PATIENCE: Duration = Duration::from_millis(1_500);
+
+    pub(in crate::client) const fn new() -> Self {
+        Self {
+            silent_since: None,
+            is_defended: false,
+            patience: Self::PATIENCE,
+            sweep_at: None,
+            sweep: None,
+            winner: None,
+        }
+    }
+
+    /// Handles the first request of an attempt, or a sign of life from it.
+    pub(in crate::client) fn handle_progress(&mut self, now: Instant) {
+        self.silent_since = Some(now);
+        self.sweep_at = Some(now + Self::SWEEP_AFTER);
+    }
+
+    /// Handles the end of an attempt. Returns where a probe has found a node meanwhile.
+    pub(in crate::client) fn finish_attempt(&mut self) -> Option<Address> {
+        self.silent_since = None;
+        self.is_defended = false;
+        self.sweep_at = None;
+        self.winner.take().map(|winner| winner.address)
+    }
+
+    /// Ends the attempt if it is overtaken by now, and returns where to dial in its place.
+    pub(in crate::client) fn overtake(&mut self, now: Instant) -> Option<Address> {
+        self.overtakes_at().filter(|at| *at <= now)?;
+        // The next attempt may be just as slow, and must get its time.
+        self.patience = self.patience.saturating_mul(2).min(Self::SWEEP_EVERY);
+        self.finish_attempt()
+    }
+
+    /// Schedules a sweep for a client that waits.
+    pub(in crate::client) const fn sweep_from(&mut self, at: Instant) {
+        self.sweep_at = Some(at);
+    }
+
+    /// Adds probes. They start behind those of the last sweep, so that quick rounds leave no address out.
+    pub(in crate::client) fn sweep(
+        &mut self,
+        dialed: Option<&Address>,
+        others: Vec<Address>,
+        now: Instant,
+    ) {
+        let mut addresses = self.sweep.take().map(|sweep| sweep.addresses).unwrap_or_default();
+        for address in others.into_iter().filter(|_| self.winner.is_none()) {
+            if !addresses.iter().any(|queued| queued.has_origin_of(&address)) {
+                addresses.push_back(address);
+            }
+        }
+        if let Some(dialed) = dialed {
+            addresses.retain(|queued| !queued.has_origin_of(dialed));
+            addresses.push_front(dialed.clone());
+        }
+        let stagger = Self::STAGGER.min(Self::SWEEP_WITHIN / addresses.len().max(1) as u32);
+        self.sweep = Some(Sweep { addresses, next_at: now, stagger });
+        self.sweep_at = Some(now + Self::SWEEP_EVERY);
+    }
+
+    /// Handles a probe that has found a node. `dialed` is the address of the current attempt, if there is one.
+    pub(in crate::client) fn handle_probed(
+        &mut self,
+        probed: Probed,
+        dialed: Option<&Address>,
+        now: Instant,
+    ) {
+        let Some(sweep) = &mut self.sweep else { return };
+        let Probed { address, is_idle, began } = probed;
+        let is_own = dialed.is_some_and(|dialed| dialed.has_origin_of(&address));
+        // An earlier probe says nothing about this attempt.
+        if is_own && self.silent_since.is_none_or(|since| began < since + Self::SWEEP_AFTER) {
+            return;
+        }
+        if is_own && !is_idle {
+            self.is_defended = true;
+        } else {
+            self.winner.get_or_insert(Winner { address, round_trip: now - began });
+        }
+        sweep.addresses.clear();
+    }
+
+    /// Returns the address to probe now.
+    pub(in crate::client) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
+        let sweep = self.sweep.as_mut().filter(|sweep| sweep.next_at <= now)?;
+        sweep.next_at = now + sweep.stagger;
+        sweep.addresses.pop_front()
+    }
+
+    /// Returns when the next sweep or the next probe is due.
+    pub(in crate::client) fn poll_timeout(&self) -> Option<Instant> {
+        let sweep = self.sweep.as_ref().filter(|sweep| !sweep.addresses.is_empty());
+        sweep.map(|sweep| sweep.next_at).into_iter().chain(self.sweep_at).min()
+    }
+
+    /// Returns when the current attempt is overtaken, as far as is known.
+    pub(in crate::client) fn overtakes_at(&self) -> Option<Instant> {
+        let winner = self.winner.as_ref().filter(|_| !self.is_defended)?;
+        Some(self.silent_since? + self.patience + 4 * winner.round_trip)
+    }
+
+    pub(in crate::client) fn is_sweep_due(&self, now: Instant) -> bool {
+        self.sweep_at.is_some_and(|at| at <= now)
+    }
+
+    pub(in crate::client) const fn has_attempt(&self) -> bool {
+        self.silent_since.is_some()
+    }
+
+    pub(in crate::client) const fn has_winner(&self) -> bool {
+        self.winner.is_some()
+    }
+}
