@@ -200,28 +200,43 @@ impl Server {
         if is_probe && is_upgrade(&parts.headers) {
             return self.answer_socket_probe(parts, upgrade);
         }
+        self.answer_route(parts, &path, upgrade, body, added).await
+    }
+
+    /// Answers a request for a path whose handler has sessions.
+    async fn answer_route<B>(
+        &self,
+        parts: &Arc<Parts>,
+        path: &TopicName,
+        upgrade: Option<OnUpgrade>,
+        body: B,
+        added: &mut HeaderMap,
+    ) -> Answer
+    where
+        B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
+    {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
-        let applicant = self.identify(parts, Some(&path), added).await?;
+        let applicant = self.identify(parts, Some(path), added).await?;
         negotiation.holder = applicant.holder().clone();
         negotiation.vantage = vantage_of(parts, &self.hub);
         if is_connecting && negotiation.vantage.is_some() {
             self.failover.check_page(parts, &self.admission.origins, &self.hub);
         }
         if negotiation.purpose == Purpose::Close {
-            return self.close(&negotiation, &applicant, &path).await;
+            return self.close(&negotiation, &applicant, path).await;
         }
         match parts.method {
             Method::GET if is_upgrade(&parts.headers) => {
-                let pass = self.application.admit(&applicant, &path, Intent::Connect).await?;
+                let pass = self.application.admit(&applicant, path, Intent::Connect).await?;
                 self.attach(upgrade, negotiation, &pass).await
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
-                let pass = self.application.admit(&applicant, &path, Intent::Read).await?;
+                let pass = self.application.admit(&applicant, path, Intent::Read).await?;
                 self.suspend(&negotiation, &pass, waiter).await
             }
-            _ => self.take(&negotiation, &applicant, &path, body).await,
+            _ => self.take(&negotiation, &applicant, path, body).await,
         }
     }
 

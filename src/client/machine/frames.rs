@@ -110,10 +110,7 @@ impl Machine {
                 if had {
                     self.questions.handle_answer(&key, Ok(None)); // It went to the earlier session.
                 }
-                self.questions.handle_acknowledged(&key);
-                self.wait_clock.handle_arrived(now);
-                let now = self.wait_clock.read(now);
-                self.outbox.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
+                self.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
             }
             FromNode::Cluster(view) => self.nodes.handle_view(&view, &mut self.dice),
             FromNode::Closed { code, reason } => self.handle_closed(code, &reason, now),
@@ -123,6 +120,12 @@ impl Machine {
                 self.outbox.handle_refused(&key, error, self.wait_clock.read(now));
             }
         }
+    }
+
+    fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
+        self.questions.handle_acknowledged(key);
+        self.wait_clock.handle_arrived(now);
+        self.outbox.handle_acknowledged(key, stored, self.wait_clock.read(now));
     }
 
     /// Handles the answer to a question or to the request of the channels, or news that nobody has asked for.

@@ -5,6 +5,9 @@ import { listen, sleep } from "../support/clients.mjs";
 
 /** @typedef {"history" | "state" | "post" | "poll" | "connect"} Kind What a request is for. */
 
+/** The answer that never comes: a balancer has given the request to a frozen node. */
+export const HANG = "hang";
+
 export class Line {
   url = "";
   /** The node's port. */
@@ -23,6 +26,7 @@ export class Line {
   #isDown = false;
   #freeAt = { up: 0, down: 0 };
   #sockets = new Set();
+  #hanging = new WeakSet();
   #server = net.createServer({ allowHalfOpen: true }, (near) => this.#accept(near));
 
   static async to(target) {
@@ -58,6 +62,7 @@ export class Line {
       for await (const chunk of from) {
         if (direction === "down") this.downloaded += chunk.toString("latin1");
         else if (!from.writableEnded) this.#inspect(chunk.toString("latin1"), from);
+        if (this.#hanging.has(from)) continue;
         if (direction === "down" || !from.writableEnded) await this.#carry(chunk, to, direction);
       }
     } catch {
@@ -88,7 +93,8 @@ export class Line {
     const kind = kindOf(head);
     this.requests.push({ kind, head, at: performance.now() });
     const answer = this.intercept(kind, path);
-    if (answer) near.end(`HTTP/1.1 ${answer}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n`);
+    if (answer === HANG) this.#hanging.add(near);
+    else if (answer) near.end(`HTTP/1.1 ${answer}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n`);
   }
 }
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { sleep, within } from "../support/clients.mjs";
 import { allPages, carried, commit, movesOn, outcome, passesOnce, REQUESTS, startWithPublicUrl, staysAway, TEXTS } from "./checks.mjs";
-import { Line } from "./line.mjs";
+import { HANG, Line } from "./line.mjs";
 import { unique } from "./scene.mjs";
 
 /** @typedef {import("./scene.mjs").Scene} Scene */
@@ -29,6 +29,7 @@ export const EXEMPT = [
   { row: /without spinning/, client: /script/, why: "nothing polls a promise" },
   { row: /follows a drain/, client: /script/, why: "`discover: false` also holds in a drain" },
   { row: /ignores the target of a drain/, client: /rust/, why: "`without_discovery` is documented to follow it" },
+  { row: /its poll hangs/, client: /websocket|sse/, why: "it has no polls" },
   { row: /with json/, client: /rust/, why: "the application parses each message itself" },
 ];
 
@@ -565,6 +566,18 @@ export const LINES = {
     scene.lines[scene.cluster.nodes.findIndex(({ id }) => id === node)].isDead = true;
     const echoed = scene.echoes(client);
     await Promise.all([within(11_000, "the client notices", scene.reports("interrupted")), echoed]);
+  },
+
+  async "a client whose posts are answered notices within 10 s that its poll hangs, each time"(scene, client) {
+    for (let time = 0; time < 3; time += 1) {
+      await scene.echoes(client);
+      const hung = new Promise((resolve) => scene.interceptNext("poll", () => {
+        resolve(undefined);
+        return HANG;
+      }));
+      await Promise.all([hung, scene.publish(scene.path, "ends the poll before")]);
+      await within(12_000, "the client notices, and connects again", scene.echoes(client));
+    }
   },
 
   ...each(REQUESTS.filter(({ kind }) => kind !== "post"), ({ name, kind, prepare }) => ({
