@@ -46,7 +46,7 @@ export async function startNode(program, args) {
   const [line] = await once(createInterface({ input: child.stdout }), "line");
   const url = line.replace("listening ", "");
   const kill = () => (child.kill("SIGKILL"), once(child, "exit"));
-  return { url, port: Number(new URL(url).port), kill, signal: (name) => child.kill(name), get: async (path) => (await fetch(url + path)).text() };
+  return { url, pid: child.pid, port: Number(new URL(url).port), kill, signal: (name) => child.kill(name), get: async (path) => (await fetch(url + path)).text() };
 }
 
 /** Passes connections on to a port or a path that `target` returns. With null, ends them. Listens at `path`, or on a port. */

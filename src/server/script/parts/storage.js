@@ -117,7 +117,7 @@ export class Slot {
   async #tidy() {
     const stores = this.#shelf.withPosition().map((id) => new Store(this.#shelf, id));
     const areFree = await Promise.all(stores.map(({ id }) => this.#withFree(id, () => {})));
-    const closed = stores.filter((_, at) => areFree[at]).sort((one, other) => (other.state.savedAt ?? 0) - (one.state.savedAt ?? 0));
+    const closed = stores.filter((_, at) => areFree[at]).sort((one, other) => (other.state?.savedAt ?? 0) - (one.state?.savedAt ?? 0));
     for (const store of closed.slice(CLOSED_LIMIT)) store.removePosition();
     return closed.length === stores.length;
   }

@@ -3,7 +3,7 @@
 // A write to localStorage is complete when the call returns. IndexedDB may lose what a page writes just before the user
 // leaves it. So localStorage has each change of the pushes as well, until IndexedDB has confirmed it.
 
-import { randomEpoch } from "../common.js";
+import { parsed, randomEpoch } from "../common.js";
 
 /**
  * @typedef {object} SavedPush
@@ -123,7 +123,8 @@ export class Store {
 
   /** @returns {any} What the page before has saved, if anything. */
   get state() {
-    return JSON.parse(this.found) ?? undefined;
+    const state = parsed(this.found);
+    return typeof state === "object" && state !== null ? state : undefined;
   }
 
   /** True if another page has written to the slot. A sign-out or the user may also have emptied it, which is no takeover. */
