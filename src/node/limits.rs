@@ -71,6 +71,7 @@ pub struct Limits {
     /// How often the node sends a client a heartbeat and expects an answer, from one second to an hour.
     /// After two heartbeats without an answer, the client counts as gone. A change applies to connections
     /// that begin later. Defaults to 25 s, because many proxies end a connection that is silent for 30 s.
+    /// A proxy may ask for one every 5 s on behalf of exosphere's own clients, which get no less time to answer.
     pub heartbeat: Duration,
     /// How long a connection without requests stays open, from one second to a day. If a load balancer
     /// reuses its connections for longer than this, it may send a request just as the node closes the

@@ -96,7 +96,7 @@ impl Stream {
             (false, false) => None,
         };
         let every = match heartbeat {
-            Some(_) => negotiation.heartbeat.or(feed.hub().heartbeat()),
+            Some(_) => negotiation.heartbeat.interval(feed.hub().heartbeat(), negotiation.postman),
             None => QUIET_FOR,
         };
         let beat_at = clock::now() + every;

@@ -1,10 +1,11 @@
 //! Reads what a client asks for at the start of a request: its session, transport and options.
 
-use std::time::Duration;
+mod heartbeat;
 
 use http::{HeaderMap, StatusCode, Uri, header};
 use thiserror::Error;
 
+pub(crate) use self::heartbeat::AskedHeartbeat;
 use super::{callback::Callback, parameters::list, resume_point::ResumePoint, viewed::Viewed};
 use crate::{
     hub::connection::{Connection, Evidence, Transport},
@@ -263,41 +264,6 @@ impl TrackingId {
     }
 }
 
-/// How often a client wants a heartbeat when there is nothing else to send.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum AskedHeartbeat {
-    /// As often as the node is configured.
-    #[default]
-    Default,
-    /// No heartbeat messages. The node still sends pings.
-    Off,
-    /// At this interval.
-    Every(Duration),
-}
-
-impl AskedHeartbeat {
-    /// The longest interval that a client can get.
-    const MOST_SELDOM: Duration = Duration::from_secs(300);
-
-    fn read(seconds: &str) -> Self {
-        match seconds.parse::<u32>() {
-            Ok(0) => Self::Off,
-            Ok(seconds) => Self::Every(Duration::from_secs(seconds.into())),
-            Err(_) => Self::Default,
-        }
-    }
-
-    /// Returns the client's heartbeat interval. `configured` is the node's interval, and the
-    /// minimum. A client that wants no heartbeats is still pinged, because dead connections must be
-    /// detected soon enough.
-    pub(crate) fn or(self, configured: Duration) -> Duration {
-        match self {
-            Self::Default | Self::Off => configured,
-            Self::Every(asked) => asked.clamp(configured, configured.max(Self::MOST_SELDOM)),
-        }
-    }
-}
-
 /// A client cannot be served as it asks. No session was created or changed.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum NegotiationError {
@@ -421,6 +387,8 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use http::HeaderName;
 
     use super::*;

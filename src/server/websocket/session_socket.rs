@@ -100,6 +100,8 @@ struct Heartbeat {
     every: Duration,
     due: Instant,
     missed: u32,
+    /// How many may be missed. A client that gets them more often has no less time to answer.
+    max_missed: u32,
     /// When the client was last shown that its long message is arriving.
     shown: Instant,
     /// True if anything was written since the last heartbeat.
@@ -124,11 +126,14 @@ pub(in crate::server) fn serve<IO: Io>(
     for frame in greeting.into_iter().chain(hello) {
         socket.push(frame);
     }
-    let every = negotiation.heartbeat.or(feed.hub().heartbeat());
+    let configured = feed.hub().heartbeat();
+    let every = negotiation.heartbeat.interval(configured, negotiation.postman);
+    let beats = configured.as_millis().div_ceil(every.as_millis()) as u32;
     let heartbeat = Heartbeat {
         every,
         due: now + every,
         missed: 0,
+        max_missed: MAX_MISSED * beats,
         shown: now,
         written: false,
         is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
@@ -444,7 +449,7 @@ impl SessionProtocol {
         }
         // Reading pauses while the handler does not keep up, so missing pongs do not count then.
         heartbeat.missed += u32::from(self.blocked.is_none());
-        if heartbeat.missed > MAX_MISSED {
+        if heartbeat.missed > heartbeat.max_missed {
             return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));
         }
         let is_due = !std::mem::take(&mut heartbeat.written) && !heartbeat.is_silent;

@@ -52,6 +52,23 @@ async fn the_reason_of_a_disconnect_is_recorded() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_postman_client_gets_frequent_heartbeats_and_the_usual_time_to_answer() {
+    for asked in ["5", "1"] {
+        let (mut client, _hub, attachment) = attach(&format!(
+            "X-Exosphere-Postman=1&X-atmo-protocol&X-Heartbeat-Server={asked}\
+             &X-Atmosphere-Framework=5.0.1&X-Atmosphere-Transport=websocket"
+        ));
+        let begin = clock::now();
+        attachment.await;
+        let lived = clock::now() - begin;
+        assert!(lived > HEARTBEAT * 2 && lived <= HEARTBEAT * 3, "{asked}: {lived:?}");
+        let mut written = Vec::new();
+        client.read_to_end(&mut written).await.unwrap();
+        assert_eq!(written.windows(3).filter(|frame| frame == b"\x81\x01X").count(), 10, "{asked}");
+    }
+}
+
 /// Goal: a client that wants no heartbeat messages is still pinged.
 #[tokio::test(start_paused = true)]
 async fn a_dead_client_is_noticed_whatever_heartbeat_it_requested() {
