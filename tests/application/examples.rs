@@ -44,6 +44,17 @@ async fn a_python_job_notifies_a_user_once_through_the_shipped_nginx_and_a_kill(
     assert!(command.status().await.unwrap().success());
 }
 
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn clients_behind_the_shipped_nginx_get_past_a_frozen_node_in_time() {
+    let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
+    if support::has_stock_clients() && has_namespaces().await {
+        let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);
+        command.arg(support::example("notifications")).arg(nginx);
+        assert!(command.status().await.unwrap().success());
+    }
+}
+
 /// Returns a command that runs in `tests/clients`, with its own network.
 fn isolated(args: &[&str]) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("bash");

@@ -7,10 +7,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs from "node:fs";
-import { WebSocket } from "ws";
 import { readArguments, run, sleep, TIMEOUT, until } from "../../support/clients.mjs";
 import { CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startNginx, startNode, tokenOf } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
+import { signInByQuery } from "../../support/signed-in.mjs";
 
 const { connect } = await import("../../../../src/server/script/exosphere.mjs");
 const { alone: [program, nginxProgram], named } = readArguments("PROGRAM NGINX", 2);
@@ -29,15 +29,7 @@ const done = { page: [], curl: [], python: [] };
 /** @type {string[]} The faults that have delayed a call for too long. */
 const tooSlow = [];
 
-/** Signs in as the user that its URL names. */
-class SignedInWebSocket extends WebSocket {
-  /** @param {string} url */
-  constructor(url) {
-    super(url, { headers: { Cookie: `user=${new URL(url).searchParams.get("user")}` } });
-  }
-}
-Object.assign(globalThis, { WebSocket: SignedInWebSocket });
-
+signInByQuery();
 await run(900_000, async () => {
   await serveNames();
   const nodes = await Promise.all(["node1", "node2", "node3"].map((name) => startNode(program, name)));
@@ -146,8 +138,7 @@ async function notifyAll(users, text) {
  */
 async function haveExactly(lists, wanted) {
   const behind = () => lists.filter((texts) => texts.length < wanted.length).length;
-  // A client takes 65 s to give up a silent connection.
-  await until(() => behind() === 0, 2 * TIMEOUT, () => `${behind()} clients lack messages`);
+  await until(() => behind() === 0, TIMEOUT, () => `${behind()} clients lack messages`);
   for (const texts of lists) assert.deepEqual(texts.toSorted(), wanted.toSorted());
 }
 
