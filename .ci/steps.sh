@@ -42,6 +42,7 @@ system() {
     local wanted=()
     command -v node >/dev/null && command -v npm >/dev/null || wanted+=(nodejs npm)
     command -v chromium >/dev/null || wanted+=(chromium)
+    command -v firefox-esr >/dev/null || wanted+=(firefox-esr)
     # For the cases of Autobahn.
     python3 -c "import ensurepip, venv" 2>/dev/null || wanted+=(python3-venv)
     # For hosts in network namespaces.
@@ -50,15 +51,19 @@ system() {
     command -v promtool >/dev/null || wanted+=(prometheus)
     # The runtime of the fuzzers is C++.
     command -v c++ >/dev/null || wanted+=(g++)
-    if ((${#wanted[@]} == 0)); then
+    install_packages "${wanted[@]}"
+}
+
+install_packages() {
+    if (($# == 0)); then
         echo "nothing is missing"
         return
     fi
     if [[ $(id -u) != 0 ]]; then
-        echo "missing, and only root can install it: ${wanted[*]}" >&2
+        echo "missing, and only root can install it: $*" >&2
         return 1
     fi
     apt-get update -qq
-    apt-get install -qq -y --no-install-recommends "${wanted[@]}" >/dev/null
-    echo "installed: ${wanted[*]}"
+    apt-get install -qq -y --no-install-recommends "$@" >/dev/null
+    echo "installed: $*"
 }

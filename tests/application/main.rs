@@ -10,6 +10,8 @@ mod app;
 #[cfg(feature = "control")]
 mod atmosphere_admin;
 mod bad_input;
+#[cfg(feature = "control")]
+mod browsers;
 mod channels;
 mod embedding;
 #[cfg(feature = "control")]

@@ -46,8 +46,9 @@ pub(crate) use {
     relay::Relay,
     sequence::Sequence,
     stock::{
-        chromium, has_board_packages, has_program, has_stock_clients, installed, java_socket_io,
-        kosoku, nats_server, node_js, python_with_socket_io, schemathesis, socket_io_source,
+        chromium, firefox, has_board_packages, has_program, has_stock_clients, installed,
+        java_socket_io, kosoku, nats_server, node_js, python_with_socket_io, schemathesis,
+        socket_io_source,
     },
     stream::{Event, Stream},
 };

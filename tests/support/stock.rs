@@ -47,6 +47,18 @@ pub(crate) fn chromium() -> Option<String> {
     found
 }
 
+/// Returns the path of Firefox, if there is one. If not, prints the reason, or fails if `CI` is set.
+pub(crate) fn firefox() -> Option<String> {
+    let named = std::env::var("FIREFOX").ok();
+    let names = ["/usr/bin/firefox-esr", "/usr/bin/firefox"];
+    let mut names = named.into_iter().chain(names.map(str::to_owned));
+    let found = names.find(|name| Path::new(name).exists());
+    if found.is_none() {
+        skip("Firefox; bash tests/all.sh installs it, and FIREFOX may name one");
+    }
+    found
+}
+
 /// Returns the program that runs Autobahn's cases, if there is one. If not, prints the reason, or fails if
 /// `CI` is set.
 pub(crate) fn kosoku() -> Option<PathBuf> {

@@ -5,6 +5,8 @@ import http from "node:http";
 import { chromium } from "playwright-core";
 import { listen } from "./clients.mjs";
 
+export const CHROMIUM_ARGS = ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+
 const PAGE = `<!doctype html>
 <title>A page</title>
 <link rel="icon" href="data:,">
@@ -60,7 +62,7 @@ export function pageAt(site, path, options = {}) {
 export function launch(named, more = {}) {
   return chromium.launch({
     executablePath: named.chromium ?? process.env.CHROMIUM ?? "/usr/bin/chromium",
-    args: ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
+    args: CHROMIUM_ARGS,
     ...more,
   });
 }
