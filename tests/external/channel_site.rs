@@ -1,10 +1,12 @@
 //! The application behind the tests of channels in a browser. It mounts its node below `/rt`, beside a fallback of
 //! its own. A file `banned` in the working directory takes project 20 away from the user `page`, and a
-//! file with the name of a token revokes that.
+//! file with the name of a token revokes that. The query or a cookie names the user. The variable `BROWSER_COOKIES` turns those on,
+//! and `COOKIE_DOMAIN` gives them a domain.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::{
+    env,
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -14,7 +16,7 @@ use axum::{Router, extract, routing::get};
 use exosphere::{
     Access, Close, CloseCode, History, Limits, Message, Node, Principal, Refusal, Session,
 };
-use http::{Response, StatusCode, request::Parts};
+use http::{Response, StatusCode, header::COOKIE, request::Parts};
 
 async fn publish(session: Session, message: Message) -> Result<(), Close> {
     match message.as_text() {
@@ -50,7 +52,9 @@ async fn main() {
     limits.session_kept = Duration::from_secs(10);
     let node = Node::builder("channel-site").limits(limits).authenticate(async |request: Parts| {
         let pairs = || request.uri.query().unwrap_or_default().split('&');
-        let value = |name| pairs().find_map(|pair| pair.strip_prefix(name));
+        let cookies = request.headers.get(COOKIE).map_or("", |line| line.to_str().unwrap());
+        let value =
+            |name| pairs().chain(cookies.split("; ")).find_map(|pair| pair.strip_prefix(name));
         let is_revoked = value("token=").is_some_and(|token| Path::new(token).exists());
         let user = value("user=").filter(|_| !is_revoked);
         let refusal =
@@ -67,7 +71,11 @@ async fn main() {
     let history = History { messages: 5_000, ..History::default() };
     let node =
         node.share_presence("/project/{id}", &[]).history("/project/{id}", history).inbox(history);
-    let node = node.start().await.unwrap();
+    let mut node = node.browser_cookies(env::var_os("BROWSER_COOKIES").is_some());
+    if let Ok(domain) = env::var("COOKIE_DOMAIN") {
+        node = node.cookie_domain(domain);
+    }
+    let node = node.from_env().start().await.unwrap();
     let remove = async |extract::State(node): extract::State<Node>| {
         let close = Close::new(CloseCode::Forbidden, "you were removed");
         let person = Principal::new("page").unwrap();
@@ -102,7 +110,7 @@ async fn main() {
         .nest_service("/rt", node.service())
         .fallback(async || "the application's own")
         .with_state(node.clone());
-    let server = node.listen(std::env::args().nth(1).unwrap().as_str()).unwrap();
+    let server = node.listen(env::args().nth(1).unwrap().as_str()).unwrap();
     println!("listening http://{}", server.local_addr());
     server.app(app).await.unwrap();
 }

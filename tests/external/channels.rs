@@ -52,6 +52,16 @@ async fn react_never_renders_the_data_of_one_user_for_the_next() {
     drive(&["pages/script/react-users.mjs", "--chromium", &chromium]).await;
 }
 
+/// Goal: with each set-up of `docs/sign-in.md`, a page moves to a node on another host. With a wrong one, it gets an error.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_page_fails_over_to_another_host_or_hears_why_not_in_time() {
+    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
+        return;
+    };
+    drive(&["pages/script/two-hosts.mjs", "--chromium", &chromium]).await;
+}
+
 /// Goal: a React page with 20 channels on one connection gets each message once, and in its publisher's order,
 /// through kills of the nodes behind nginx and an expired session. `ROUNDS=20` sets the number of kills.
 #[tokio::test]
