@@ -112,7 +112,7 @@ const SCENARIOS = {
     await stage.addNode();
     await stage.addNode();
     const tabs = [];
-    while (tabs.length < TABS) tabs.push(await stage.open(stage.page({}, `http://127.0.0.1:${stage.nodes[0].port}/live`)));
+    while (tabs.length < TABS) tabs.push(await stage.open(stage.page({ credentials: "include" }, `http://127.0.0.1:${stage.nodes[0].port}/live`)));
     const texts = [];
     while (stage.nodes.length > 1) {
       const places = [];
