@@ -336,7 +336,7 @@ script once 'a message that comes again is new' inbox.js \
 script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
 script outcome 'a push is not sent on the next connection' outbox.js \
-  's/push\.connection !== connection &&/push.connection == null &&/'
+  's/push\.connection === connection\) continue/push.connection !== null) continue/'
 script order 'a push overtakes one that waits for its channel' outbox.js \
   's/if \(overtakes\) this/if (gate === undefined) this/'
 script state 'a change is applied across a hole' copy.js \
@@ -345,12 +345,18 @@ script state 'an older page joins at another version' copy.js \
   's/this\.#page\?\.version === this\.version/this.#page/'
 script owner 'the next user sends the pushes of the one before' postman.js \
   's/this\.#disown\(owns\);//'
-script recovery 'other nodes are not learned' dialing.js \
-  's/this\.#learned = urls\.slice\(0, LEARNED_LIMIT\);//'
+script soon 'other nodes are not learned' dialing/nodes.js \
+  's/this\.learned = others\.slice\(0, LEARNED_LIMIT\);//'
 script reason 'the cause of a loss is dropped' errors.js \
   's/if \(rank <= this\.#rank\) return;/return;/'
-script recovery 'Retry-After is ignored' dialing.js \
-  's/if \(waitMs > 0\) this\.#notBefore/if (false) this.#notBefore/'
+script recovery 'Retry-After is ignored' dialing/nodes.js \
+  's/if \(!\(waitMs > 0\)\) return;/return;/'
+script soon 'an attempt waits for its timeout' dialing/race.js \
+  's/this\.#win\(url, wasThere\);//'
+script written 'a push is accepted again in a later session' outbox.js \
+  's/was: push\.sentIn, //'
+script written 'nobody adopts the pushes of a closed page' storage.js \
+  's/taken\.length === 0 \|\|/true ||/'
 
 # first_failure <rule> <command>: runs the command for one seed after the other, until a seed breaks the rule.
 first_failure() {

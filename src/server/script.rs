@@ -108,6 +108,7 @@ fn join_parts() -> String {
 /// The modules of the script. `storage.js` and `api.js` come after the parts that they use while they load.
 const PARTS: &[&str] = &[
     include_str!("script/parts/client.js"),
+    include_str!("script/parts/client/keeper.js"),
     include_str!("script/parts/client/phase.js"),
     include_str!("script/parts/client/pulse.js"),
     include_str!("script/parts/client/recognition.js"),

@@ -3,10 +3,10 @@
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 
 const PARTS = [
-  "client", "client/phase", "client/pulse", "client/recognition", "dialing", "dialing/nodes", "dialing/ladder",
-  "dialing/race", "address", "transports", "turns", "postman", "owner", "channels", "channel", "listener",
-  "state", "copy", "http", "errors", "outbox", "inbox", "storage/database", "storage/store", "storage/locks",
-  "storage", "common", "plug", "api",
+  "client", "client/keeper", "client/phase", "client/pulse", "client/recognition", "dialing", "dialing/nodes",
+  "dialing/ladder", "dialing/race", "address", "transports", "turns", "postman", "owner", "channels",
+  "channel", "listener", "state", "copy", "http", "errors", "outbox", "inbox", "storage/database",
+  "storage/store", "storage/locks", "storage", "common", "plug", "api",
 ];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");

@@ -24,6 +24,8 @@ export class Browser {
   cookie = undefined;
   /** Whether tabs can reach each other, and so take turns. */
   hasBroadcasts = false;
+  /** False for an insecure origin. */
+  hasLocks = true;
   #channels = new Set();
   #world;
 
@@ -69,7 +71,7 @@ export class Browser {
       ReadableStream,
       TextDecoder,
       location: { href: "http://site/", host: "site" },
-      navigator: { userAgent: "", locks },
+      navigator: { userAgent: "", locks: this.hasLocks ? locks : undefined },
       console: { error: (...said) => watcher.onConsole(said), warn() {}, info() {}, log() {} },
       reportError: (error) => watcher.onConsole([error]),
       setTimeout: later,
@@ -112,13 +114,16 @@ export class Browser {
   #channelClass(later) {
     const all = this.#channels;
     return class {
+      /** A message waits for the page of its receiver. */
+      later = later;
+
       constructor(name) {
         this.name = name;
         all.add(this);
       }
 
       postMessage(data) {
-        for (const other of all) if (other !== this && other.name === this.name) later(() => all.has(other) && other.onmessage({ data }), 1);
+        for (const other of all) if (other !== this && other.name === this.name) other.later(() => all.has(other) && other.onmessage({ data }), 1);
       }
 
       close() {

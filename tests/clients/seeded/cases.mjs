@@ -405,7 +405,7 @@ function newWorld(script) {
   const open = async (options = {}, tab = browser.openTab()) => {
     const page = { ...load(tab, false), heard: [], errors: [], users: [] };
     const callbacks = { onMessage: (text) => void page.heard.push(text), onError: ({ message }) => page.errors.push(message), onUser: (user) => page.users.push(user) };
-    const client = page.loaded.connect("/live", { ...callbacks, ...options });
+    const client = page.loaded.connect(options.path ?? "/live", { ...callbacks, ...options });
     await clock.pass(1000);
     return { ...page, client };
   };

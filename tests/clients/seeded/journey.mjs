@@ -252,8 +252,8 @@ export class Journey {
     for (const { page, text, error, isDone, isUnnamed, loadedAt } of this.#writes) {
       const runs = cluster.runs.filter((run) => run.text === text);
       const isShown = this.#shown.includes(page);
-      // The storage takes a moment to open.
-      const isSaved = setup.persists && !(page.goneAt < loadedAt + 100);
+      // A restored page takes a moment to find its slot again.
+      const isSaved = setup.persists && !(page.restedAt === loadedAt && page.goneAt < loadedAt + 100);
       const isOwed = isDone || (isShown && !(page.goneAt >= loadedAt)) || isSaved;
       if (runs.length === 0 && isOwed && !(isUnnamed && this.#told-- > 0)) this.broken("written", `"${text}" is lost: ${error}`);
       if (isShown && !isDone && error === undefined) this.broken("written", `"${text}" is never settled`);

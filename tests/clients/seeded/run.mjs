@@ -29,7 +29,7 @@ await run(60_000 + 10_000 * seeds, async () => {
         for (const { text, isDetail } of story.steps) if (!isDetail || named.seed !== undefined) console.error(text);
       }
       for (const [rule, how] of story.failures) {
-        console.error(`seed ${seed}, ${kind}: ${rule}: ${how.slice(0, 300)}`);
+        console.error(`seed ${seed}: ${rule}: ${how.slice(0, 300)} (${kind})`);
         broken[rule] = (broken[rule] ?? 0) + 1;
       }
     }

@@ -58,6 +58,70 @@ export const SAVING = {
     assert.deepEqual(handled(), ["ana: hers"]);
   },
 
+  async "a push to a client's path waits for a client of that path"({ open, clock, line, browser, handled }) {
+    const [beside, page] = [await open({ ...SAVED, path: "/other" }), await open(SAVED)];
+    line.set("down");
+    page.client.push("for live");
+    page.unload();
+    const next = await open({ ...SAVED, path: "/other" }, page.tab);
+    line.set(null);
+    await clock.pass(10_000);
+    assert.deepEqual([handled(), beside.client.pending, next.client.pending], [[], 0, 0]);
+    await open(SAVED);
+    assert.deepEqual(handled(), ["ana: for live"]);
+    assert.doesNotMatch(browser.storage.text, /for live/);
+  },
+
+  async "a push is saved before the storage has opened"({ open, handled }) {
+    const page = await open(SAVED);
+    page.client.close();
+    page.loaded.connect("/live", SAVED).push("at once");
+    page.unload();
+    await open(SAVED, page.tab);
+    assert.deepEqual(handled(), ["ana: at once"]);
+  },
+
+  async "two clients of one name in a page each resume their own session"({ open, clock }) {
+    const sessions = [];
+    let tab;
+    for (let load = 0; load < 2; load += 1) {
+      const page = await open(SAVED, tab);
+      const second = page.loaded.connect("/live", SAVED);
+      await clock.pass(2000);
+      sessions.push([page.client.session, second.session]);
+      page.unload();
+      ({ tab } = page);
+    }
+    assert.deepEqual(sessions[1], sessions[0]);
+  },
+
+  async "a client that closes leaves what it has adopted, and the next one shows its text"({ open, clock, line }) {
+    const [first, second] = [await open(SAVED), await open(SAVED)];
+    const channel = second.client.subscribe("/project/a");
+    line.set("down");
+    channel.push("left");
+    second.unload();
+    await clock.pass(5000);
+    assert.equal(first.client.pending, 1);
+    first.client.close();
+    line.set(null);
+    const sent = [];
+    await open({ ...SAVED, onAckSuccess: ({ message }) => sent.push(message) });
+    assert.deepEqual(sent, ["left"]);
+  },
+
+  async "without Web Locks, a busy page keeps its slot, and a reload finds its own"({ open, clock, browser }) {
+    Object.assign(browser, { hasBroadcasts: true, hasLocks: false });
+    const busy = await open(SAVED);
+    busy.freeze();
+    const second = await open(SAVED);
+    busy.thaw();
+    await clock.pass(5000);
+    assert.notEqual(second.client.session, busy.client.session);
+    second.unload();
+    assert.deepEqual([(await open(SAVED, second.tab)).client.session, busy.hellos.length], [second.client.session, 1]);
+  },
+
   async "a sign-out removes what all tabs have saved"({ open, clock, line, browser }) {
     const [first, second] = [await open(SAVED), await open(SAVED)];
     line.set("down");

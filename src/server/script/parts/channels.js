@@ -312,6 +312,13 @@ function seal(head, body = new Uint8Array()) {
   return envelope;
 }
 
+/** @type {(message: string | Uint8Array) => string | Uint8Array} Returns the message in an envelope, or any other as it is. */
+export function unseal(message) {
+  if (typeof message === "string" || !MAGIC.every((byte, at) => message[at] === byte)) return message;
+  const body = message.subarray(message.indexOf("\n".charCodeAt(0)) + 1);
+  return message[MAGIC.length] === "t".charCodeAt(0) ? new TextDecoder().decode(body) : body;
+}
+
 /** @type {(limit: number, least: number) => void} */
 function checkLimit(limit, least) {
   if (!Number.isInteger(limit) || limit < least || limit > 1000) throw new RangeError(`a history has ${least} to 1000 messages`);

@@ -10,6 +10,7 @@
 // lost its slot goes back to `restoring`.
 
 import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
+import { Keeper } from "./client/keeper.js";
 import { Phase } from "./client/phase.js";
 import { HEARTBEAT_S, LOOK_EVERY_MS, Pulse, TEST_AFTER_MS } from "./client/pulse.js";
 import { Recognition } from "./client/recognition.js";
@@ -20,13 +21,12 @@ import { ConnectionError, Outage, TimeoutError } from "./errors.js";
 import { ANSWER_MS, closedWith, readPage, readState, request, sendFarewell, unreachable } from "./http.js";
 import { Postman, VERSION, viewed } from "./postman.js";
 import { States } from "./state.js";
-import { Slot } from "./storage.js";
 import { chooseTransports, TRANSPORTS } from "./transports.js";
 
-// The first limits of `parameters`, of the browser's storage, and of an attempt. A node gives a guard 10 s.
+// The first limits of `parameters` and of an attempt. A node gives a guard 10 s.
 const ASK_LIMIT_MS = 10_000;
-const STORAGE_LIMIT_MS = 10_000;
 const CONNECT_LIMIT_MS = 15_000;
+const SHORT_WAIT_MS = 100;
 // How much later a credential must expire than the one that it replaces.
 const LATER_MS = 1000;
 // How long a request that the client has given up may still arrive, and take the session from the next one.
@@ -51,6 +51,7 @@ export class Client {
   #race;
   #pulse;
   #recognition;
+  #keeper;
   #phase = new Phase("ended");
   /** @type {import("../exosphere.js").State} What the application was last told. */
   #state = "connecting";
@@ -64,8 +65,6 @@ export class Client {
   /** When a read has last made the client connect again. */
   #redialed = -Infinity;
   #outage = new Outage((error) => this.#postman.fail(error));
-  /** @type {Slot | null} */
-  #slot = null;
   #unlisten = () => {};
   /** @type {(() => void)[]} Resolves the promises of `renew`. */
   #renewals = [];
@@ -82,6 +81,7 @@ export class Client {
     this.#dialing = new Dialing(all, chooseTransports(options.transports), options.discover !== false);
     this.#race = new Race(this.#dialing, (url, blamesTransport) => this.#overtake(url, blamesTransport));
     this.#recognition = new Recognition(this.#dialing, postman.owner, this.#outage);
+    this.#keeper = new Keeper(postman, () => this.#restore());
     this.#pulse = new Pulse({
       test: () => (postman.lacksChannels || this.#phase.wire.isOftenSilent ? undefined : postman.channels.test()),
       idleMs: () => postman.outbox.idleMs(true),
@@ -173,7 +173,9 @@ export class Client {
 
   /** Ends the session. Rejects the pushes that are not acknowledged. */
   close() {
-    if (this.#phase.name !== "closed") this.#end("closed", new ConnectionError("the client was closed"));
+    if (this.#phase.name === "closed") return;
+    this.#postman.outbox.leaveAdopted();
+    this.#end("closed", new ConnectionError("the client was closed"));
   }
 
   get state() {
@@ -240,7 +242,7 @@ export class Client {
       online: () => this.#online(),
       // A node on the same machine can still be reached.
       offline: () => (this.#state === "reconnecting" ? this.#tell("offline") : this.#pulse.doubt(0)),
-      pageshow: ({ persisted }) => (persisted && this.#slot !== null ? this.#restore() : this.#wake()),
+      pageshow: ({ persisted }) => (persisted && this.#keeper.slot !== null ? this.#restore() : this.#wake()),
       pagehide: ({ persisted }) => this.#leave(persisted),
       visibilitychange: () => (this.#confirm(), globalThis.document?.hidden || this.#wake()),
     });
@@ -255,18 +257,7 @@ export class Client {
     const phase = this.#enter("restoring");
     const { persist } = this.#options;
     this.#race.stop();
-    if (this.#slot !== null) this.#postman.detach();
-    this.#slot?.leave();
-    this.#slot = null;
-    if (persist !== undefined) {
-      const taking = Slot.take(persist);
-      const slot = await within(taking, STORAGE_LIMIT_MS, "the browser's storage").catch((error) => this.#postman.fail(error));
-      if (slot && this.#phase === phase) {
-        this.#slot = slot;
-        slot.store.onTakenOver = () => this.#slot === slot && this.#restore();
-        this.#postman.restore(slot, topicOf(this.url));
-      } else taking.then((late) => late?.leave(), () => {});
-    }
+    if (persist !== undefined) await this.#keeper.take(persist, topicOf(this.url));
     if (this.#phase === phase) this.#ask();
   }
 
@@ -275,14 +266,14 @@ export class Client {
     this.#confirm();
     this.#postman.save();
     // The next page of this tab continues the slot.
-    if (mayReturn) this.#slot?.leave();
+    if (mayReturn) this.#keeper.slot?.leave();
     // Without `persist`, no later page load could resume the session. Some browsers have closed the connection by now.
-    if (mayReturn || this.#slot !== null || this.#phase.wire?.close(1000) || this.#opened === null || this.session === null) return;
+    if (mayReturn || this.#keeper.slot !== null || this.#phase.wire?.close(1000) || this.#opened === null || this.session === null) return;
     sendFarewell(this.#opened.address({ "X-Atmosphere-Transport": "close" }), this.#opened.credentials);
   }
 
   async #ask() {
-    if (this.#slot?.store.isTakenOver) return this.#restore();
+    if (this.#keeper.slot?.store.isTakenOver) return this.#restore();
     const phase = this.#enter("asking");
     const parameters = this.#options.parameters === undefined ? {} : await this.#parameters(phase);
     if (this.#phase !== phase) return undefined;
@@ -384,7 +375,7 @@ export class Client {
       this.#dialing.succeed();
       this.#race.succeed();
       this.#pulse.start();
-      this.#slot?.search();
+      this.#keeper.slot?.search();
       this.#planRenewal(hello.expires);
       if (this.#dialing.ladder.better.length > 0) this.#planClimb();
     }
@@ -518,7 +509,10 @@ export class Client {
   /** @type {(ms: number) => Phase} */
   #wait(ms) {
     const phase = this.#enter("waiting");
-    this.#phase.after(ms, () => (this.#postman.inbox.isFull ? this.#wait(100) : this.#ask()));
+    const { inbox } = this.#postman;
+    // A hidden page waits a second for the shortest timer.
+    if (globalThis.document?.hidden && ms <= SHORT_WAIT_MS && !inbox.isFull) queueMicrotask(() => this.#phase === phase && this.#ask());
+    else phase.after(ms, () => (inbox.isFull ? this.#wait(100) : this.#ask()));
     return phase;
   }
 
@@ -575,14 +569,12 @@ export class Client {
     this.#confirm();
     this.#phase.wire?.close(1000);
     const phase = this.#enter(name);
-    const slot = this.#slot;
-    this.#slot = null;
     this.#race.stop();
     this.#unlisten();
     this.#settleRenewals();
     this.#outage.error = why;
+    this.#keeper.leave();
     this.#postman.close(why);
-    slot?.leave();
     if (this.#phase === phase) this.#tell("closed", why);
   }
 

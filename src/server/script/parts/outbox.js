@@ -1,5 +1,6 @@
 // Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
+import { unseal } from "./channels.js";
 import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
 import { Refusal, TimeoutError } from "./errors.js";
 import { Owner } from "./owner.js";
@@ -50,7 +51,10 @@ export class Outbox {
   #interval;
   #owner;
   #hooks;
+  /** @type {import("./storage/store.js").Store | import("./storage/store.js").Draft | null} */
   #store = null;
+  /** @type {string | undefined} That of the client. */
+  #path = undefined;
   #connection = 0;
   #timer = null;
   #closed = null;
@@ -201,9 +205,33 @@ export class Outbox {
     for (const push of this.#take(({ key }) => key === refused)) this.#fail(push, new Refusal(error));
   }
 
+  /** @param {import("./storage.js").Slot} slot Saves the pushes until the slot is open. */
+  beginDraft({ draft, path }) {
+    this.#store = draft;
+    this.#path = path;
+    for (const push of [...this.pushes, ...this.#held]) this.#keep(push);
+  }
+
+  /** @type {(draft: import("./storage/store.js").Draft, why: Error) => void} Rejects the pushes that another page has adopted. */
+  endDraft(draft, why) {
+    if (this.#store !== draft) return;
+    const adopted = this.#take(({ order }) => order !== undefined && !draft.has(order));
+    this.#store = null;
+    for (const push of [...this.pushes, ...this.#held]) {
+      draft.drop([push.order]);
+      push.order = undefined;
+    }
+    for (const push of adopted) this.#fail(push, why);
+  }
+
   /** Stops storing, while the page takes a slot again. */
   detach() {
     this.#store = null;
+  }
+
+  /** Leaves the pushes of other pages in the store, for the next page. */
+  leaveAdopted() {
+    this.pushes = this.pushes.filter(({ isAdopted }) => !isAdopted);
   }
 
   /**
@@ -236,8 +264,8 @@ export class Outbox {
         if (known.get(key).order !== order) this.#store.drop([order]);
         continue;
       }
-      const said = change?.text ?? readMessage(JSON.parse(text));
-      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was };
+      const said = change?.text ?? unseal(readMessage(JSON.parse(text)));
+      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true };
       known.set(key, push);
       adopted.push(push);
       this.#time = Math.max(this.#time, time);
@@ -282,7 +310,7 @@ export class Outbox {
     const { key, text, topic, change, time, sentIn, was } = push;
     if (isNamed(key) && change === undefined) return;
     push.user = this.#owner.keyOf(push.writer);
-    if (this.#store !== null) push.order = this.#store.keep({ key, text, user: push.user, topic, change, time, sentIn, was }, push.order);
+    if (this.#store !== null) push.order = this.#store.keep({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
   }
 
   #take(has) {

@@ -17,7 +17,7 @@ const MARK_AFTER = 1 << 14;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
 const SESSION_ENDED = "the session ended before an answer came";
-const TAKEN_OVER = "another page has taken the push over, and sends it";
+const TAKEN_OVER = "another page has taken the push over, or has signed out";
 
 /**
  * @typedef {object} Connection What the protocol needs of a client.
@@ -62,6 +62,8 @@ export class Postman {
   #options;
   /** @type {import("./storage/store.js").Store | null} */
   #store = null;
+  /** @type {Error | null} Why the client has last ended. */
+  #closed = null;
   /** @type {string | null | undefined} What the page has last saved, while it takes a slot again. */
   #lastSaved = undefined;
   /** The news that were handled. A new connection repeats those that were not confirmed. */
@@ -256,6 +258,7 @@ export class Postman {
 
   /** @param {Error} why */
   close(why) {
+    this.#closed = why;
     const store = this.#store;
     this.lost();
     this.#store = null;
@@ -268,12 +271,20 @@ export class Postman {
     this.channels.close(why);
   }
 
-  /**
-   * Goes on with what earlier pages have stored. The slot gets all changes from now on.
-   * @param {import("./storage.js").Slot} slot
-   * @param {string} topic That of the client's path.
-   */
-  restore(slot, topic) {
+  /** @param {import("./storage.js").Slot} slot It takes a moment to open, and the user may leave meanwhile. */
+  awaitSlot(slot) {
+    if (this.#lastSaved !== undefined) return;
+    this.owner.restore(undefined, slot.shelf.user);
+    this.outbox.beginDraft(slot);
+  }
+
+  /** @param {import("./storage.js").Slot} slot It is open now, or never will be. */
+  endDraft({ draft }) {
+    this.outbox.endDraft(draft, new ConnectionError(TAKEN_OVER));
+  }
+
+  /** @param {import("./storage.js").Slot} slot Has what earlier pages have stored, and gets all changes from now on. */
+  restore(slot) {
     const { store } = slot;
     const { state, shelf } = store;
     const isVoid = this.#isStoreVoid;
@@ -299,11 +310,12 @@ export class Postman {
     if (!isTakenOver) return;
     const { own } = this.channels;
     const position = this.position ?? "";
-    this.inbox.put({ channel: own, run: own.run, frame: { gap: topic, from: position, to: state?.position ?? position } });
+    this.inbox.put({ channel: own, run: own.run, frame: { gap: slot.path, from: position, to: state?.position ?? position } });
   }
 
   /** Stops storing, because another page may have the slot now. */
   detach() {
+    if (this.#store === null) return;
     this.#lastSaved = this.#store.written;
     this.#store = null;
     this.outbox.detach();
@@ -320,7 +332,10 @@ export class Postman {
       if (push.change === undefined) continue;
       // The page that has sent it may have had the answer.
       const isDoubtful = push.sentIn !== undefined;
-      this.questions.resume(push).catch((error) => (isDoubtful && (error instanceof TimeoutError || error.message === SESSION_ENDED)) || this.fail(error));
+      this.questions.resume(push).catch((error) => {
+        const isUnanswered = error instanceof TimeoutError || error.message === SESSION_ENDED;
+        if (error !== this.#closed && !(isDoubtful && isUnanswered)) this.fail(error);
+      });
     }
     if (!this.isOpen) return;
     const { key } = this.owner;

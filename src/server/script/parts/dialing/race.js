@@ -21,7 +21,7 @@ const PATIENCE_MS = 2000;
 const ROUND_TRIPS = 3;
 
 /**
- * @typedef {{ url: string, since: number, laps: number }} Attempt
+ * @typedef {{ url: string, since: number, laps: number, isRefused: boolean }} Attempt `isRefused` is true once a probe of its URL has failed.
  *
  * @typedef {object} Winner
  * @property {string} url
@@ -58,7 +58,7 @@ export class Race {
 
   /** @param {string} url Handles the start of an attempt. */
   accompany(url) {
-    this.#attempt = { url, since: now(), laps: 0 };
+    this.#attempt = { url, since: now(), laps: 0, isRefused: false };
     this.#planLap(HEAD_START_MS * (1 + Math.random() / 2));
     this.#setWinner(this.#winner?.url === url ? null : this.#winner);
   }
@@ -115,6 +115,7 @@ export class Race {
     const began = now();
     const isFirstLap = this.#attempt?.laps === 1;
     const verdict = await this.#probe(url);
+    if (url === this.#attempt?.url) this.#attempt.isRefused = verdict === "failed";
     if (verdict === "failed") this.#probeNext(staggerMs);
     else if (verdict !== "given up") this.#hear(url, verdict, now() + ROUND_TRIPS * (now() - began), isFirstLap);
   }
@@ -163,11 +164,16 @@ export class Race {
     const wins = this.#wins.get(url) ?? 0;
     // What is only slow must succeed in the end.
     const patience = (wasThere ? Math.max(PATIENCE_MS, 2 * this.#tookMs) : HEAD_START_MS) * 2 ** Math.max(0, wins - 1);
-    const due = this.#attempt === null ? 0 : Math.max(at, this.#attempt.since + patience);
-    this.#timers.win = setTimeout(() => {
-      if (this.#attempt !== null) this.#wins.set(url, wins + 1);
+    const attempt = this.#attempt;
+    const left = attempt === null ? 0 : Math.max(attempt.isRefused ? 0 : at, attempt.since + patience) - now();
+    const win = () => {
+      if (this.#winner !== winner || this.#attempt !== attempt) return;
+      if (attempt !== null) this.#wins.set(url, wins + 1);
       this.stop();
       this.#win(url, wasThere);
-    }, Math.min(Math.max(0, due - now()), 2 ** 31 - 1));
+    };
+    // A hidden page waits a second for the shortest timer.
+    if (left > 0) this.#timers.win = setTimeout(win, Math.min(left, 2 ** 31 - 1));
+    else queueMicrotask(win);
   }
 }

@@ -1,8 +1,10 @@
 // Locks among the pages of one origin. A lock ends with its page.
 
-import { randomEpoch } from "../common.js";
+import { listen, now, randomEpoch, sleep } from "../common.js";
 
+// How long a page waits for objections: usually, and if the last holder has not given the lock back. It may be busy.
 const ELECTION_MS = 150;
+const HOLDER_MS = 3000;
 
 /**
  * Takes a lock among this origin's tabs. Resolves to a release function, or to null if another tab holds it.
@@ -12,7 +14,7 @@ const ELECTION_MS = 150;
  */
 export function lock(name, timeoutMs) {
   if (globalThis.navigator?.locks !== undefined) return webLock(name, timeoutMs);
-  if (globalThis.BroadcastChannel !== undefined) return election(name);
+  if (globalThis.BroadcastChannel !== undefined) return electedLock(name, timeoutMs);
   return Promise.resolve(null);
 }
 
@@ -31,32 +33,46 @@ function webLock(name, timeoutMs) {
   });
 }
 
+/** @type {typeof lock} Replaces Web Locks, which an insecure origin lacks. */
+async function electedLock(name, timeoutMs) {
+  const until = now() + timeoutMs;
+  for (;;) {
+    const release = await election(name);
+    if (release !== null || now() >= until) return release;
+  }
+}
+
 /**
- * Replaces Web Locks where there are none. The tab that has the lock objects to other claims. Of two
- * claims at the same time, the lower one wins.
+ * The page that has the lock objects to other claims. Of two claims at the same time, the lower one wins.
  * @type {(name: string) => ReturnType<typeof lock>}
  */
-function election(name) {
-  return new Promise((resolve) => {
-    const channel = new BroadcastChannel(name);
-    const claim = randomEpoch();
-    let state = "asking";
-    channel.onmessage = ({ data }) => {
-      if (data.claim !== undefined && (state === "taken" || claim < data.claim)) {
-        channel.postMessage({ refused: data.claim });
-      } else if (data.refused === claim || (data.claim < claim && state === "asking")) {
-        state = "refused";
-      }
-    };
-    channel.postMessage({ claim });
-    setTimeout(() => {
-      if (state === "asking") {
-        state = "taken";
-        resolve(() => channel.close());
-      } else {
-        channel.close();
-        resolve(null);
-      }
-    }, ELECTION_MS);
-  });
+async function election(name) {
+  const channel = new BroadcastChannel(name);
+  const claim = randomEpoch();
+  const note = `exosphere.held.${name}`;
+  let state = "asking";
+  channel.onmessage = ({ data }) => {
+    if (data.claim !== undefined && (state === "taken" || claim < data.claim)) {
+      channel.postMessage({ refused: data.claim });
+    } else if (data.refused === claim || (data.claim < claim && state === "asking")) {
+      state = "refused";
+    }
+  };
+  channel.postMessage({ claim });
+  const until = now() + HOLDER_MS;
+  do await sleep(ELECTION_MS);
+  while (state === "asking" && localStorage.getItem(note) !== null && now() < until);
+  if (state !== "asking") {
+    channel.close();
+    return null;
+  }
+  state = "taken";
+  localStorage.setItem(note, claim);
+  const unnote = () => localStorage.getItem(note) === claim && localStorage.removeItem(note);
+  const unlisten = listen(globalThis, { pagehide: unnote });
+  return () => {
+    unnote();
+    unlisten();
+    channel.close();
+  };
 }

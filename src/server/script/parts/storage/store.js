@@ -11,6 +11,7 @@ import { parsed, randomEpoch } from "../common.js";
  * @property {string} text The frame.
  * @property {string} [user]
  * @property {string} [topic] Its channel.
+ * @property {string} [path] The path of its client. Released scripts have saved none.
  * @property {{ topic: string, text: string }} [change]
  * @property {number} [time] When the user has written it. Released scripts have saved none.
  * @property {string} [sentIn] The last session in which it was sent.
@@ -219,6 +220,41 @@ export class Store {
       this.#isFailing = true;
     }
     if (isLatest()) this.#unconfirmed.delete(order);
+  }
+}
+
+/**
+ * A slot without a position or a lock, in localStorage alone. It has the pushes of a page until that has its own slot.
+ * Other pages adopt them as those of any closed page.
+ */
+export class Draft {
+  id = randomEpoch();
+  #order = 0;
+  #shelf;
+
+  /** @param {Shelf} shelf */
+  constructor(shelf) {
+    this.#shelf = shelf;
+  }
+
+  /** @type {Store["keep"]} Returns undefined if there is no space. */
+  keep(push, order = this.#order++) {
+    return this.#shelf.set(this.#nameOf(order), JSON.stringify(push)) ? order : undefined;
+  }
+
+  /** @param {number[]} orders */
+  drop(orders) {
+    for (const order of orders) localStorage.removeItem(this.#nameOf(order));
+  }
+
+  /** @type {(order: number) => boolean} Returns false once another page has adopted the push. */
+  has(order) {
+    return localStorage.getItem(this.#nameOf(order)) !== null;
+  }
+
+  /** @type {(order: number) => string} */
+  #nameOf(order) {
+    return `exosphere.push.${this.#shelf.name} ${this.id}.${order}`;
   }
 }
 

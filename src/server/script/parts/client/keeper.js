@@ -1,0 +1,58 @@
+// Connects what a client keeps to a slot in the browser's storage, if the application has asked for `persist`.
+
+import { within } from "../common.js";
+import { Slot } from "../storage.js";
+
+const STORAGE_LIMIT_MS = 10_000;
+
+export class Keeper {
+  /** @type {Slot | null} */
+  slot = null;
+  #postman;
+  #onTakenOver;
+
+  /**
+   * @param {import("../postman.js").Postman} postman
+   * @param {() => void} onTakenOver
+   */
+  constructor(postman, onTakenOver) {
+    this.#postman = postman;
+    this.#onTakenOver = onTakenOver;
+  }
+
+  /**
+   * Takes a slot, in place of the one that the page may have had. After a failure, the client goes on without one.
+   * @param {string} name
+   * @param {string} path
+   * @returns {Promise<void>}
+   */
+  async take(name, path) {
+    const postman = this.#postman;
+    let slot = null;
+    postman.detach();
+    this.leave();
+    try {
+      this.slot = slot = new Slot(name, path);
+      postman.awaitSlot(slot);
+      const isOpen = await within(slot.take(), STORAGE_LIMIT_MS, "the browser's storage");
+      // A callback may close the client.
+      if (isOpen && this.slot === slot) postman.endDraft(slot);
+      if (this.slot !== slot) return;
+      if (isOpen) {
+        slot.store.onTakenOver = () => this.slot === slot && this.#onTakenOver();
+        postman.restore(slot);
+      } else this.leave();
+    } catch (error) {
+      if (this.slot === slot) this.leave();
+      postman.fail(error);
+    }
+  }
+
+  leave() {
+    const { slot } = this;
+    if (slot === null) return;
+    this.slot = null;
+    slot.leave();
+    this.#postman.endDraft(slot);
+  }
+}
