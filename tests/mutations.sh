@@ -354,7 +354,7 @@ script recovery 'Retry-After is ignored' dialing/nodes.js \
 script soon 'an attempt waits for its timeout' dialing/race.js \
   's/this\.#win\(url, wasThere\);//'
 script written 'a push is accepted again in a later session' outbox.js \
-  's/was: push\.sentIn, //'
+  's/was: earlierSessions\(push\), //'
 script written 'nobody adopts the pushes of a closed page' storage.js \
   's/taken\.length === 0 \|\|/true ||/'
 

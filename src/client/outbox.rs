@@ -184,7 +184,7 @@ impl Outbox {
             self.check();
             if let Some((_, message)) = push {
                 let key = PushKey::Counted { epoch: self.epoch, number };
-                return Some(FromClient::Push { key, message, was: None });
+                return Some(FromClient::Push { key, message, was: Vec::new() });
             }
         }
         None

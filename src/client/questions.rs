@@ -95,9 +95,10 @@ impl ClientQuestions {
     pub(super) fn answer(&mut self, id: &str, answer: Result<Message, String>) {
         let key = PushKey::answer(id, answer.is_err());
         let message = answer.unwrap_or_else(Message::text);
-        let bytes = FromClient::Push { key: key.clone(), message: message.clone(), was: None }
-            .encode()
-            .len();
+        let bytes =
+            FromClient::Push { key: key.clone(), message: message.clone(), was: Vec::new() }
+                .encode()
+                .len();
         if bytes <= MAX_MESSAGE_BYTES {
             self.queue(key, message, None);
         } else {
@@ -242,10 +243,10 @@ impl ClientQuestions {
             *first_sent = FirstSent::InThisSession;
         }
         let push = |was| FromClient::Push { key: key.clone(), message: message.clone(), was };
-        let FirstSent::In(earlier) = *first_sent else { return Some(push(None)) };
+        let FirstSent::In(earlier) = *first_sent else { return Some(push(Vec::new())) };
         // The node would close the connection for a frame that the field makes too long.
-        let fits = push(Some(earlier)).encode().len() <= MAX_MESSAGE_BYTES;
-        Some(push(fits.then_some(earlier)))
+        let fits = push(vec![earlier]).encode().len() <= MAX_MESSAGE_BYTES;
+        Some(push(if fits { vec![earlier] } else { Vec::new() }))
     }
 
     fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &AnswerError) {

@@ -373,7 +373,7 @@ pub(super) fn check_length(message: &Message) -> Result<(), PushError> {
         return Ok(()); // It fits even with worst-case escaping.
     }
     let key = PushKey::Counted { epoch: u64::MAX, number: u64::MAX };
-    let bytes = FromClient::Push { key, message: message.clone(), was: None }.encode().len();
+    let bytes = FromClient::Push { key, message: message.clone(), was: Vec::new() }.encode().len();
     if bytes <= MAX_MESSAGE_BYTES {
         Ok(())
     } else {

@@ -18,7 +18,7 @@ impl Replica {
         self.is_polled = is_polled;
     }
 
-    /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user and path.
+    /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user.
     /// That one may be closed.
     pub(crate) fn had_push(
         &self,
@@ -31,10 +31,7 @@ impl Replica {
             Some(inbox) => inbox.has(key, now),
             None => self.tombstones.get(&id).is_some_and(|closed| closed.handled.has(key)),
         };
-        let sender = |id| {
-            let record = self.session_or_closed(id)?;
-            Some((&record.path, &record.holder.principal))
-        };
+        let sender = |id| Some(&self.session_or_closed(id)?.holder.principal);
         sender(session) == sender(earlier) && has(earlier) && !has(session)
     }
 

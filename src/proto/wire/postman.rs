@@ -23,7 +23,7 @@
 //! | node | `{"mark": NUMBER, "position": optional TOKEN}` | to confirm once the application has all before |
 //! | node | `{"gap": NAME, "from": TOKEN, "to": TOKEN}` | messages between these positions were dropped |
 //! | node | `{"ack": KEY, "level": LEVEL, "nodes": NUMBER}` | the push is stored: do not send it again |
-//! | node | the same with `"had": true` | the session in `was` has accepted it. No answer follows |
+//! | node | the same with `"had": true` | a session in `was` has accepted it. No answer follows |
 //! | node | `{"close": CODE, "reason": TEXT}` | the last object, where there is no close frame |
 //! | node | `{"presence": NAME, "count": NUMBER, "people": optional [PERSON]}` | who is in the topic now |
 //! | node | `{"presence": NAME, "error": TEXT}` | the client may not see who is in the topic |
@@ -93,6 +93,9 @@ use crate::{
     proto::{Level, StoredPush},
 };
 
+/// How many earlier sessions of a push count.
+const MAX_EARLIER: usize = 8;
+
 /// The header or query parameter with which a client asks for Postman.
 pub(crate) const HEADER: &str = "X-Exosphere-Postman";
 
@@ -105,8 +108,8 @@ pub(crate) const VERSION: u8 = 1;
 /// A frame from a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum FromClient {
-    /// A message for the handler. `was` is the earlier session in which the client has first sent it.
-    Push { key: PushKey, message: Message, was: Option<SessionId> },
+    /// A message for the handler. `was` has the earlier sessions in which it was sent.
+    Push { key: PushKey, message: Message, was: Vec<SessionId> },
     /// A message for the handler that is not stored. Nodes of earlier versions take it for a push.
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
@@ -271,7 +274,8 @@ impl FromClient {
         if fleeting {
             return Ok(Self::Fleeting { key, message });
         }
-        Ok(Self::Push { key, message, was: parse(was).ok() })
+        let named = was.as_deref().unwrap_or_default().split_ascii_whitespace().take(MAX_EARLIER);
+        Ok(Self::Push { key, message, was: named.filter_map(|id| id.parse().ok()).collect() })
     }
 
     /// Returns the frame as JSON text.
@@ -285,7 +289,8 @@ impl Serialize for FromClient {
         let mut out = Object(serializer.serialize_map(None)?);
         match self {
             Self::Push { key, message, was } => {
-                let was = was.map(|session| session.to_string());
+                let ids: Vec<_> = was.iter().map(ToString::to_string).collect();
+                let was = (!ids.is_empty()).then(|| ids.join(" "));
                 out.field("id", key)?.body(message)?.optional("was", &was)?
             }
             Self::Fleeting { key, message } => {

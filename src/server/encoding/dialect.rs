@@ -59,8 +59,8 @@ pub(in crate::server) struct Dialect {
 pub(in crate::server) enum Decoded {
     /// A message for the handler.
     Message(Message),
-    /// A message for the handler, with the client's key for it, and the earlier session in which it was first sent.
-    Push(PushKey, Message, Option<SessionId>),
+    /// A message for the handler, with the client's key for it, and the earlier sessions in which it was sent.
+    Push(PushKey, Message, Vec<SessionId>),
     /// A message for the handler, which is dropped if the handler is busy.
     Fleeting(Message),
     /// The client's application has received everything before this mark.

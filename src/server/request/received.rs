@@ -265,7 +265,7 @@ fn read(
     for line in text.lines().filter(|line| !line.is_empty()) {
         match FromClient::decode(line)? {
             FromClient::Push { .. } if pushes.len() + had.len() == Post::MAX_PUSHES => {}
-            FromClient::Push { key, was: Some(was), .. } if is_had(was, &key) => {
+            FromClient::Push { key, was, .. } if was.iter().any(|&id| is_had(id, &key)) => {
                 had.push((pushes.len() + had.len(), key));
             }
             FromClient::Push { key, message, .. } => pushes.push((key, message)),

@@ -341,7 +341,7 @@ impl SessionProtocol {
             Decoded::Confirmed(mark) => self.acknowledge(mark),
             Decoded::Had(id) if self.last == Some(id) => self.acknowledge_all(),
             Decoded::Had(_) => {}
-            Decoded::Push(key, _, Some(was)) if self.feed.had_push(was, &key) => {
+            Decoded::Push(key, _, was) if was.iter().any(|&id| self.feed.had_push(id, &key)) => {
                 socket.push(self.dialect.had(key));
             }
             Decoded::Push(key, message, _) => self.push(socket, key, message),

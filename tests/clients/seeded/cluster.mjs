@@ -295,7 +295,7 @@ export class Cluster {
       return [];
     }
     if (frame.fleeting) return [];
-    if (this.id !== undefined && this.#sessions.get(frame.was)?.keys.has(frame.id)) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
+    if (this.id !== undefined && frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
     session.keys.add(frame.id);
     return [{ ack: frame.id, level: "local", nodes: 1 }];

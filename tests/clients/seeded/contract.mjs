@@ -125,7 +125,7 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   await later.ask({ subscribe: [], unsubscribe: [] });
   later.frames.length = 0;
   for (const id of ["00000000000000dd.1", "00000000000000dd.2"]) {
-    later.send(JSON.stringify({ id, message: "again", was: last.hello.session }));
+    later.send(JSON.stringify({ id, message: "again", was: `${third.hello.session} ${last.hello.session}` }));
     await later.next("ack");
   }
   return told;

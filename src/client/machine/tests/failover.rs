@@ -183,12 +183,12 @@ fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
     let key = world.machine.ask(message.clone()).unwrap();
     world.machine.questions.changes.insert(key.clone());
     let push = |was| [FromClient::Push { key: key.clone(), message: message.clone(), was }];
-    assert_eq!(world.said(), push(None));
+    assert_eq!(world.said(), push(Vec::new()));
     for session in [2, 3] {
         world.lose();
         world.connect(session, 1, false);
         accept(&mut world);
-        assert_eq!(world.said(), push(Some(SessionId::from_bits(1))));
+        assert_eq!(world.said(), push(vec![SessionId::from_bits(1)]));
     }
     world.hear(&FromNode::had(key.clone()));
     assert_eq!(world.machine.questions.poll_answered(), Some((key, Ok(None))));

@@ -7,9 +7,17 @@ fn client_frames_survive_encoding_and_decoding() {
     let key: PushKey = "00000000000000ab.7".parse().unwrap();
     let text = Message::text("a|X \u{1f600}\n\"");
     for said in [
-        FromClient::Push { key: key.clone(), message: text, was: Some(SessionId::from_bits(7)) },
-        FromClient::Push { key, message: Message::binary(vec![0, 255]), was: None },
-        FromClient::Push { key: "any".parse().unwrap(), message: Message::text(""), was: None },
+        FromClient::Push {
+            key: key.clone(),
+            message: text,
+            was: [7, 8].map(SessionId::from_bits).into(),
+        },
+        FromClient::Push { key, message: Message::binary(vec![0, 255]), was: Vec::new() },
+        FromClient::Push {
+            key: "any".parse().unwrap(),
+            message: Message::text(""),
+            was: Vec::new(),
+        },
         FromClient::Fleeting { key: "any".parse().unwrap(), message: Message::text("x") },
         FromClient::Confirm(7),
         FromClient::Had("0000000000000009-17".parse().unwrap()),

@@ -10,6 +10,8 @@ import { byTime } from "./storage/store.js";
 const WINDOW = 32;
 // How many pushes may wait. Further ones are rejected.
 const PUSHES_LIMIT = 10_000;
+// How many earlier sessions a push names.
+const EARLIER_LIMIT = 8;
 
 const ANSWER_LIMIT_MS = 30_000;
 const ACK_INTERVAL_MS = 5000;
@@ -150,7 +152,7 @@ export class Outbox {
       push.due ??= now() + this.#interval + ahead;
       isHeldUp ||= push.writer.isDoubted;
       if (isHeldUp || push.connection === connection) continue;
-      if (push.sentIn !== session) changed.add(Object.assign(push, { was: push.sentIn, sentIn: session }));
+      if (push.sentIn !== session) changed.add(Object.assign(push, { was: earlierSessions(push), sentIn: session }));
       if (!this.#send(push)) continue;
       Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
     }
@@ -292,9 +294,9 @@ export class Outbox {
     return held < 0 ? first : this.pushes.filter(({ overtakes }, at) => at < held || overtakes).slice(0, WINDOW);
   }
 
-  /** @type {(push: any) => boolean} A node does not accept a push again that the session `was` has. */
+  /** @type {(push: any) => boolean} A node does not accept a push again that a session in `was` has. */
   #send({ key, text, was }) {
-    const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was)}}`;
+    const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was.join(" "))}}`;
     return this.#hooks.send(frame === text || isTooLong(frame) ? text : frame, key);
   }
 
@@ -468,6 +470,11 @@ export class Questions {
 
 function newPush(key, message, text, writer) {
   return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, arrival: 0, attempts: 0, due: null, connection: null, sent: null };
+}
+
+/** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */
+function earlierSessions({ was = [], sentIn }) {
+  return sentIn === undefined ? undefined : [...was.slice(0, EARLIER_LIMIT - 1), sentIn];
 }
 
 function splitKey(key) {

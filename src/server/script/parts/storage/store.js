@@ -15,7 +15,7 @@ import { parsed, randomEpoch } from "../common.js";
  * @property {{ topic: string, text: string }} [change]
  * @property {number} [time] When the user has written it. Released scripts have saved none.
  * @property {string} [sentIn] The last session in which it was sent.
- * @property {string} [was] The session before that one.
+ * @property {string[]} [was] The sessions before that one.
  * @property {number} [order] Its place in the slot.
  */
 
